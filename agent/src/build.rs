@@ -207,14 +207,14 @@ impl NodeContainers {
                 address,
                 Some(self.network.gateway()),
                 BUILD_HOSTNAME,
-                None,
+                /* domain */ None,
                 &settings.hosts,
             )
         } else {
             format!(
                 "{}\n{}",
                 read(&self.node_config.hosts_file),
-                spec::format_extra_hosts(None, &settings.hosts)
+                spec::format_extra_hosts(/* gateway */ None, &settings.hosts)
             )
         };
         // A command on the bridge uses the agent's DNS server, as tasks do. It may not reach the node's own

@@ -259,7 +259,7 @@ impl ImageSource for NodeImages {
         let image: ImageName =
             name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
         // `None` means the stored credentials.
-        let resolved = self.images.registry().resolve_digest(&image, None).await;
+        let resolved = self.images.registry().resolve_digest(&image, /* credentials */ None).await;
         resolved.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
     }
 

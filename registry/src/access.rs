@@ -188,7 +188,7 @@ impl Access {
     ) -> Result<Sender, LoginError> {
         let identity = &certificate.identity;
         if identity.role == Role::User {
-            return self.check_user(&describe_holder(certificate), needed, None).await;
+            return self.check_user(&describe_holder(certificate), needed, /* scopes */ None).await;
         }
         // `find` returns `None` for a member that no longer belongs to the cluster.
         let reason = if identity.role == Role::Admin { REVOKED } else { REMOVED_MEMBER };
@@ -213,7 +213,7 @@ impl Access {
         // The holder of an admin's certificate has no account to ask about. It has all rights, unless the
         // certificate was revoked.
         let rights = if user.has_admin_certificate {
-            self.members.find(Role::Admin, &user.id, None).await.ok_or(reject(REVOKED))?;
+            self.members.find(Role::Admin, &user.id, /* wanted */ None).await.ok_or(reject(REVOKED))?;
             Arc::new(RegistryRights { name: user.id.clone(), is_admin: true, ..RegistryRights::default() })
         } else {
             self.users
@@ -254,7 +254,7 @@ impl Access {
             None if self.anonymous == AnonymousAccess::None => {
                 return Err(self.explain_missing_login(certificate).await);
             }
-            None => Claims::new(None, Scope::parse_list(scopes), SystemTime::now()),
+            None => Claims::new(/* account */ None, Scope::parse_list(scopes), SystemTime::now()),
         };
         Ok(self.tokens.issue(&claims).await?)
     }
@@ -262,8 +262,10 @@ impl Access {
     /// Checks credentials, and returns the claims of a token for their holder.
     async fn log_in(&self, credentials: &Credentials, scopes: &str) -> Result<Claims, LoginError> {
         if let Some(user) = self.find_cluster_user(&credentials.password).await? {
-            self.check_user(&user, Permission::LogIn, None).await?;
-            return Ok(Claims::new(None, Scope::parse_list(scopes), SystemTime::now()).with_user(user));
+            self.check_user(&user, Permission::LogIn, /* scopes */ None).await?;
+            return Ok(
+                Claims::new(/* account */ None, Scope::parse_list(scopes), SystemTime::now()).with_user(user)
+            );
         }
         let (name, account) = self.find_account(credentials).await?;
         let account = TokenAccount { name, password: password_id(&account) };
@@ -326,7 +328,7 @@ impl Access {
         needed: Permission<'_>,
     ) -> Result<Sender, LoginError> {
         if let Some(user) = self.find_cluster_user(&credentials.password).await? {
-            return self.check_user(&user, needed, None).await;
+            return self.check_user(&user, needed, /* scopes */ None).await;
         }
         let (name, account) = self.find_account(credentials).await?;
         Ok(Sender::Account { name, grants: account.grants.clone(), scopes: None })

@@ -322,7 +322,7 @@ impl Api {
         let decision =
             self.decide(sender, Permission::Use(Action::Pull, repository), is_cache_request).await?;
         Ok(decision == Decision::Allowed
-            && self.check_private_images(sender, repository, None, parts).await.is_ok())
+            && self.check_private_images(sender, repository, /* content */ None, parts).await.is_ok())
     }
 
     /// Executes a request whose sender has the permission for it.

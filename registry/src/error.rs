@@ -121,7 +121,7 @@ impl ApiError {
             |detail: Option<Value>| json!({"code": self.code, "message": self.message, "detail": detail});
         // The body has one error for each detail, such as a missing blob, and at least one.
         let errors: Vec<_> = if self.details.is_empty() {
-            vec![entry(None)]
+            vec![entry(/* detail */ None)]
         } else {
             self.details.iter().map(|detail| entry(Some(detail.clone()))).collect()
         };

@@ -165,9 +165,9 @@ impl NameIndex {
         client
             .stack
             .and_then(|stack| find(Some(stack)))
-            .or_else(|| find(None))
+            .or_else(|| find(/* stack */ None))
             .or_else(|| client.stack.and_then(|stack| find_in_named_network(Some(stack))))
-            .or_else(|| find_in_named_network(None))
+            .or_else(|| find_in_named_network(/* stack */ None))
     }
 
     /// Returns the name of the service or task with this address in one of the networks, if there is one.

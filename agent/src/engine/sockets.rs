@@ -59,7 +59,7 @@ impl Sockets {
             Some((path, listener))
         });
         // Only containers use the other socket, so no group of the node gets access to it.
-        Sockets { node, cluster: open(CLUSTER_FD_NAME, &cluster_socket(run_dir), None) }
+        Sockets { node, cluster: open(CLUSTER_FD_NAME, &cluster_socket(run_dir), /* group */ None) }
     }
 }
 

@@ -100,10 +100,12 @@ async fn copy(builder: Option<&Builder>, CopyImage { name, target }: CopyImage) 
         reply: Some(Reply::Error(message)),
         ..NodeImagesReply::default()
     };
-    let Some(builder) = builder else { return fail("this node has no image store".to_owned(), false) };
+    let Some(builder) = builder else {
+        return fail("this node has no image store".to_owned(), /* missing */ false);
+    };
     let (source, destination) = match (name.parse::<ImageName>(), target.parse::<ImageName>()) {
         (Ok(source), Ok(destination)) => (source, destination),
-        (Err(error), _) | (_, Err(error)) => return fail(error.to_string(), false),
+        (Err(error), _) | (_, Err(error)) => return fail(error.to_string(), /* missing */ false),
     };
     match Box::pin(builder.images().refill(&source, &destination)).await {
         Ok(()) => NodeImagesReply { reply: Some(Reply::Copied(target)), ..NodeImagesReply::default() },

@@ -224,7 +224,7 @@ impl<'a> SharedImages<'a> {
     /// Copies an image within the registry. This transfers no layers, so there is no progress to report.
     async fn copy(&self, from: &ImageName, to: &ImageName) -> ImageResult {
         let credentials = self.credentials().await;
-        self.transfer(from, to, credentials.as_ref(), None).await.map(drop)
+        self.transfer(from, to, credentials.as_ref(), /* progress */ None).await.map(drop)
     }
 
     /// Copies an image of the registry to any registry. `credentials` are for the destination. Returns the
@@ -279,7 +279,7 @@ impl<'a> SharedImages<'a> {
                 && tags.contains(&&tag)
             {
                 let removed_names = take_names_if(&mut names, &image.manifest, |name| *name == tag);
-                self.delete(removed_names, None, &mut removed).await?;
+                self.delete(removed_names, /* image */ None, &mut removed).await?;
             } else {
                 let removed_names = take_names_if(&mut names, &image.manifest, |_| true);
                 self.delete(removed_names, Some(&image), &mut removed).await?;

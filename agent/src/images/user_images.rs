@@ -62,7 +62,7 @@ impl<'a> UserImages<'a> {
     pub(crate) async fn find(&self, text: &str) -> ImageResult<ImageDetails> {
         match &self.shared {
             Some(shared) => shared.find(text).await,
-            None => describe_local(self.images, &self.images.find_local(text)?, true).await,
+            None => describe_local(self.images, &self.images.find_local(text)?, /* with_config */ true).await,
         }
     }
 
@@ -73,7 +73,7 @@ impl<'a> UserImages<'a> {
         }
         let mut all = Vec::new();
         for image in self.images.local_images() {
-            all.push(describe_local(self.images, &image, false).await?);
+            all.push(describe_local(self.images, &image, /* with_config */ false).await?);
         }
         Ok(all)
     }

@@ -121,7 +121,7 @@ impl<'a> Layers<'a> {
         if is_stored_on_node && let Some(layer) = &layer {
             // Containers of this node can use the image only if all its layers are unpacked. The new layer is
             // on this node, so no registry is given to download it from.
-            let unpacked = self.images.ensure_layer(layer, &base.chain_ids, None, &pins).await;
+            let unpacked = self.images.ensure_layer(layer, &base.chain_ids, /* from */ None, &pins).await;
             unpacked.map_err(|error| failed(self.task_handle, error))?;
         }
         let config = self.create_config(&base, settings, &request, layer.as_ref())?;

@@ -186,7 +186,7 @@ impl Supervisor {
         drop(tokio::spawn(supervise(Arc::downgrade(self), child)));
         let mut connection = Connection::open(&socket).await.with_context(failed)?;
         // With its first data, the process starts to answer queries and tells all previous processes to exit.
-        send_data(&mut connection, data, None).await.with_context(failed)?;
+        send_data(&mut connection, data, /* last_sent */ None).await.with_context(failed)?;
         fs::rename(&socket, directory.join(SOCKET)).with_context(failed)?;
         // An earlier agent may have stopped while it started a process, whose socket is then still here. Such
         // processes were told to exit, too, so their sockets are deleted.

@@ -275,7 +275,7 @@ impl<'a> Comparison<'a> {
             // Without the main tunnel, the node's addresses are on the bridge.
             None => {
                 if let Some(bridge) = bridge {
-                    self.entries.extend(list_network_entries(&main_tunnel, bridge, None));
+                    self.entries.extend(list_network_entries(&main_tunnel, bridge, /* tunnel */ None));
                 }
             }
         }

@@ -271,7 +271,7 @@ impl Table {
 
 /// Runs an `nft` script in one transaction and returns its output.
 pub(super) async fn run_nft(script: &str) -> Result<String, NetworkError> {
-    run_nft_in(None, script).await
+    run_nft_in(/* namespace */ None, script).await
 }
 
 /// Like [`run_nft`], in another network namespace if one is given.

@@ -67,7 +67,7 @@ pub(super) fn list_targets(view: &ClusterView, link_mtu: u32) -> BTreeMap<Path, 
                 endpoint: peer.way.has_fixed_endpoint().then(|| SocketAddr::new(peer.address, port)),
                 link_mtu,
                 // `false` leaves out IPv6's minimum MTU, which may be more than fits through the link.
-                max_size: calculate_network_mtu(link_mtu, path.encrypted, false),
+                max_size: calculate_network_mtu(link_mtu, path.encrypted, /* ipv6 */ false),
                 fault: view.path_faults.get(&path).copied(),
             });
         }

@@ -200,11 +200,15 @@ impl<B: PortBinder> PortAllocator<B> {
         for port @ (protocol, number) in ports {
             // If a task of this node still has the port as a host port, the listening socket is this agent's
             // own, and does not make the port taken.
-            let is_host_port = self.find_conflicting_task(None, protocol, number).is_some();
+            let is_host_port = self.find_conflicting_task(/* host_ip */ None, protocol, number).is_some();
             let has_foreign_listener = listening.contains(&port) && !is_host_port;
             // A port stays taken for a grace period after its listener has gone.
             let is_taken = self.taken.observe(port, has_foreign_listener, now);
-            let binding = if is_taken { None } else { self.binder.bind_port(None, protocol, number).ok() };
+            let binding = if is_taken {
+                None
+            } else {
+                self.binder.bind_port(/* host_ip */ None, protocol, number).ok()
+            };
             self.ingress_ports.insert(port, binding);
         }
     }

@@ -107,7 +107,7 @@ impl ByteOrder {
             "table inet {table} {{ map probe {{ typeof numgen inc mod 1 : ip daddr; }}; }}\n\
              add element inet {table} probe {{ 1 : 0.0.0.0 }}\n"
         );
-        (command, Key::new("probe", false, &[Field::Number(1)]))
+        (command, Key::new("probe", /* ipv6 */ false, &[Field::Number(1)]))
     }
 }
 

@@ -151,7 +151,7 @@ fn remove_run_dir(run_dir: &Path) -> Result<()> {
     // Tasks have mounts of their volumes there. They are left if the identity or the data directory was
     // deleted by hand.
     unmount_all(run_dir).with_context(|| format!("cannot unmount volumes in {}", run_dir.display()))?;
-    remove_dir(run_dir, None)
+    remove_dir(run_dir, /* kept */ None)
 }
 
 /// Removes the content of the data directory. Volumes with data stay, unless `delete_volumes` is set.
@@ -160,13 +160,13 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     // The content of mounted volumes does not belong to the agent, and must not be deleted.
     unmount_all(&volumes).with_context(|| format!("cannot unmount volumes in {}", volumes.display()))?;
     if delete_volumes {
-        return remove_dir(data_dir, None);
+        return remove_dir(data_dir, /* kept */ None);
     }
     // The volumes are checked again, because containers may have written data since the user was asked.
     let kept =
         list_volumes_with_data(&volumes).with_context(|| format!("cannot read {}", volumes.display()))?;
     if kept.is_empty() {
-        return remove_dir(data_dir, None);
+        return remove_dir(data_dir, /* kept */ None);
     }
     let mut kept_directories = kept.clone();
     // A volume that is replicated to a standby node has its data in a shared directory, not in its own.

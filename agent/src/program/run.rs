@@ -266,7 +266,7 @@ fn describe_machine(
     }
     let Some(address) = NodeAddress::find(settings.advertise_address, controllers, &local.data_dir) else {
         return MachineDescription {
-            description: describe(None),
+            description: describe(/* address */ None),
             tunnel_address: None,
             tracked_address: None,
         };
@@ -309,7 +309,7 @@ async fn print_network_plan(settings: &Settings) -> Result<()> {
     // A rootless agent cannot print its plan, so there are no namespaces.
     let script = router::create_network_script(node::build_router_options(
         settings,
-        None,
+        /* namespaces */ None,
         &settings.run_dir,
         node,
         address.and_then(find_inner_address),

@@ -271,7 +271,9 @@ async fn serve(listener: UnixListener, socket_opener: Option<HostSocketOpener>) 
         let opener = socket_opener.as_ref();
         let response = match request {
             Request::ListForwards => Response::Forwards(forwards.keys().copied().collect()),
-            Request::AddForward(forward) => add_forward(&mut forwards, opener, forward, None).await,
+            Request::AddForward(forward) => {
+                add_forward(&mut forwards, opener, forward, /* limit */ None).await
+            }
             Request::AddLimitedForward(forward, ranges) => {
                 add_forward(&mut forwards, opener, forward, Some(ranges)).await
             }

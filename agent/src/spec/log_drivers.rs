@@ -46,7 +46,7 @@ impl<'a> DriverOptions<'a> {
     }
 
     fn parse_flag(&self, key: &str) -> Result<bool> {
-        self.parse(key, false, |text| match text.to_ascii_lowercase().as_str() {
+        self.parse(key, /* default */ false, |text| match text.to_ascii_lowercase().as_str() {
             "true" | "t" | "1" => Some(true),
             "false" | "f" | "0" => Some(false),
             _ => None,
@@ -143,8 +143,10 @@ impl<'a> DriverOptions<'a> {
             self.find("gelf-address").context("the log driver gelf needs gelf-address: udp://HOST:PORT")?;
         // GELF has no default port.
         let address = match text.split_once("://") {
-            Some((protocol @ ("udp" | "tcp"), host_and_port)) => add_default_port(host_and_port, None)
-                .map(|host_and_port| format!("{protocol}://{host_and_port}")),
+            Some((protocol @ ("udp" | "tcp"), host_and_port)) => {
+                add_default_port(host_and_port, /* default */ None)
+                    .map(|host_and_port| format!("{protocol}://{host_and_port}"))
+            }
             _ => None,
         };
         let address = address.with_context(|| {
@@ -195,7 +197,11 @@ impl<'a> DriverOptions<'a> {
             labels.into_iter().map(|(name, value)| (name.chars().map(replace_invalid).collect(), value));
         // The tenant is optional, so the parsed value is itself an `Option`. It is sent in an HTTP header.
         let tenant =
-            self.parse("loki-tenant-id", None, |text| is_header_text(text).then(|| Some(text.to_owned())))?;
+            self.parse(
+                "loki-tenant-id",
+                /* default */ None,
+                |text| is_header_text(text).then(|| Some(text.to_owned())),
+            )?;
         Ok(LokiOptions {
             address: url.address,
             host: url.host,

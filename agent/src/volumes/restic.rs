@@ -87,13 +87,13 @@ impl Restic {
         }
         // `unlock` also tests whether the repository exists. It removes only stale locks, which would prevent
         // the deletion of old backups.
-        match restic.launcher.run(&["unlock"], None).await {
+        match restic.launcher.run(&["unlock"], /* directory */ None).await {
             Ok(_) => {}
             // Run `init` only if the repository is certainly missing: before restic 0.17, it overwrites the
             // key of a repository in S3 that it cannot read.
             Err(error) if !error.is_missing() => return Err(error.into()),
             Err(_) if request.create => {
-                restic.launcher.run(&["init"], None).await?;
+                restic.launcher.run(&["init"], /* directory */ None).await?;
             }
             Err(_) => {
                 let command = match request.recreate_command.as_str() {
@@ -127,7 +127,7 @@ impl Restic {
             }
             tokio::time::sleep(delays.next().unwrap_or(MAX_LOCK_DELAY)).await;
             // Removes the other program's lock if it has become stale.
-            self.launcher.run(&["unlock"], None).await?;
+            self.launcher.run(&["unlock"], /* directory */ None).await?;
         }
     }
 
@@ -166,7 +166,7 @@ impl Restic {
             Err(ResticError { code: Some(INCOMPLETE), output, message }) => {
                 // Delete the incomplete backup, or a restore would take it for the latest good backup.
                 let Some(id) = find_backup_id(&output) else { bail!(message) };
-                match self.run_with_lock(&["forget", &id], None, SHORT_LOCK_WAIT).await {
+                match self.run_with_lock(&["forget", &id], /* directory */ None, SHORT_LOCK_WAIT).await {
                     Ok(_) => bail!(message),
                     Err(_) => bail!("{message}; the repository has the incomplete backup {id}"),
                 }
@@ -180,8 +180,8 @@ impl Restic {
     pub(crate) async fn remove(&self, ids: &[String]) -> Result<String> {
         let args: Vec<&str> =
             ["forget", "--quiet", "--"].into_iter().chain(ids.iter().map(String::as_str)).collect();
-        self.run_with_lock(&args, None, SHORT_LOCK_WAIT).await?;
-        let pruned = self.run_with_lock(&["prune", "--quiet"], None, SHORT_LOCK_WAIT).await;
+        self.run_with_lock(&args, /* directory */ None, SHORT_LOCK_WAIT).await?;
+        let pruned = self.run_with_lock(&["prune", "--quiet"], /* directory */ None, SHORT_LOCK_WAIT).await;
         match pruned {
             Ok(_) => Ok(String::new()),
             Err(error) => Ok(format!("their space is not free yet: {}", error.message)),
@@ -191,7 +191,7 @@ impl Restic {
     /// Checks the structure of the repository, and a random part of its data.
     pub(crate) async fn check(&self) -> Result<()> {
         let args = ["check", "--quiet", "--read-data-subset=2%"];
-        self.run_with_lock(&args, None, LOCK_WAIT).await?;
+        self.run_with_lock(&args, /* directory */ None, LOCK_WAIT).await?;
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl Restic {
         let mut tags = found.iter().flatten().flat_map(|snapshot| &snapshot.tags);
         let sparse_bytes: Option<u64> = tags.find_map(|tag| tag.strip_prefix(SPARSE_TAG)?.parse().ok());
         let skips_zeros = sparse_bytes.is_some() && {
-            let help = self.launcher.run(&["restore", "--help"], None).await?;
+            let help = self.launcher.run(&["restore", "--help"], /* directory */ None).await?;
             String::from_utf8_lossy(&help).contains("--sparse")
         };
         let needed_bytes = match sparse_bytes {
@@ -264,7 +264,7 @@ impl Restic {
     }
 
     async fn query<T: DeserializeOwned>(&self, args: &[&str]) -> Result<T> {
-        let output = self.launcher.run(args, None).await?;
+        let output = self.launcher.run(args, /* directory */ None).await?;
         // Some versions print their progress before the result.
         let last_line = output.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
         serde_json::from_slice(last_line).context("cannot read the output of restic")

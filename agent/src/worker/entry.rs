@@ -87,7 +87,11 @@ impl TaskEntry {
     /// Creates the entry of a task that is assigned to this node for the first time. `state` is set if it was
     /// rejected.
     pub(super) fn for_new_task(state: Option<TaskState>) -> Self {
-        let mut entry = TaskEntry::new(Assignment::default(), Observed { state, ..Observed::EMPTY }, None);
+        let mut entry = TaskEntry::new(
+            Assignment::default(),
+            Observed { state, ..Observed::EMPTY },
+            /* started */ None,
+        );
         if let Some(idle) = &mut entry.idle {
             idle.is_new = true;
         }

@@ -32,7 +32,11 @@ impl Worker {
             let address = attached.map(|attached| attached.address);
             spec::create_hosts_file(address, gateway, &hostname, spec.domainname.as_deref(), extra_hosts)
         } else {
-            format!("{}\n{}", read(&node_config.hosts_file), spec::format_extra_hosts(None, extra_hosts))
+            format!(
+                "{}\n{}",
+                read(&node_config.hosts_file),
+                spec::format_extra_hosts(/* gateway */ None, extra_hosts)
+            )
         };
         let node_resolv_conf = read(&node_config.resolv_conf);
         // Containers in networks use the agent's DNS server, and all others the name servers of the node.

@@ -551,7 +551,7 @@ impl Runner {
             self.wait_before_retry().await;
             return false;
         }
-        self.worker.release_directories(self.id, None).await;
+        self.worker.release_directories(self.id, /* task */ None).await;
         let mut tasks = self.worker.tasks.lock();
         if self.assignment.borrow().desired().is_some() {
             // The task was assigned again meanwhile.

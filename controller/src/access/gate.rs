@@ -116,7 +116,7 @@ impl<S: LocalServices> Service<http::Request<Body>> for Gate<S> {
                 Err(status) => {
                     let response = status.into_http();
                     // The metrics get no path here, because a refused caller can have sent any path.
-                    record_call(None, response.headers(), started.elapsed());
+                    record_call(/* path */ None, response.headers(), started.elapsed());
                     return Ok(response);
                 }
             };

@@ -71,8 +71,9 @@ impl Console {
             return Err(Status::unauthenticated("to log in, run: wharf console"));
         }
         let actor = identify_client(&self.core, caller).await;
-        let actor = actor
-            .map_err(|status| audit::record_refused_call(&self.core, caller, None, "Console", status))?;
+        let actor = actor.map_err(|status| {
+            audit::record_refused_call(&self.core, caller, /* actor */ None, "Console", status)
+        })?;
         let has_session = caller.browser_session().is_some();
         let caller = caller.clone();
         // Each gRPC call of the console names the browser's user in a header, so it gets only that user's

@@ -62,7 +62,7 @@ fn open_socket(path: &Path) -> Option<UnixListener> {
         tracing::warn!(socket = %path.display(), %error, "cannot serve the Docker Engine API on this socket");
     };
     // `None`: no group of users may use the socket besides its owner.
-    bind_socket(path, None).inspect_err(warn).ok()
+    bind_socket(path, /* group */ None).inspect_err(warn).ok()
 }
 
 /// Serves the listeners, and the connections to the port of gRPC that use HTTP/1.1, until the controller

@@ -161,7 +161,7 @@ impl Proposer {
         request: Option<RequestId>,
         command: Command,
     ) -> Result<Committed, WriteError> {
-        self.propose_audited(request, command, None).await
+        self.propose_audited(request, command, /* audit */ None).await
     }
 
     /// Proposes a command together with its entry for the audit log, which needs feature level 5.
@@ -191,7 +191,7 @@ impl Proposer {
     /// When this controller is no longer the leader, or the command is rejected.
     pub async fn propose_with_retry(&self, command: Command) -> Result<Committed, WriteError> {
         loop {
-            match self.propose(None, command.clone()).await {
+            match self.propose(/* request */ None, command.clone()).await {
                 Err(WriteError::Raft(ProposeError::Overloaded | ProposeError::NoSpace { .. })) => {
                     tokio::time::sleep(OVERLOAD_RETRY_DELAY).await;
                 }

@@ -90,7 +90,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
 /// moment to connect to a new leader. If no trusted node is ready, there is none to wait for, so any
 /// connected agent suffices.
 fn are_agents_ready(state: &State, sessions: &Sessions) -> bool {
-    let trusted_nodes = choose_nodes(state, None);
+    let trusted_nodes = choose_nodes(state, /* service */ None);
     if trusted_nodes.is_empty() {
         state.nodes().any(|node| sessions.is_responding(node.id))
     } else {
@@ -163,7 +163,7 @@ impl Job {
         // This fails if the user who deployed the service could not make this change now.
         let Ok(command) = create_update(&state, &self.service, &image) else { return Ok(()) };
         let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
-        core.proposer.propose_audited(None, command, Some(Box::new(entry))).await.map(drop)
+        core.proposer.propose_audited(/* request */ None, command, Some(Box::new(entry))).await.map(drop)
     }
 }
 

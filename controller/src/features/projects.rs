@@ -215,6 +215,6 @@ fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {
 /// has an effect.
 async fn store(call: &Call, command: Command) -> Result<(), Status> {
     call.check(&call.published.state(), &command)?;
-    call.proposer.propose(None, command).await?;
+    call.proposer.propose(/* request */ None, command).await?;
     Ok(())
 }

@@ -60,7 +60,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
         pause = pause.max(started.elapsed() * PAUSE_FACTOR);
         let Some(command) = command else { continue };
         let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
-        match core.proposer.propose_audited(None, command, Some(Box::new(entry))).await {
+        match core.proposer.propose_audited(/* request */ None, command, Some(Box::new(entry))).await {
             // A rejection means that the state has changed during the decision. The next decision sees that
             // change.
             Ok(_) | Err(WriteError::Rejected(_)) => {}

@@ -72,7 +72,8 @@ impl LeaderRegistries {
     pub(crate) async fn resolve(&self, core: &Core, image: &str, named_by: NamedBy) -> Option<String> {
         let resolve = async {
             let name = self.prepare(core, image, named_by)?;
-            anyhow::Ok(self.0.resolve_digest(&name, None).await?.to_string())
+            // Without explicit credentials, the client uses those that are stored for the registry.
+            anyhow::Ok(self.0.resolve_digest(&name, /* credentials */ None).await?.to_string())
         };
         let resolved = limit_time(RESOLVE_TIMEOUT, resolve).await;
         resolved.inspect_err(|error| tracing::debug!(image, "the leader has no digest: {error:#}")).ok()
@@ -201,13 +202,14 @@ pub(crate) async fn check_registry(core: &Core, sessions: &Sessions, host: &str)
     let name = format!("{host}/{PROBED_REPOSITORY}");
     let ask_from_leader = async {
         sessions.extension::<LeaderRegistries>().prepare(core, &name, NamedBy::Admin)?;
-        match sessions.extension::<LeaderRegistries>().0.check_credentials(host, None).await {
+        match sessions.extension::<LeaderRegistries>().0.check_credentials(host, /* credentials */ None).await
+        {
             Err(error) if !error.denies_image() => Err(anyhow::Error::from(error)),
             _ => Ok(()),
         }
     };
     let Err(own_error) = limit_time(CHECK_TIMEOUT, ask_from_leader).await else { return Ok(()) };
-    let trusted = choose_nodes(&core.published.state(), None);
+    let trusted = choose_nodes(&core.published.state(), /* service */ None);
     let Some(node) = trusted.into_iter().find(|node| sessions.is_responding(*node)) else {
         return Err(own_error);
     };

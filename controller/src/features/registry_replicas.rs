@@ -63,7 +63,10 @@ pub(crate) async fn handle_report(
         Decision::Change(roles) => {
             let expected = current.map(|roles| roles.version);
             core.proposer
-                .propose(None, Command::SetRegistryRoles { host, expected, roles: roles.clone() })
+                .propose(
+                    /* request */ None,
+                    Command::SetRegistryRoles { host, expected, roles: roles.clone() },
+                )
                 .await?;
             Ok(Some(roles))
         }

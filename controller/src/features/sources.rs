@@ -195,7 +195,7 @@ async fn propose(
         let entry = AuditEntry { stack: stack.clone(), detail, ..AuditEntry::new(action, stack) };
         Box::new(audit::attribute(entry, &source.author.name, Ipv4Addr::UNSPECIFIED.into()))
     });
-    core.proposer.propose_audited(None, change.into(), entry).await.map(drop)
+    core.proposer.propose_audited(/* request */ None, change.into(), entry).await.map(drop)
 }
 
 /// Tokio tasks of the loop. Dropping a handle aborts its task.

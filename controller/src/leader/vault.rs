@@ -169,7 +169,7 @@ fn list_other_controllers<'a>(core: &Core, state: &'a State) -> impl Iterator<It
 /// Requests the key with the id `wanted` from the other controllers, one after the other.
 async fn fetch_key(core: &Core, state: &State, wanted: &str) -> Option<VaultKey> {
     for other in list_other_controllers(core, state) {
-        match exchange_key(core, other, None).await {
+        match exchange_key(core, other, /* key_to_send */ None).await {
             Ok(Some(key)) if key.id() == wanted => return Some(key),
             Ok(_) => {}
             Err(error) => {

@@ -139,7 +139,7 @@ pub(crate) async fn commit_init_command(
         Ok(Err(_)) => return Err(WriteError::Raft(ProposeError::Stopped)).context(failed),
         Err(_) => bail!("the first controller did not become leader within {} s", ELECTION_TIMEOUT.as_secs()),
     }
-    match core.proposer.propose(None, command).await {
+    match core.proposer.propose(/* request */ None, command).await {
         // A conflict means that the command was committed before a crash.
         Ok(_) | Err(WriteError::Rejected(Rejection::Conflict(_))) => {}
         Err(error) => return Err(error).context(failed),
@@ -150,7 +150,7 @@ pub(crate) async fn commit_init_command(
         name: settings.name.clone(),
         address: settings.advertise.clone(),
     };
-    core.proposer.propose(None, set_address).await.context(failed)?;
+    core.proposer.propose(/* request */ None, set_address).await.context(failed)?;
     data_dir.init_command_file().remove()?;
     let id = core.published.state().cluster().map(|info| info.id.clone()).unwrap_or_default();
     tracing::info!(cluster = id, "created a cluster");

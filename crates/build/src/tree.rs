@@ -116,19 +116,19 @@ impl FileTree<'_> {
     /// Finds a file, and returns its resolved path. All symbolic links are followed, but cannot lead out of
     /// the tree.
     pub fn resolve(&self, path: &str) -> io::Result<Option<(String, FileNode)>> {
-        self.resolve_links(path, true)
+        self.resolve_links(path, /* follow_last */ true)
     }
 
     /// Like [`Self::resolve`], but if the path itself is a symbolic link, returns this link instead of its
     /// target.
     pub fn resolve_parents(&self, path: &str) -> io::Result<Option<(String, FileNode)>> {
-        self.resolve_links(path, false)
+        self.resolve_links(path, /* follow_last */ false)
     }
 
     /// Returns the path at which a new file with this path would be created: symbolic links are followed,
     /// also if their target does not exist.
     pub fn resolve_new(&self, path: &str) -> io::Result<String> {
-        Ok(self.follow_links(path, true, OnMissing::Accept)?.unwrap_or_default())
+        Ok(self.follow_links(path, /* follow_last */ true, OnMissing::Accept)?.unwrap_or_default())
     }
 
     fn resolve_links(&self, path: &str, follow_last: bool) -> io::Result<Option<(String, FileNode)>> {

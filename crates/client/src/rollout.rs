@@ -264,7 +264,7 @@ impl RolloutWatcher<'_> {
         let subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
         let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
         self.failed_services = incomplete.map(|service| service.name.clone()).collect();
-        self.create_error(self.add_task_reasons(&message), true)
+        self.create_error(self.add_task_reasons(&message), /* is_timeout */ true)
     }
 
     /// Fails if a service that must exist is gone, unless another service is being rolled back. A rollback
@@ -282,7 +282,10 @@ impl RolloutWatcher<'_> {
         if watched.any(|service| self.find_automatic_rollback(service).is_some()) {
             return Ok(());
         }
-        Err(self.create_error(format!("service {} was removed in the meantime", removed.name), false))
+        Err(self.create_error(
+            format!("service {} was removed in the meantime", removed.name),
+            /* is_timeout */ false,
+        ))
     }
 
     /// Stores a new or changed service or task, or forgets a removed task.
@@ -354,7 +357,7 @@ impl RolloutWatcher<'_> {
             self.failed_services.clear();
             return Ok(is_done && failures.is_empty());
         }
-        Err(self.create_error(self.add_task_reasons(&failures.join("\n")), false))
+        Err(self.create_error(self.add_task_reasons(&failures.join("\n")), /* is_timeout */ false))
     }
 
     /// Returns the states of the rollbacks that the cluster has begun since the change.

@@ -72,7 +72,11 @@ impl AuditEntry {
     /// Sets the stack of an entry that has none, because its object does not exist yet. The stack is derived
     /// from the new object's name and labels.
     pub(crate) fn or_labelled(self, name: &str, labels: &BTreeMap<String, String>) -> Self {
-        if self.stack.is_empty() { self.in_stack(find_owner(name, None, labels)) } else { self }
+        if self.stack.is_empty() {
+            self.in_stack(find_owner(name, /* stack */ None, labels))
+        } else {
+            self
+        }
     }
 
     /// Sets the detail.

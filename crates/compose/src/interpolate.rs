@@ -204,7 +204,7 @@ impl Interpolator<'_> {
             return Err(create_error(
                 self.at,
                 format!("variables are nested more than {MAX_NESTING} levels deep"),
-                None,
+                /* hint */ None,
             ));
         }
         let mut result = String::new();
@@ -221,7 +221,7 @@ impl Interpolator<'_> {
                     result.push_str(&value);
                     if result.len() > MAX_RESULT_BYTES {
                         let message = "the value is larger than 1 MiB after replacing variables";
-                        return Err(create_error(0, message, None));
+                        return Err(create_error(0, message, /* hint */ None));
                     }
                 }
                 c => {
@@ -314,7 +314,11 @@ impl Interpolator<'_> {
             ('+', Some(_)) => Ok(word),
             ('?', None) if is_used => {
                 let reason = if word.is_empty() { String::new() } else { format!(": {word}") };
-                Err(create_error(start, format!("the required variable {name:?} has no value{reason}"), None))
+                Err(create_error(
+                    start,
+                    format!("the required variable {name:?} has no value{reason}"),
+                    /* hint */ None,
+                ))
             }
             // `+` for a variable without a value, or `?` in an unused part.
             _ => Ok(String::new()),

@@ -77,7 +77,7 @@ fn merge_maps(base: Map, over: Map, kind: Kind) -> Map {
     match kind {
         Kind::Object(shape) => merge_objects(base, over, Some(shape)),
         Kind::Named(shape) => merge_named_objects(base, over, shape),
-        Kind::Value | Kind::Free | Kind::List(_) => merge_objects(base, over, None),
+        Kind::Value | Kind::Free | Kind::List(_) => merge_objects(base, over, /* shape */ None),
     }
 }
 

@@ -96,7 +96,7 @@ impl Report {
     }
 
     pub(crate) fn error(&mut self, pos: Pos, message: impl Into<String>) {
-        self.add_error(pos, &message.into(), None);
+        self.add_error(pos, &message.into(), /* hint */ None);
     }
 
     pub(crate) fn error_hint(&mut self, pos: Pos, message: impl Into<String>, hint: impl Into<String>) {
@@ -191,7 +191,7 @@ impl Report {
         } else if !self.overflowed {
             self.overflowed = true;
             let message = format!("more than {MAX_FINDINGS} errors: the others are not shown");
-            self.errors.push(Finding::new(Severity::Error, Pos::UNKNOWN, message, None));
+            self.errors.push(Finding::new(Severity::Error, Pos::UNKNOWN, message, /* hint */ None));
         }
     }
 
@@ -200,7 +200,12 @@ impl Report {
             0..MAX_FINDINGS => self.warnings.push(Finding::new(Severity::Warning, pos, message, hint)),
             MAX_FINDINGS => {
                 let message = format!("more than {MAX_FINDINGS} warnings: the others are not shown");
-                self.warnings.push(Finding::new(Severity::Warning, Pos::UNKNOWN, message, None));
+                self.warnings.push(Finding::new(
+                    Severity::Warning,
+                    Pos::UNKNOWN,
+                    message,
+                    /* hint */ None,
+                ));
             }
             _ => {}
         }

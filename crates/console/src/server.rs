@@ -63,7 +63,7 @@ pub fn answer(
 
 /// Returns the page for a request that cannot be answered.
 pub fn refuse_request(status: &Status) -> Response<Body> {
-    create_page(choose_status(status), layout::render_page(None, &View::from_error(status)))
+    create_page(choose_status(status), layout::render_page(/* visitor */ None, &View::from_error(status)))
 }
 
 /// Protects against cross-site request forgery. Browsers send their cookies and certificates with the

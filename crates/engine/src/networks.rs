@@ -355,7 +355,7 @@ async fn connect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     // The cluster has stored the aliases and the address. The container's node stores the other settings,
     // such as links.
     containers::change_endpoint(engine, &container, &network, Some(request.endpoint_config)).await?;
-    containers::wait_for_connection(engine, &container, &network.name, true).await;
+    containers::wait_for_connection(engine, &container, &network.name, /* is_connected */ true).await;
     Ok(reply::empty(StatusCode::OK))
 }
 
@@ -377,10 +377,10 @@ async fn disconnect(engine: &Arc<Engine>, text: &str, mut call: Call) -> Reply {
     };
     engine.api().disconnect_task(disconnect).await?;
     // The container has left the network already, so the request succeeds even if its settings there remain.
-    if let Err(error) = containers::change_endpoint(engine, &container, &network, None).await {
+    if let Err(error) = containers::change_endpoint(engine, &container, &network, /* endpoint */ None).await {
         tracing::debug!(%error, "cannot remove the settings of a container in a network that it has left");
     }
-    containers::wait_for_connection(engine, &container, &network.name, false).await;
+    containers::wait_for_connection(engine, &container, &network.name, /* is_connected */ false).await;
     Ok(reply::empty(StatusCode::OK))
 }
 

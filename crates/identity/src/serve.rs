@@ -75,7 +75,7 @@ impl Stream for TlsIncoming {
 /// does not delay others. Failed handshakes are logged and do not appear in the stream. Connections without a
 /// client certificate have the limits of a [`Listener`].
 pub fn tls_incoming(listener: TcpListener, config: Arc<ServerConfig>) -> TlsIncoming {
-    tls_incoming_of_member(listener, config, None)
+    tls_incoming_of_member(listener, config, /* cell */ None)
 }
 
 /// Accepts connections like [`tls_incoming`]. `cell` contains the credentials of a server that is a member of

@@ -42,7 +42,7 @@ pub(crate) fn store_layer(
     // The content is pinned before it becomes visible, because garbage collection may run at any time.
     pin([writer.digest(), chain_id]);
     // There is no expected digest or size to verify.
-    let (digest, size) = writer.commit(None, None)?;
+    let (digest, size) = writer.commit(/* expected */ None, /* size */ None)?;
     let blob = Descriptor::new(media_type::OCI_LAYER_GZIP, digest, size);
     Ok((CreatedLayer { blob, diff_id }, chain_id))
 }

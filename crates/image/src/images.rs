@@ -252,7 +252,7 @@ impl Images {
 
     /// Mounts a new root filesystem of `image` under `key`, or returns the existing one.
     pub async fn prepare(&self, key: &SnapshotKey, image: &ImageRecord) -> Result<Snapshot, ImagesError> {
-        self.prepare_in_user_namespace(key, image, None).await
+        self.prepare_in_user_namespace(key, image, /* user_namespace */ None).await
     }
 
     /// Like [`Images::prepare`], with file owners mapped to a user namespace.

@@ -281,7 +281,7 @@ fn parse_telegram(url: &Url, mut options: Options) -> Result<Hook> {
     let chats = chats.iter().map(parse_chat).collect::<Result<_>>()?;
     let address = Url::parse(&format!("https://api.telegram.org/bot{bot}:{secret}/sendMessage"))?;
     let mut hook = Hook::new(Format::Telegram { chats }, address);
-    hook.add_field("disable_notification", Some(!options.take_flag(&["notification"], true)?));
+    hook.add_field("disable_notification", Some(!options.take_flag(&["notification"], /* default */ true)?));
     options.finish(&["preview", "parsemode"])?;
     Ok(hook)
 }
@@ -301,7 +301,7 @@ fn parse_ntfy(url: &Url, mut options: Options) -> Result<Hook> {
         is_word(topic) && topic.len() <= 64,
         "write ntfy://HOST/TOPIC; a topic has letters, digits, - and _"
     );
-    let uses_http = options.take_flag(&["disabletls"], false)?;
+    let uses_http = options.take_flag(&["disabletls"], /* default */ false)?;
     let scheme = options.take(&["scheme"]).unwrap_or_else(|| "https".to_owned()).to_lowercase();
     ensure!(matches!(scheme.as_str(), "https" | "http"), "the option scheme must be https or http");
     let server = Some(&url[Position::BeforeHost..Position::AfterPort]).filter(|server| !server.is_empty());
@@ -327,7 +327,7 @@ fn parse_ntfy(url: &Url, mut options: Options) -> Result<Hook> {
         hook.add_field(name, options.take(&[name]));
     }
     for name in ["cache", "firebase"] {
-        if !options.take_flag(&[name], true)? {
+        if !options.take_flag(&[name], /* default */ true)? {
             hook.add_header(name, "no")?;
         }
     }
@@ -389,7 +389,8 @@ fn take_priority(options: &mut Options, allowed: RangeInclusive<i8>) -> Result<O
 
 fn parse_webhook(url: &Url, mut options: Options) -> Result<Hook> {
     ensure!(url.host_str().is_some_and(|host| !host.is_empty()), "write generic://HOST/PATH");
-    let uses_http = options.take_flag(&["disabletls"], false)? || url.scheme() == "generic+http";
+    let uses_http =
+        options.take_flag(&["disabletls"], /* default */ false)? || url.scheme() == "generic+http";
     let scheme = if uses_http { "http" } else { "https" };
     let address = Url::parse(&format!("{scheme}://{}", &url[Position::BeforeUsername..Position::AfterPath]))?;
     let method = options.take(&["method"]).unwrap_or_else(|| "POST".to_owned()).to_uppercase();

@@ -103,8 +103,8 @@ impl Mail {
 ///
 /// `encryption=none` does not turn STARTTLS off; only `usestarttls=no` does.
 fn take_encryption(options: &mut Options, port: u16, has_login: bool) -> Result<Encryption> {
-    let uses_starttls = options.take_flag(&["usestarttls", "starttls"], true)?;
-    let needs_tls = options.take_flag(&["requirestarttls"], false)? || has_login;
+    let uses_starttls = options.take_flag(&["usestarttls", "starttls"], /* default */ true)?;
+    let needs_tls = options.take_flag(&["requirestarttls"], /* default */ false)? || has_login;
     Ok(match options.take(&["encryption"]).unwrap_or_default().to_lowercase().as_str() {
         "implicittls" => Encryption::Implicit,
         "" | "auto" if port == TLS_PORT => Encryption::Implicit,

@@ -163,7 +163,7 @@ impl<C: HttpClient> Api<'_, C> {
     }
 
     async fn list_joined_rooms(&mut self) -> Result<Vec<String>, Failure> {
-        let answer = self.call("GET", &["joined_rooms"], None).await?;
+        let answer = self.call("GET", &["joined_rooms"], /* body */ None).await?;
         let rooms = answer["joined_rooms"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let rooms: Vec<String> = rooms.map(str::to_owned).collect();
         if rooms.is_empty() || rooms.len() > MAX_ROOMS {

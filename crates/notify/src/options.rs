@@ -41,7 +41,10 @@ impl Options {
     /// only change the appearance of shoutrrr's messages.
     pub(crate) fn finish(mut self, ignored: &[&str]) -> Result<()> {
         ensure!(
-            !self.take_flag(&["skiptlsverify", "disabletlsverification", "insecureskipverify"], false)?,
+            !self.take_flag(
+                &["skiptlsverify", "disabletlsverification", "insecureskipverify"],
+                /* default */ false
+            )?,
             "certificates are always checked; for an authority of your own, use --ca-file"
         );
         match self.0.iter().map(|(name, _)| name.as_str()).find(|name| !ignored.contains(name)) {
@@ -58,7 +61,7 @@ impl Options {
 /// Returns the HTTP URL of `path` on the host of `url`. It uses TLS unless the option `disabletls` is set.
 /// `usage` is the error message for an invalid host.
 pub(crate) fn locate_server(url: &Url, options: &mut Options, path: &str, usage: &str) -> Result<Url> {
-    let scheme = if options.take_flag(&["disabletls"], false)? { "http" } else { "https" };
+    let scheme = if options.take_flag(&["disabletls"], /* default */ false)? { "http" } else { "https" };
     let server = &url[Position::BeforeHost..Position::AfterPort];
     ensure!(!server.is_empty(), "{usage}");
     Url::parse(&format!("{scheme}://{server}{path}")).map_err(|_| anyhow!("{usage}"))

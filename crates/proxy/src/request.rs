@@ -122,7 +122,7 @@ async fn answer(
         return create_redirect(
             &head,
             &origin.format_url("https", routes.options.https_port, &head.uri),
-            true,
+            /* is_permanent */ true,
         );
     };
     record.route = Some(route.clone());
@@ -204,14 +204,14 @@ fn find_route_of_path<'a>(
     // are tried first, and the routes for HTTP after them.
     let mut route = None;
     if origin.is_https {
-        route = routes.find(&subject, true);
+        route = routes.find(&subject, /* is_https */ true);
     }
     if route.is_none() && client.slot.entrance == Entrance::Http {
-        route = routes.find(&subject, false);
+        route = routes.find(&subject, /* is_https */ false);
     }
     match route {
         Some(route) => Ok(Some(route)),
-        None if !origin.is_https && routes.find(&subject, true).is_some() => Ok(None),
+        None if !origin.is_https && routes.find(&subject, /* is_https */ true).is_some() => Ok(None),
         None => Err(Refusal::new(StatusCode::NOT_FOUND, "no route matches; see: wharf get routes")),
     }
 }

@@ -267,7 +267,7 @@ fn read_traefik_labels(mut labels: Options<'_>, declarations: &mut Declarations)
     declarations.network = swarm.or(docker).map(str::to_owned);
     // Traefik needs these labels to avoid failed requests during updates, but Wharf's proxy does not.
     labels.ignore(&["traefik.docker.lbswarm", "traefik.swarm.lbswarm"]);
-    labels.ignore_flag("traefik.docker.allownonrunning", false);
+    labels.ignore_flag("traefik.docker.allownonrunning", /* fixed */ false);
     let problems = &mut declarations.problems;
     let backends = labels.take_groups("traefik.http.services.");
     let backend_label = backends.values().next().map(|options| options.any_label);

@@ -288,7 +288,7 @@ impl ContainerRuntime for Shims {
 
     async fn create(&self, request: CreateRequest) -> Result<Started, CreateError> {
         let permit = self.inner.create_permits.acquire().await;
-        let result = self.run_blocking(move |inner| inner.create(&request, None)).await;
+        let result = self.run_blocking(move |inner| inner.create(&request, /* restore */ None)).await;
         drop(permit);
         result
     }

@@ -128,7 +128,7 @@ async fn check_credentials(
     credentials: &Credentials,
 ) -> Result<()> {
     // Leave out the user's client certificate. With it, the cluster's own registry would accept any password.
-    let options = RegistryOptions { identity: None, ..registry_options(Some(client), None) };
+    let options = RegistryOptions { identity: None, ..registry_options(Some(client), /* plain_http */ None) };
     let registry_client = RegistryClient::new(options);
     registry_client.update_settings(registries.settings());
     let cause = match timeout(CHECK_TIMEOUT, registry_client.check_credentials(registry, Some(credentials)))

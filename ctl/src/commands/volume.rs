@@ -200,5 +200,5 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
         return print_line("there are no unused volumes");
     }
     confirm(&format!("Delete the data of {}?", unused.join(", ")), yes).await?;
-    remove_all(client, &unused, false, None).await
+    remove_all(client, &unused, /* force */ false, /* node */ None).await
 }

@@ -37,7 +37,7 @@ impl JobTokens {
     /// # Errors
     /// If no provider fits, or the token cannot be fetched.
     pub async fn fetch(&self, client: &LoginClient, name: Option<&str>) -> Result<IdentityToken> {
-        let providers = find_providers(client, true, name).await?;
+        let providers = find_providers(client, /* for_jobs */ true, name).await?;
         // Issuer and audience of the last token, for the error message.
         let mut offered = String::new();
         for provider in &providers {

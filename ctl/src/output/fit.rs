@@ -49,7 +49,9 @@ pub fn find_terminal_width() -> Option<usize> {
 /// its columns.
 pub fn fit_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> super::Table {
     let mut grid = Grid { headers, rows };
-    let Some(width) = find_terminal_width() else { return grid.into_table(None) };
+    let Some(width) = find_terminal_width() else {
+        return grid.into_table(/* wrapped_width */ None);
+    };
     grid.fit(width);
     grid.into_wrapped_table(width)
 }
@@ -76,7 +78,7 @@ impl Grid {
         }
         self.headers.pop();
         let notes = self.rows.iter_mut().filter_map(Vec::pop).collect();
-        let mut table = self.into_table(None);
+        let mut table = self.into_table(/* wrapped_width */ None);
         table.set_notes(notes);
         table
     }

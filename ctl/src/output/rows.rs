@@ -23,7 +23,8 @@ pub fn object_table(objects: &[Object], wide: bool) -> Table {
 
 /// Returns the table of some rows with all its columns.
 pub(super) fn row_table(rows: impl IntoIterator<Item = Row>, wide: bool) -> Table {
-    create_grid(rows, wide).map_or_else(Table::without_headers, |grid| grid.into_table(None))
+    create_grid(rows, wide)
+        .map_or_else(Table::without_headers, |grid| grid.into_table(/* wrapped_width */ None))
 }
 
 /// Returns the table of some rows, which fits into the terminal. A wide table keeps all its columns.
@@ -58,7 +59,7 @@ fn build_table(objects: &[Object], wide: bool, width: Option<usize>) -> Table {
         }
         None => {}
     }
-    grid.into_table(None)
+    grid.into_table(/* wrapped_width */ None)
 }
 
 /// Returns the texts of the rows with the headings of the first row, or `None` if there is no row.

@@ -86,7 +86,8 @@ impl ImageCache {
         };
         let limit = if was_public { RECHECK_TIMEOUT } else { CHECK_TIMEOUT };
         // `None` sends the request without a login.
-        let anonymous_request = self.upstreams.client().resolve_without_mirrors(image, None);
+        let anonymous_request =
+            self.upstreams.client().resolve_without_mirrors(image, /* credentials */ None);
         let is_public = match tokio::time::timeout(limit, anonymous_request).await {
             Ok(Ok(_)) => true,
             // A missing tag says nothing about the repository, so the record stays as it is.
@@ -97,7 +98,7 @@ impl ImageCache {
         if is_public {
             records::set_public(&self.storage, repository, Some(now)).await?;
         } else if was_public {
-            records::set_public(&self.storage, repository, None).await?;
+            records::set_public(&self.storage, repository, /* checked */ None).await?;
         }
         Ok(is_public)
     }

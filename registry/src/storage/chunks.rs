@@ -121,8 +121,11 @@ impl Storage {
     /// Returns the chunks of an upload in any state. The last record determines the state and the size. An
     /// unknown upload looks like an open one without chunks.
     pub(super) async fn find_chunks(&self, id: UploadId) -> Result<Upload, StorageError> {
-        let names =
-            self.objects.list_names(&layout::upload(id), None, MAX_CHUNKS + OTHER_OBJECTS).await?.names;
+        let names = self
+            .objects
+            .list_names(&layout::upload(id), /* after */ None, MAX_CHUNKS + OTHER_OBJECTS)
+            .await?
+            .names;
         // Only records have numbers as names. They are in numerical order, because they have leading zeros.
         let mut offsets: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
         let Some(&last_offset) = offsets.last() else {

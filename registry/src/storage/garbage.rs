@@ -167,7 +167,7 @@ impl Storage {
         let upgraded = self.objects.head(&layout::upgrade_mark()).await?;
         let upgraded = upgraded.map(|mark| mark.last_modified.into());
         let mut ignored = HashSet::new();
-        let mut walk = RepoWalk::new(None);
+        let mut walk = RepoWalk::new(/* after */ None);
         while let Some(repo) = walk.next(self).await? {
             let policy = Policy {
                 now,

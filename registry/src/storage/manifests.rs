@@ -255,7 +255,7 @@ impl Storage {
     ) -> Result<Digest, StorageError> {
         let digest = match reference {
             Reference::Tag(tag) => {
-                self.check_mutable(repo, tag, None).await?;
+                self.check_mutable(repo, tag, /* target */ None).await?;
                 let digest = self.resolve(repo, reference).await?;
                 // The image may still be pulled, so its grace period begins now.
                 self.record_use(repo, &digest).await;
@@ -267,7 +267,7 @@ impl Storage {
         let stored = self.manifest(repo, reference).await?;
         let tags = self.find_tags_of(repo, digest).await?;
         for tag in &tags {
-            self.check_mutable(repo, tag, None).await?;
+            self.check_mutable(repo, tag, /* target */ None).await?;
         }
         // Tags are deleted first, so that a crash leaves no tag without a manifest.
         self.objects.delete_all(tags.iter().map(|tag| layout::tag(repo, tag)).collect()).await?;
@@ -284,7 +284,7 @@ impl Storage {
 
     /// Returns the tags that refer to a manifest.
     async fn find_tags_of(&self, repo: &RepoName, digest: &Digest) -> Result<Vec<Tag>, StorageError> {
-        let names = self.objects.list_names(&layout::tags(repo), None, usize::MAX).await?.names;
+        let names = self.objects.list_names(&layout::tags(repo), /* after */ None, usize::MAX).await?.names;
         let tags = futures::stream::iter(names).map(|name| async move {
             let Ok(tag) = name.parse::<Tag>() else { return Ok(None) };
             let is_wanted = self.find_tag(repo, &tag).await?.is_some_and(|target| target == *digest);

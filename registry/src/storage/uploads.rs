@@ -91,7 +91,7 @@ impl Storage {
         // upload need not be closed.
         if upload.size == 0 && received.interruption.is_none() {
             self.check_digest(id, &received, digest).await?;
-            self.publish_new(repo, &received.content, None, digest).await?;
+            self.publish_new(repo, &received.content, /* end_of_upload */ None, digest).await?;
             return self.delete_upload_records(id).await;
         }
         self.append_received(repo, id, &upload, received).await?;
@@ -337,7 +337,10 @@ impl Storage {
         });
         let length = ExpectedLength { declared: Some(upload.size), max: upload.size };
         // Without a previous size, `receive` writes new content instead of appending.
-        if let Some(joined) = self.receive(id, None, chunks.try_flatten().boxed(), length, algorithm).await? {
+        if let Some(joined) = self
+            .receive(id, /* previous_size */ None, chunks.try_flatten().boxed(), length, algorithm)
+            .await?
+        {
             return Ok(joined);
         }
         // There was no data: the blob is empty.

@@ -133,7 +133,8 @@ impl Nftables {
             Change::SetRules(chain, selections) => {
                 // The chain's rules are replaced by one load-balancing rule for each selection, and a final
                 // rule that drops the packets that none of them has taken.
-                let drop_rule = vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, None))];
+                let drop_rule =
+                    vec![encode_immediate(VERDICT_REGISTER, encode_verdict(libc::NF_DROP, /* chain */ None))];
                 let rules =
                     selections.iter().map(|selection| encode_selection(chain, *selection)).chain([drop_rule]);
                 let rules = rules.map(|rule| {

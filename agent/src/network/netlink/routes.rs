@@ -119,7 +119,7 @@ pub(super) fn link_route(to: Cidr, link_index: u32) -> RouteMessage {
 
 /// Builds a message that selects the route to addresses on any link, for its deletion.
 pub(super) fn build_route_on_any_link(to: Cidr) -> RouteMessage {
-    let mut route = build_route(to, None);
+    let mut route = build_route(to, /* link_index */ None);
     route.header.scope = RouteScope::Link;
     route
 }

@@ -205,11 +205,16 @@ impl Needs<'_> {
         let Inputs { subnet, view, .. } = self.inputs;
         for subnet in view.networks.values().map(|network| network.subnet).chain([*subnet]) {
             let range = Cidr::of_subnet(subnet, subnet.network_address().into());
-            self.add_element("container_subnets", false, &[Field::Range(range)], Value::Member);
+            self.add_element(
+                "container_subnets",
+                /* ipv6 */ false,
+                &[Field::Range(range)],
+                Value::Member,
+            );
         }
         // Containers that are in no network of the cluster reach each other, and have no IPv6 addresses.
         let range = Field::Range(Cidr::of_subnet(*subnet, subnet.network_address().into()));
-        self.add_element("connected_subnets", false, &[range, range], Value::Member);
+        self.add_element("connected_subnets", /* ipv6 */ false, &[range, range], Value::Member);
         for network in view.networks.values() {
             for node_address in dual_stack_addresses(network.node_subnet.network_address(), network.ipv6) {
                 let ipv6 = node_address.is_ipv6();
@@ -238,7 +243,7 @@ impl Needs<'_> {
         // Unencrypted tunnel packets are accepted only from peers with a plain path, because anybody could
         // send them with the address of a node in another site. Packets between nodes use IPv4 only.
         if peer.address.is_ipv4() && peer.way == PeerPath::Plain {
-            self.add_element("peers", false, &[Field::Address(peer.address)], Value::Member);
+            self.add_element("peers", /* ipv6 */ false, &[Field::Address(peer.address)], Value::Member);
         }
         if network.name != INGRESS_NETWORK {
             return;
@@ -251,8 +256,8 @@ impl Needs<'_> {
         // The peer's number, which is in the upper bits of the mark, is also its conntrack zone. The zone
         // keeps apart connections that a client opens through different nodes from the same source port.
         let zone = (mark >> ORIGIN_MASK.trailing_zeros()) as u16;
-        self.add_element("origin_marks", false, &key, Value::Data(vec![Field::Number(mark)]));
-        self.add_element("origin_zones", false, &key, Value::Data(vec![Field::Zone(zone)]));
+        self.add_element("origin_marks", /* ipv6 */ false, &key, Value::Data(vec![Field::Number(mark)]));
+        self.add_element("origin_zones", /* ipv6 */ false, &key, Value::Data(vec![Field::Zone(zone)]));
     }
 
     /// Adds each pair of an address of a peer and the addresses of its tasks. The peer itself may connect to
@@ -288,7 +293,12 @@ impl Needs<'_> {
         if self.inputs.view.find_network(INGRESS_NETWORK).is_some() {
             for (published, protocol, _) in self.inputs.list_published_ports(service) {
                 if protocol == Protocol::Tcp {
-                    self.add_element("idle_ports", false, &[Field::Port(published)], Value::Member);
+                    self.add_element(
+                        "idle_ports",
+                        /* ipv6 */ false,
+                        &[Field::Port(published)],
+                        Value::Member,
+                    );
                 }
             }
         }
@@ -351,7 +361,12 @@ impl Needs<'_> {
                     // The port now has a task, so it is not idle. A canary alone gets no connections, and
                     // does not count.
                     if task.canary.is_none() {
-                        self.add_element("idle_ports", false, &[Field::Port(published)], Value::Absent);
+                        self.add_element(
+                            "idle_ports",
+                            /* ipv6 */ false,
+                            &[Field::Port(published)],
+                            Value::Absent,
+                        );
                     }
                 }
             }
@@ -373,7 +388,7 @@ impl Needs<'_> {
                     None => self.add_element("published", address.is_ipv6(), &[protocol, published], target),
                     Some(host_ip) if address.is_ipv4() => {
                         let key = [Field::Address(host_ip.into()), protocol, published];
-                        self.add_element("published_on", false, &key, target);
+                        self.add_element("published_on", /* ipv6 */ false, &key, target);
                     }
                     // A port on a single address of the node is an IPv4 port.
                     Some(_) => {}

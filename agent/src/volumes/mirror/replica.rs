@@ -177,7 +177,7 @@ impl Replica {
         let opened = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
             Some(opened) => opened,
             None => {
-                let handle = FileHandle::open_local(&self.locate(path)?.path, false)?;
+                let handle = FileHandle::open_local(&self.locate(path)?.path, /* follow */ false)?;
                 if !handle.metadata().is_file() {
                     return Err(io::Error::other("it is not a regular file"));
                 }
@@ -212,7 +212,7 @@ impl Replica {
         let location = self.locate(path)?;
         // The owner is set first, because changing it clears set-user-ID bits and capabilities.
         lchown(&location.path, Some(attributes.user), Some(attributes.group))?;
-        let handle = FileHandle::open_local(&location.path, false)?;
+        let handle = FileHandle::open_local(&location.path, /* follow */ false)?;
         // A new file may have inherited an access control list from its directory, so the present extended
         // attributes are removed first.
         for (name, _) in handle.read_stored_attributes()? {

@@ -56,7 +56,7 @@ pub(super) struct Plugin {
 impl Plugin {
     /// Fails unless the plugin provides volumes.
     pub(super) async fn activate(&self) -> Result<(), PluginError> {
-        let answer = self.call("Plugin.Activate", None, SHORT_TIMEOUT).await?;
+        let answer = self.call("Plugin.Activate", /* request */ None, SHORT_TIMEOUT).await?;
         let kinds = find_field(&answer, "Implements").as_array();
         if kinds.is_some_and(|kinds| kinds.iter().any(|kind| kind == "VolumeDriver")) {
             Ok(())

@@ -142,7 +142,7 @@ impl Duties {
     /// Does what the node's role in `record` requires; see the table at the top.
     async fn take_step(&mut self, record: &Arc<Record>) -> Result<()> {
         // Brings the lease file in line with the record. `None` means that no renewal has been granted.
-        self.unit.update_lease(None)?;
+        self.unit.update_lease(/* granted */ None)?;
         self.unit.status.lock().blocking_tasks.clear();
         if record.member.is_writer() {
             self.unit.status.lock().can_receive = false;

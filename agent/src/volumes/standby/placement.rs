@@ -55,7 +55,7 @@ pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> Str
 
 /// Returns the size of all files in a directory, in bytes.
 fn measure(directory: &Path) -> io::Result<u64> {
-    Ok(measure_tree(FileHandle::open_local(directory, false)?).map_err(io::Error::other)?.bytes)
+    Ok(measure_tree(FileHandle::open_local(directory, /* follow */ false)?).map_err(io::Error::other)?.bytes)
 }
 
 /// Copy of a directory. Most data is copied while programs write, and the rest when they have ended.
@@ -232,7 +232,7 @@ impl Placement<'_> {
     pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
         self.create_volume(name)?;
         if !self.store.has_live() {
-            self.store.create_live(None)?;
+            self.store.create_live(/* snapshot */ None)?;
         }
         // The volume may be larger than its limit, so the limit is lifted for the copy. `Duties::write` sets
         // it again.

@@ -65,7 +65,7 @@ impl SizeLimit {
 
     /// Removes the limit while the result exists. A restore needs space for the old and the new data.
     pub(super) fn suspend(&mut self, live: &Path) -> io::Result<Claim> {
-        self.set(live, None)?;
+        self.set(live, /* bytes */ None)?;
         Ok(self.suspensions.clone())
     }
 

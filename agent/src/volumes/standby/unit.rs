@@ -201,7 +201,7 @@ impl Unit {
             run_blocking(save).await.context("cannot store the state of the standby")?;
             self.record.send_replace(Arc::new(record));
         }
-        self.update_lease(None)?;
+        self.update_lease(/* granted */ None)?;
         Ok(result)
     }
 

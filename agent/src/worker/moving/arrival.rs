@@ -107,7 +107,7 @@ impl Runner {
             bail!("{} names another image here than the one that the container runs", spec.image);
         }
         worker.store_image(self.id, &image)?;
-        worker.components.images.prepare(self.id, &image, None).await?;
+        worker.components.images.prepare(self.id, &image, /* user_namespace */ None).await?;
         let mut assignment = self.assignment.clone();
         tokio::select! {
             stored = worker.components.secrets.wait_for_files(&spec.files) => stored?,
@@ -134,7 +134,7 @@ impl Runner {
         };
         let spec = task.container.as_ref().map_err(Clone::clone)?;
         let image = worker.load_container_image(id, spec).await?;
-        let rootfs = worker.components.images.prepare(id, &image, None).await?;
+        let rootfs = worker.components.images.prepare(id, &image, /* user_namespace */ None).await?;
         let checkpoint_dir = directory.clone();
         let loaded = run_blocking(move || load_changed_files(&checkpoint_dir, &rootfs)).await;
         loaded.context("cannot apply its changed files")?;
@@ -162,7 +162,7 @@ impl Runner {
         ensure!(self.should_run(), ENDED);
         // CRIU can restore a socket only while its local address exists. So the container gets all its former
         // addresses for the time of the restore.
-        network.lend_addresses(id, &saved.addresses, true).await?;
+        network.lend_addresses(id, &saved.addresses, /* is_lent */ true).await?;
         // The conntrack entries are added only when the move is committed. Listing them now shows whether
         // this node can do that, while the move can still be abandoned.
         let check_tracking = async {
@@ -178,7 +178,7 @@ impl Runner {
         self.observed.container = ObservedContainer::Running;
         self.observed.is_prepared = true;
         self.never_started = false;
-        let addresses_returned = network.lend_addresses(id, &saved.addresses, false).await;
+        let addresses_returned = network.lend_addresses(id, &saved.addresses, /* is_lent */ false).await;
         checked?;
         addresses_returned?;
         // Should the machine restart, the next agent must know that the program has run. The controllers

@@ -68,14 +68,14 @@ impl Worker {
             bail!("the container cannot be saved: {reason}");
         }
         let checkpoints = self.checkpoints()?;
-        checkpoints.check_support(spec.runtime.as_deref(), None).await?;
+        checkpoints.check_support(spec.runtime.as_deref(), /* other_node */ None).await?;
         let incomplete = self.checkpoints_dir(task).join(INCOMPLETE);
         let complete = self.checkpoints_dir(task).join(name);
         let memory = self.components.runtime.stats(&id).await?.memory;
         remove_dir(&incomplete)?;
         create_checkpoint_dir(&incomplete, memory)?;
         // `None`: the hold belongs to no move.
-        self.hold(task, None).await?;
+        self.hold(task, /* number */ None).await?;
         if let Err(error) = checkpoints.save(&id, &incomplete, Connections::Close).await {
             remove_dir(&incomplete)?;
             return Err(error.into());

@@ -101,7 +101,7 @@ impl Worker {
         } else {
             self.prepared(task).context("the container does not run")?.runtime
         };
-        self.checkpoints()?.check_support(runtime.as_deref(), None).await?;
+        self.checkpoints()?.check_support(runtime.as_deref(), /* other_node */ None).await?;
         self.moving_network()?;
         if !is_arriving && let Some(name) = self.list_checkpoints(task).first() {
             bail!(
@@ -181,7 +181,7 @@ impl Job {
                 worker.save_requirements(task, &self.find_part(TaskPart::Requirements)).await?;
             }
             MoveStep::Prepare(_) => {
-                self.wait_for_move(None).await?;
+                self.wait_for_move(/* number */ None).await?;
                 self.arrive(ArrivalStep::Prepare(self.find_part(TaskPart::Requirements))).await?;
             }
             MoveStep::SaveFirst(_) => self.save_first().await?,
@@ -231,7 +231,7 @@ impl Job {
         let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
         let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
         // This hold has no move number, because the container continues whatever the outcome of the move.
-        worker.hold(task, None).await?;
+        worker.hold(task, /* number */ None).await?;
         worker.save_for_move(task, &directory).await?;
         worker.end_hold(task).await;
         self.first = Some(run_blocking(move || FirstPages::read(&directory)).await?);

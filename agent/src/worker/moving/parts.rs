@@ -68,8 +68,9 @@ impl Parts {
             return Ok(0);
         }
         create_private_dir(&self.directory)?;
-        let bytes =
-            measure_tree(FileHandle::open_local(&self.directory, false)?).map_err(io::Error::other)?.bytes;
+        let bytes = measure_tree(FileHandle::open_local(&self.directory, /* follow */ false)?)
+            .map_err(io::Error::other)?
+            .bytes;
         // The token is never cancelled, because a round ends by itself when it cannot send any more.
         let scanner = Scanner::new(self.directory.clone(), bytes, CancellationToken::new());
         self.scanners.insert(self.selected, scanner);

@@ -211,7 +211,7 @@ impl Runner {
                 self.stop_program().await;
             }
             ContainerRequest::Start(result) | ContainerRequest::Restart(result) => {
-                self.request_start(None, result);
+                self.request_start(/* checkpoint */ None, result);
             }
             ContainerRequest::StartFrom(checkpoint, result) => self.request_start(Some(checkpoint), result),
             // During a live migration to this node, `serve_arrival` receives these requests instead.

@@ -176,7 +176,7 @@ impl VolumeUsers {
         self.volumes.lock().retain(|name, volume| {
             volume.tasks.remove(&task);
             if volume.tasks.is_empty() && volume.is_disposable(&self.directory.join(name)) {
-                match mark_removed(&self.directory, name, None) {
+                match mark_removed(&self.directory, name, /* moved_by */ None) {
                     Ok(()) => {
                         tracing::info!(volume = name, %task, "removed the new volume of a task that did not start");
                         removed.push(name.clone());

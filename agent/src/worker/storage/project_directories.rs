@@ -108,8 +108,8 @@ impl TaskDirectoryMounts {
                 source,
                 is_permanent,
             };
-            let reject = |error: anyhow::Error| volume_error(error, true);
-            let fail_for_now = |error: anyhow::Error| volume_error(error, false);
+            let reject = |error: anyhow::Error| volume_error(error, /* is_permanent */ true);
+            let fail_for_now = |error: anyhow::Error| volume_error(error, /* is_permanent */ false);
             if self.mounted.contains(volume) {
                 return Err(reject(anyhow!("it has a driver or driver_opts, so it cannot be {source}")));
             }
@@ -345,7 +345,7 @@ impl Worker {
                 && !used.contains(name)
                 && self.volume_users.find_user(name).is_none()
             {
-                mark_removed(volumes_dir, name, None)?;
+                mark_removed(volumes_dir, name, /* moved_by */ None)?;
                 self.delete_removed_volumes();
             }
             Ok(())

@@ -52,7 +52,8 @@ impl VolumeSizes {
             if !with_data.contains(&name) {
                 return Some((name, 0));
             }
-            let directory = FileHandle::open_local(&volume_data_dir(volumes, &name), false).ok()?;
+            let directory =
+                FileHandle::open_local(&volume_data_dir(volumes, &name), /* follow */ false).ok()?;
             Some((name, measure_tree(directory).ok()?.bytes))
         };
         self.known.send_replace(names.into_iter().filter_map(measure).collect());

@@ -41,7 +41,7 @@ pub(super) async fn commit(core: &Core, command: Command) -> Result<(), Status> 
 async fn commit_once(core: &Core, command: Command) -> Result<(), Status> {
     let current = *core.leadership.borrow();
     if current.leading {
-        return Ok(core.proposer.propose(None, command).await.map(drop)?);
+        return Ok(core.proposer.propose(/* request */ None, command).await.map(drop)?);
     }
     // A controller that was just elected names itself as the leader before it is `leading`, and must not call
     // itself.

@@ -189,7 +189,9 @@ impl PublicConsole {
             _ if is_cross_origin => refuse_request(&Status::permission_denied(
                 "only the pages of the console may send this request",
             )),
-            (&Method::GET, "/login") if !query.contains_key("provider") => self.show_login(None, "/"),
+            (&Method::GET, "/login") if !query.contains_key("provider") => {
+                self.show_login(/* refusal */ None, "/")
+            }
             (&Method::GET | &Method::POST, "/login") | (&Method::GET, CALLBACK_PATH) => {
                 self.answer_login(origin, address, &query, request).await
             }

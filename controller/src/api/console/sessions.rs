@@ -62,8 +62,9 @@ fn identify_holder(state: &State, session: &ConsoleSession, address: SocketAddr)
 
 /// Logs a browser in as the account with this id. Returns the secret for its cookie.
 pub(super) async fn open_for_account(core: &Core, id: &str) -> Result<String, Status> {
-    let (secret, session) = create_session(&core.published.state(), HolderRole::User, id, false)?;
-    core.proposer.propose(None, Command::OpenConsoleSession { session, link: None }).await?;
+    let (secret, session) =
+        create_session(&core.published.state(), HolderRole::User, id, /* is_link */ false)?;
+    core.proposer.propose(/* request */ None, Command::OpenConsoleSession { session, link: None }).await?;
     Ok(secret)
 }
 
@@ -86,8 +87,12 @@ async fn exchange_link(core: &Core, hash: String, address: SocketAddr) -> Result
     let link =
         state.console_session(&hash, clock::now()).filter(|link| link.is_link).ok_or_else(refuse_link)?;
     let (_, actor) = identify_holder(&state, link, address).ok_or_else(refuse_link)?;
-    let (secret, session) = create_session(&state, link.role, &link.holder, false)?;
-    match core.proposer.propose(None, Command::OpenConsoleSession { session, link: Some(hash) }).await {
+    let (secret, session) = create_session(&state, link.role, &link.holder, /* is_link */ false)?;
+    match core
+        .proposer
+        .propose(/* request */ None, Command::OpenConsoleSession { session, link: Some(hash) })
+        .await
+    {
         Ok(_) => Ok((secret, actor)),
         // The link was gone when the command was applied, for example because another request has redeemed
         // it.
@@ -101,7 +106,7 @@ pub(super) async fn close(core: &Core, caller: &Caller, actor: &Actor) -> Result
     let command =
         Command::CloseConsoleSession { hash: caller.browser_session().unwrap_or_default().to_owned() };
     let entry = audit::attribute(audit::describe("logout", "console"), &actor.name, actor.address);
-    core.proposer.propose_audited(None, command, Some(Box::new(entry))).await?;
+    core.proposer.propose_audited(/* request */ None, command, Some(Box::new(entry))).await?;
     Ok(())
 }
 
@@ -124,10 +129,10 @@ pub(super) async fn create_link(call: &Call, identity: &Identity, user: &str) ->
             _ => return Err(missing_error("user", user)),
         }
     };
-    let (secret, session) = create_session(&state, role, &holder, true)?;
+    let (secret, session) = create_session(&state, role, &holder, /* is_link */ true)?;
     let command = Command::OpenConsoleSession { session, link: None };
     let entry = audit::is_enabled(&state).then(|| Box::new(call.attribute(entry)));
-    call.proposer.propose_audited(None, command, entry).await?;
+    call.proposer.propose_audited(/* request */ None, command, entry).await?;
     // Browsers do not send the part after `#`. So the secret reaches no log, and programs that fetch previews
     // of links do not redeem it.
     let url = format!("{}/login#{secret}", call.published.state().find_console_url().unwrap_or_default());

@@ -67,10 +67,12 @@ pub(super) async fn start_interaction(
     // Refuse a hidden task first, because later errors would reveal its state. `describe_interaction` returns
     // the entry for the audit log, if this kind of interaction is audited.
     if let Err(refusal) = decision::check_visibility(&core.published.state(), call.rights(), &interaction) {
-        return Err(match describe_interaction(&core.published.state(), None, &interaction) {
-            Some(audit_entry) => call.record_failure(audit_entry, refusal),
-            None => refusal,
-        });
+        return Err(
+            match describe_interaction(&core.published.state(), /* task */ None, &interaction) {
+                Some(audit_entry) => call.record_failure(audit_entry, refusal),
+                None => refusal,
+            },
+        );
     }
 
     // Wait for the container. The lease keeps its service awake until the relay ends.

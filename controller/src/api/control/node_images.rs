@@ -65,8 +65,10 @@ pub(super) async fn send_to_nodes(
             }
             // These are the trusted nodes that can reach a registry, the best first.
             let state = core.published.state();
-            nodes =
-                choose_nodes(&state, None).into_iter().map(|node| (node, state.node_name(node))).collect();
+            nodes = choose_nodes(&state, /* service */ None)
+                .into_iter()
+                .map(|node| (node, state.node_name(node)))
+                .collect();
         }
         // The result of resolving an image name is the same on all nodes, so one node is enough.
         nodes.truncate(1);

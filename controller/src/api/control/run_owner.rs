@@ -28,7 +28,7 @@ pub(super) async fn assign_owner(
     spec: &mut ServiceSpec,
 ) -> Result<(), Status> {
     let state = call.published.state();
-    call.prepare_spec(&state, None, spec, &BTreeMap::new(), SocketUpdate::Whole)?;
+    call.prepare_spec(&state, /* name */ None, spec, &BTreeMap::new(), SocketUpdate::Whole)?;
     // If the request was executed before, its first attempt has done the remaining steps.
     if call.rights().is_admin() || state.request_outcome(request).is_some() {
         return Ok(());

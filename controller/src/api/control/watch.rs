@@ -115,7 +115,7 @@ impl Watcher {
             }
         }
         // Marks the end of the current objects.
-        if self.send(watch_response::Change::Bookmark, None, index).await.is_err() {
+        if self.send(watch_response::Change::Bookmark, /* object */ None, index).await.is_err() {
             return Ok(());
         }
         let mut raft_status = self.core.raft.status();

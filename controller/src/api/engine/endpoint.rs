@@ -96,7 +96,9 @@ impl Endpoint {
         stream: S,
     ) {
         let identified = identify_client(&self.core, &caller).await.map_err(|status| {
-            crate::access::audit::record_refused_call(&self.core, &caller, None, "Docker", status)
+            crate::access::audit::record_refused_call(
+                &self.core, &caller, /* actor */ None, "Docker", status,
+            )
         });
         let is_admin_or_user =
             caller.identity().is_some_and(|identity| matches!(identity.role, Role::Admin | Role::User));

@@ -122,7 +122,9 @@ async fn answer(
     let rights = match find_rights(&core.published.state(), caller, &request.headers) {
         Ok(rights) => rights,
         Err(status) => {
-            return refuse_reader(&audit::record_refused_call(core, caller, None, "Metrics", status));
+            return refuse_reader(&audit::record_refused_call(
+                core, caller, /* actor */ None, "Metrics", status,
+            ));
         }
     };
     // The token has authenticated the connection, so the limits for anonymous connections no longer apply to

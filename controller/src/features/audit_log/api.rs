@@ -212,7 +212,7 @@ impl AuditApi for AuditService {
         let Ok(command @ (Command::RecordAudit { .. } | Command::RecordCertificate { .. })) = command else {
             return Err(Status::invalid_argument("command: must be RecordAudit or RecordCertificate"));
         };
-        let index = self.core.proposer.propose(None, command).await?.index;
+        let index = self.core.proposer.propose(/* request */ None, command).await?.index;
         Ok(Response::new(WriteResponse { index, ..WriteResponse::default() }))
     }
 }

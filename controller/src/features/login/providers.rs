@@ -59,7 +59,7 @@ pub(crate) async fn try_provider(provider: &Provider) -> anyhow::Result<()> {
     if !provider.is_for_jobs && endpoints.token.is_none() {
         bail!("it has no token_endpoint, so only jobs can use it (--jobs)");
     }
-    if KeySet::from_json(&client.get(&endpoints.keys, None).await?).is_empty() {
+    if KeySet::from_json(&client.get(&endpoints.keys, /* bearer */ None).await?).is_empty() {
         bail!("it publishes no key for RS256 or ES256; give it a signing key");
     }
     Ok(())
@@ -241,7 +241,7 @@ async fn store_account(
     let expected_version = existing.map_or(0, |(record, _)| record.version);
     let command =
         Command::StoreAccess { name, value: Box::new(AccessValue::Account(account)), expected_version };
-    match core.proposer.propose(None, command).await {
+    match core.proposer.propose(/* request */ None, command).await {
         Ok(_) => Ok(id),
         // Another login of the same holder was faster. With this status, the controller's gate repeats the
         // call.
@@ -253,7 +253,10 @@ async fn store_account(
 async fn remove_account(core: &Core, name: &str) -> Result<(), Status> {
     match core
         .proposer
-        .propose(None, Command::RemoveAccess { kind: AccessKind::Account, name: name.to_owned() })
+        .propose(
+            /* request */ None,
+            Command::RemoveAccess { kind: AccessKind::Account, name: name.to_owned() },
+        )
         .await
     {
         Ok(_) | Err(WriteError::Rejected(Rejection::NotFound(_))) => Ok(()),

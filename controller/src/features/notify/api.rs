@@ -132,7 +132,7 @@ fn prepare_target(call: &Call, state: &State, request: &AddTargetRequest) -> Res
         return Err(WriteError::Level { needed, cluster: state.level() }.into());
     }
     let (host, port) = endpoint.find_server();
-    check_connection(state, call.rights(), None, host, port).map_err(refuse)?;
+    check_connection(state, call.rights(), /* stack */ None, host, port).map_err(refuse)?;
     let url = call
         .vault
         .key_for_new_data(state)?
@@ -171,7 +171,7 @@ async fn add_target(call: &Call, request: &AddTargetRequest) -> Result<WriteResp
     let is_acceptable = call.check(&state, &command).is_ok() && derive_events(&state, &command).is_ok();
     if !request.skip_test && !is_repeated && is_acceptable {
         // Check the connection before the test, so that a refusal is not reported as a failed test.
-        admit(&state, call.rights(), None, &host, port).await?;
+        admit(&state, call.rights(), /* stack */ None, &host, port).await?;
         drop(state);
         send_test(call, &spec, "; the target was not stored. To store it anyway, use --no-test").await?;
     }

@@ -159,7 +159,7 @@ impl RouteIndex {
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
-        let view = describe_route(state, &self.entrances, route, source, None, now);
+        let view = describe_route(state, &self.entrances, route, source, /* shadow_reason */ None, now);
         let mut problem = find_route_errors(&view, traffic, now)?;
         // Suggest reverting the last update, unless the last failure was before it. `last_failure` is 0 if
         // unknown.

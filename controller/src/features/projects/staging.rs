@@ -466,7 +466,12 @@ impl<'a> Staging<'a> {
                     Initial::Nothing => None,
                     Initial::Offered => {
                         let tree = self.use_tree(offer)?;
-                        Some(self.versions.add_files(&offer.source, tree, &[], None)?.id.clone())
+                        Some(
+                            self.versions
+                                .add_files(&offer.source, tree, &[], /* previous */ None)?
+                                .id
+                                .clone(),
+                        )
                     }
                     Initial::Kept(version) => {
                         if let Some(path) = offer.path.as_deref() {

@@ -121,7 +121,7 @@ async fn forget_other_domains(core: &Core, state: &State) -> Result<(), WriteErr
     let domains = &state.proxy_settings().record_domains;
     let commands: Vec<Command> = (state.all_host_records())
         .filter(|(host, _)| find_domain(domains, host).is_none())
-        .map(|(host, _)| create_store_command(host, None))
+        .map(|(host, _)| create_store_command(host, /* records */ None))
         .collect();
     if !commands.is_empty() {
         core.proposer.propose_all(commands).await?;

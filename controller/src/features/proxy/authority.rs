@@ -33,7 +33,7 @@ impl SiteAuthority {
     pub(super) async fn open(core: &Core) -> anyhow::Result<Self> {
         if core.published.state().issuer_key(IssuerKey::AUTHORITY).is_none() {
             let record = ProxyRecord::Key(Arc::new(create_authority(core)?));
-            core.proposer.propose(None, Command::StoreProxyRecord { record }).await?;
+            core.proposer.propose(/* request */ None, Command::StoreProxyRecord { record }).await?;
         }
         let state = core.published.state();
         let stored = state

@@ -132,8 +132,9 @@ async fn issue_own_certificates(
             Ok(authority) => authority.issue(core, name).map_err(|error| format!("{error:#}")),
             Err(error) => Err(format!("{error:#}")),
         };
-        let record = issued
-            .unwrap_or_else(|problem| record_failure(state, Issuer::Cluster, name, &problem, None, now));
+        let record = issued.unwrap_or_else(|problem| {
+            record_failure(state, Issuer::Cluster, name, &problem, /* pause */ None, now)
+        });
         commands.push(store(record));
     }
     commands

@@ -377,7 +377,7 @@ fn read_inputs(checkout: &Checkout, build: &Build) -> Result<(String, Vec<Contex
     };
     let mut files = Vec::new();
     if let Some(context) = context {
-        files.push(list_context(checkout, None, context, &path)?);
+        files.push(list_context(checkout, /* name */ None, context, &path)?);
     }
     for (name, context) in &build.additional_contexts {
         if let BuildContext::Directory(directory) = context {

@@ -106,7 +106,7 @@ impl Attempt<'_> {
             number: self.deployment.number,
             step: Box::new(step),
         };
-        propose(self.core, self.source, change, None).await.map_err(AttemptError::transient)
+        propose(self.core, self.source, change, /* audited */ None).await.map_err(AttemptError::transient)
     }
 
     /// Returns the context for API calls in the name of the source's author: the text for the audit log, and

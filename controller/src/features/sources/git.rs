@@ -264,7 +264,7 @@ impl Git {
     /// Fails if `git` is too old to connect to given addresses. It would then resolve the server's name
     /// again, and could get an address that was not checked.
     async fn check_pinning(&self, server: &Server) -> Result<(), AttemptError> {
-        let version = self.run(server, None, &["version"], Duration::from_secs(60)).await?;
+        let version = self.run(server, /* repository */ None, &["version"], Duration::from_secs(60)).await?;
         // `git version 2.39.5` becomes `[2, 39]`.
         let numbers: Vec<u32> =
             version.split([' ', '.']).filter_map(|part| part.parse().ok()).take(2).collect();
@@ -337,7 +337,7 @@ Ok(Ok(Exit::Failure { errors })) => Err(AttemptError::Transient(self.explain(rem
             return Ok(());
         }
         let change = SourceChange::TrustHosts { name: current.name.to_string(), keys };
-        propose(&self.core, current, change, None).await.map_err(AttemptError::transient)
+        propose(&self.core, current, change, /* audited */ None).await.map_err(AttemptError::transient)
     }
 
     /// Turns the errors of `git` into one line with the next step. They exist only as text.

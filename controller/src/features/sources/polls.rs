@@ -130,14 +130,16 @@ async fn list_references(
     let is_valid =
         |last: &&FullListing| last.spec == source.spec && last.time.elapsed() < DEFAULT_BRANCH_LIFETIME;
     if let Some(last) = last_full.as_ref().filter(is_valid) {
-        let branches = git.run(&server, None, &["ls-remote", "--heads", "origin"], POLL_TIMEOUT).await?;
+        let branches = git
+            .run(&server, /* repository */ None, &["ls-remote", "--heads", "origin"], POLL_TIMEOUT)
+            .await?;
         if last.listing.has_same_branches(&Listing::parse(&branches)) {
             return Ok(last.listing.clone());
         }
     }
     let arguments = list_poll_arguments(&source.spec);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let listing = Listing::parse(&git.run(&server, None, &arguments, POLL_TIMEOUT).await?);
+    let listing = Listing::parse(&git.run(&server, /* repository */ None, &arguments, POLL_TIMEOUT).await?);
     // Only a listing that names the default branch (`head`) is cached.
     *last_full = if listing.head.is_some() {
         Some(FullListing { spec: source.spec.clone(), listing: listing.clone(), time: Instant::now() })

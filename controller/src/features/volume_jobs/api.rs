@@ -59,7 +59,12 @@ pub(crate) async fn move_volume(
     let (sender, stream) = mpsc::unbounded_channel();
     let client = MoveClient {
         sender,
-        running: core.extension::<RunningJobs>().add(&state, "move", vec![request.name.clone()], None),
+        running: core.extension::<RunningJobs>().add(
+            &state,
+            "move",
+            vec![request.name.clone()],
+            /* stack */ None,
+        ),
     };
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
@@ -163,7 +168,12 @@ pub(crate) async fn start_job(
         let _ = client.send(Ok(message));
     }
     let names = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let running = core.extension::<RunningJobs>().add(&state, describe_job_kind(&request), names, None);
+    let running = core.extension::<RunningJobs>().add(
+        &state,
+        describe_job_kind(&request),
+        names,
+        /* stack */ None,
+    );
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(run_request(job, volumes, request));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))

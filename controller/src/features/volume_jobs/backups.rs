@@ -57,7 +57,7 @@ pub(super) async fn create_before_update(job: &Job, names: &[Arc<str>]) -> Resul
         names.iter().filter_map(|name| state.volume(name)).map(|volume| JobVolume::find(&state, volume));
     let volumes = found.collect::<Result<Vec<_>>>()?;
     volumes.iter().try_for_each(|volume| check_not_paused(&state, volume))?;
-    create(job, &volumes, None, repositories::choose_access).await
+    create(job, &volumes, /* due */ None, repositories::choose_access).await
 }
 
 /// Makes the backups that a user has requested.
@@ -69,14 +69,14 @@ pub(super) async fn create_by_hand(
     for volume in volumes {
         let checked = check_not_paused(&job.core.published.state(), volume);
         if checked.is_err() && request.resume {
-            job.core.proposer.propose(None, volume.create_acceptance()).await?;
+            job.core.proposer.propose(/* request */ None, volume.create_acceptance()).await?;
         } else {
             checked?;
         }
     }
     let choose_access: ChooseAccess =
         if request.new_repository { |_, _| Access::Create } else { repositories::choose_access };
-    create(job, volumes, None, choose_access).await
+    create(job, volumes, /* due */ None, choose_access).await
 }
 
 /// Makes a backup of each volume. A volume whose node or repository cannot be reached does not prevent the

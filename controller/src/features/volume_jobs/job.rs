@@ -95,8 +95,13 @@ impl Job {
         volumes: &[Arc<str>],
     ) -> Self {
         let volumes = volumes.iter().map(ToString::to_string).collect();
-        let running = core.extension::<RunningJobs>().add(&core.published.state(), kind, volumes, None);
-        Job::new(core, sessions, running, None)
+        let running = core.extension::<RunningJobs>().add(
+            &core.published.state(),
+            kind,
+            volumes,
+            /* stack */ None,
+        );
+        Job::new(core, sessions, running, /* user */ None)
     }
 
     /// Runs `work` until it ends or is cancelled, and sends the result to the client.
@@ -186,7 +191,7 @@ impl Job {
             generate(&SystemRandom::new()).ok().context("this controller cannot generate random numbers")?;
         let number = u64::from_le_bytes(random.expose());
         *self.hold.lock() = Some(number);
-        self.core.proposer.propose(None, create_hold_command(volumes, number)).await?;
+        self.core.proposer.propose(/* request */ None, create_hold_command(volumes, number)).await?;
         for volume in volumes {
             let nodes = volume.list_nodes(&self.core.published.state());
             wait_until_unused(&self.core, &volume.name, &nodes, &|note| self.send_note(note)).await?;

@@ -85,7 +85,7 @@ impl VolumeMover {
         tokio::spawn(async move {
             let result = match first_step {
                 FirstStep::PreCopy(from) => self.run(from).boxed().await,
-                FirstStep::LastCopy(moving) => self.finish(moving, None).boxed().await,
+                FirstStep::LastCopy(moving) => self.finish(moving, /* transfer */ None).boxed().await,
                 FirstStep::Done => Ok(()),
             };
             if let Err(status) = &result {
@@ -137,7 +137,7 @@ impl VolumeMover {
             // The volume has changed its node during the pre-copy, which is therefore useless.
             Some(moving) => {
                 drop(transfer);
-                self.finish(moving, None).boxed().await
+                self.finish(moving, /* transfer */ None).boxed().await
             }
             None => Ok(()),
         }
@@ -218,7 +218,7 @@ impl VolumeMover {
                 "copying the last changes, and checking the copy on {}",
                 self.find_node_name(self.to)
             ));
-            transfer.finish(CopyMode::Stop, moving.number, None).await
+            transfer.finish(CopyMode::Stop, moving.number, /* progress */ None).await
         };
         let copied = self.run_until_cancelled(copy.boxed()).await;
         let end = Command::EndVolumeMove {

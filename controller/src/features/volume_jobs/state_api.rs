@@ -52,7 +52,12 @@ pub(crate) async fn start_job(
         call.record_decision(audit::describe("cluster.backup", location), Ok(())).await?;
     }
     let (client, stream) = mpsc::unbounded_channel();
-    let running = core.extension::<RunningJobs>().add(&state, work.describe_job_kind(), Vec::new(), None);
+    let running = core.extension::<RunningJobs>().add(
+        &state,
+        work.describe_job_kind(),
+        Vec::new(),
+        /* stack */ None,
+    );
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(work.run(job, call.clone(), request_id));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))

@@ -65,7 +65,7 @@ impl StateWork {
         let work = match self {
             StateWork::SetRepository(repository) => set_repository(&job, &call, request, *repository).boxed(),
             StateWork::RemoveRepository => remove_repository(&job, &call, request).boxed(),
-            StateWork::CreateBackup => create(&job, None).boxed(),
+            StateWork::CreateBackup => create(&job, /* due */ None).boxed(),
             StateWork::ListBackups => list(&job).boxed(),
         };
         job.run(work).await;
@@ -79,7 +79,7 @@ pub(crate) async fn run_due_state_backup(core: Arc<Core>, sessions: Arc<Sessions
     // A cancelled job has recorded no result. Record a failure, or the backup would still be due and begin
     // again at once.
     if let Err(reason) = job.running.check_not_cancelled() {
-        record(&job, Some(due), describe_failure(&job, &reason), None).await;
+        record(&job, Some(due), describe_failure(&job, &reason), /* node */ None).await;
     }
 }
 
@@ -122,7 +122,7 @@ async fn create(job: &Job, due: Option<Timestamp>) -> Result<()> {
             Ok(())
         }
         Err(reason) => {
-            record(job, due, describe_failure(job, &reason), None).await;
+            record(job, due, describe_failure(job, &reason), /* node */ None).await;
             Err(reason)
         }
     }

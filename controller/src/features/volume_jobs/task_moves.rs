@@ -145,7 +145,7 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
             self.core.proposer.propose_with_retry(Command::EndTaskMove { task: self.task, number, complete })
         };
         let reason = match restored {
-            Ok(paused_at) => match end(true).await {
+            Ok(paused_at) => match end(/* complete */ true).await {
                 Ok(_) => return self.wait_for_arrival(to, paused_at).await,
                 Err(WriteError::Rejected(reason)) => reason.into(),
                 Err(error) => {
@@ -159,7 +159,7 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
         };
         // End the move as incomplete, so that the task continues on the old node. If this fails, the next
         // leader does it.
-        let _ = end(false).await;
+        let _ = end(/* complete */ false).await;
         Err(self.describe_failure(&reason))
     }
 
@@ -237,7 +237,7 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
         // cgroups of the old node.
         task.source.run(to_step(MoveStep::SaveRequirements(NoArguments {}))).await?;
         start_part(task, TaskPart::Requirements).await?;
-        task.finish(CopyMode::Run, number, None).await?;
+        task.finish(CopyMode::Run, number, /* progress */ None).await?;
         task.target.run(to_step(MoveStep::Prepare(NoArguments {}))).await?;
 
         // Pre-copy the volumes and the task's own files.
@@ -256,7 +256,7 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
         }
         for part in MUTABLE_PARTS {
             start_part(task, part).await?;
-            task.copy_in_rounds(None).await?;
+            task.copy_in_rounds(/* progress */ None).await?;
         }
 
         // Pre-copy the memory, as a first checkpoint.
@@ -267,7 +267,7 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
         // Keep the pause short: write the copies to the disk now, and catch up with the changes of the
         // volumes.
         task.target.run(Step::Sync(NoArguments {})).await?;
-        try_join_all(volumes.iter_mut().map(|volume| volume.copy_in_rounds(None))).await?;
+        try_join_all(volumes.iter_mut().map(|volume| volume.copy_in_rounds(/* progress */ None))).await?;
 
         // Freeze the task, copy the last changes of everything in parallel, and restore it on the new node.
         self.client.send_note("pausing it for the last changes".to_owned());
@@ -276,15 +276,16 @@ derive_events(&state, &Command::MoveVolume { name: name.clone(), to }).map_err(W
         let copy_task = async {
             task.source.run(to_step(MoveStep::SaveLast(NoArguments {}))).await?;
             start_part(task, TaskPart::LastCheckpoint).await?;
-            task.finish(CopyMode::Run, number, None).await?;
+            task.finish(CopyMode::Run, number, /* progress */ None).await?;
             for part in MUTABLE_PARTS {
                 select_part(task, part).await?;
-                task.finish(CopyMode::Run, number, None).await?;
+                task.finish(CopyMode::Run, number, /* progress */ None).await?;
             }
             Ok(())
         };
-        let copy_volumes =
-            try_join_all(volumes.iter_mut().map(|volume| volume.finish(CopyMode::Run, number, None)));
+        let copy_volumes = try_join_all(
+            volumes.iter_mut().map(|volume| volume.finish(CopyMode::Run, number, /* progress */ None)),
+        );
         tokio::try_join!(copy_task, copy_volumes)?;
         task.target.run(to_step(MoveStep::Restore(NoArguments {}))).await?;
         // This check comes last, because the copy is outdated if the old container has run at any time since

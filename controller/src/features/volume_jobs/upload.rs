@@ -39,8 +39,12 @@ impl Uploader {
     /// Stores the updates of `requests`, and waits until the cluster knows that the node has the data.
     pub(crate) async fn run(self, mut requests: Streaming<UploadDirectoryRequest>) -> Result<()> {
         let state = self.core.published.state();
-        let running: Arc<RunningJob> =
-            self.core.extension::<RunningJobs>().add(&state, "upload", vec![self.name.clone()], None);
+        let running: Arc<RunningJob> = self.core.extension::<RunningJobs>().add(
+            &state,
+            "upload",
+            vec![self.name.clone()],
+            /* stack */ None,
+        );
         let mut agent = AgentJob::open(
             &self.sessions,
             &state,

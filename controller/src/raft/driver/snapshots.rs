@@ -19,7 +19,7 @@ impl<S: StateMachine, D: Store> Driver<S, D> {
             Err(error) => {
                 tracing::error!(%error, peer, "cannot read the snapshot to send");
                 // `false` reports that the snapshot has not arrived, so that raft-rs sends one again later.
-                self.core.report_snapshot(peer, false);
+                self.core.report_snapshot(peer, /* arrived */ false);
                 return;
             }
         };

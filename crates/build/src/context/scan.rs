@@ -111,7 +111,7 @@ pub fn scan(root: &Path, ignore: &IgnorePatterns, digests: &mut DigestCache) -> 
         hard_links: BTreeMap::new(),
         started_at: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64),
     };
-    let walked = walk.scan_directory(root, "", false);
+    let walked = walk.scan_directory(root, "", /* is_directory_excluded */ false);
     // The digests are kept even if the scan has failed, so that the next scan is faster. If no file was read,
     // `current` is a subset of `previous`, so the lengths tell whether they differ.
     digests.changed = walk.read_files > 0 || walk.current.len() != walk.previous.len();

@@ -329,7 +329,7 @@ impl CopyTask {
         // Only now does it show whether the destination is an existing directory. If so, files keep their
         // names and go into it, so they are selected again with that rule.
         if !copy.into_directory && !copy.parents && root.is_directory(&copy.destination) {
-            target_files = self.select_files(true)?;
+            target_files = self.select_files(/* into_directory */ true)?;
         }
         let tree = FileTree::Directory(rootfs.to_owned());
         let owner = copy.chown.as_deref().map(|text| owners::resolve_owner(text, &tree)).transpose()?;

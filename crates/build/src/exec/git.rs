@@ -70,7 +70,10 @@ impl Repository {
                 // requested.
                 let tagged_commit = format!("{name}^{{}}");
                 let arguments = ["ls-remote", "--symref", "--", &source.remote, name, &tagged_commit];
-                let listed = git.run(None, &arguments).await.map_err(|e| git.describe_error(source, &e))?;
+                let listed = git
+                    .run(/* directory */ None, &arguments)
+                    .await
+                    .map_err(|e| git.describe_error(source, &e))?;
                 let found = find_reference(&listed, reference.as_deref());
                 found.with_context(|| format!("{} has no branch or tag {name}", source.public_remote()))?
             }

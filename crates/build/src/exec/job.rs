@@ -113,7 +113,7 @@ impl BuildState {
         match self.pull_image(name, platform).await {
             Ok(stage_result) => {
                 // `false`: an image that is already stored does not count as a cached step.
-                self.finish_step(&running, false);
+                self.finish_step(&running, /* cached */ false);
                 Ok(stage_result)
             }
             Err(error) => {

@@ -173,7 +173,8 @@ impl Builder {
         let images = &self.images;
         let credentials = images.push_client().credentials_or_stored(credentials, name).await;
         // `None`: no progress is reported, because the caller shows only the start of the upload.
-        let transfer = Transfer::new(images.push_client().clone(), images.content().clone(), None);
+        let transfer =
+            Transfer::new(images.push_client().clone(), images.content().clone(), /* progress */ None);
         let to = RegistryImage { name, credentials: credentials.as_ref() };
         let pushed = transfer.upload(&built.target, to).await;
         pushed.map(drop).map_err(|e| BuildError::Push { name: name.to_string(), cause: e.to_string() })

@@ -124,7 +124,10 @@ pub(super) async fn write_cache(
         let path = images.content().path(&blob.digest);
         let source = BlobSource { path, size: blob.size, digest: blob.digest };
         // `None`: each blob is sent in one request instead of chunks. The closure ignores the progress.
-        images.push_client().upload_blob(name, &source, credentials, None, Arc::new(|_| {})).await?;
+        images
+            .push_client()
+            .upload_blob(name, &source, credentials, /* chunk_size */ None, Arc::new(|_| {}))
+            .await?;
     }
     let manifest = Manifest {
         schema_version: 2,

@@ -90,7 +90,11 @@ async fn hash_context_files(stage: &StageBuild, origin: &Origin, source: &str) -
         let tree = state.context_files(&origin);
         let mut files_key = CacheKey::new("bind");
         // The owners are included (`true`), because the command sees them.
-        select_files(&tree, &source)?.add_to_key(&mut files_key, true, None)?;
+        select_files(&tree, &source)?.add_to_key(
+            &mut files_key,
+            /* keep_owner */ true,
+            /* chmod */ None,
+        )?;
         Ok(files_key.finish())
     })
     .await

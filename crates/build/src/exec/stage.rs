@@ -221,7 +221,7 @@ impl StageBuild {
         }
         let stored_key = self.state.spec.apply_cache_scope(key);
         if let Some(record) = inner.cache.get(&stored_key) {
-            if let Some(step_result) = self.restore_record(key, &record, None).await {
+            if let Some(step_result) = self.restore_record(key, &record, /* from */ None).await {
                 return Some(step_result);
             }
             // The record's layer is no longer available.
@@ -299,7 +299,7 @@ impl StageBuild {
             && let Some(layer) = &layer
         {
             // `None`: the layer is stored on this node, so there is no registry to download it from.
-            inner.images.ensure_layer(layer, &self.stage_result.chain_ids, None, pins).await?;
+            inner.images.ensure_layer(layer, &self.stage_result.chain_ids, /* from */ None, pins).await?;
         }
         let created = epoch.map_or_else(|| self.state.spec.created.clone(), rfc3339);
         let step_result = StepResult { layer, cached: false, created };

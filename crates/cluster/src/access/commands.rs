@@ -171,7 +171,11 @@ impl<'a> User<'a> {
         name: &str,
         labels: &BTreeMap<String, String>,
     ) -> Result<(), Refusal> {
-        Subject::File(kind, name).check_creation(self.state, self.rights, find_owner(name, None, labels))
+        Subject::File(kind, name).check_creation(
+            self.state,
+            self.rights,
+            find_owner(name, /* stack */ None, labels),
+        )
     }
 
     /// Checks an action on the service with this name, which need not exist.

@@ -66,7 +66,7 @@ pub(crate) fn store<'a>(
             data: Some(data.clone()),
             size,
         }];
-        events.extend(derive_version_pruning(state, kind, name, version, None));
+        events.extend(derive_version_pruning(state, kind, name, version, /* spec */ None));
         Ok(events)
     })
 }

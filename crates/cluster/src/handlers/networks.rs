@@ -27,7 +27,7 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a NetworkSpec) -> Handler<'a> {
         // With `external`, `check_network` would only check the use of a network, but this command creates
         // one.
         let spec = NetworkSpec { external: false, ..spec.clone() };
-        check_network(user.state, user.rights, find_owner(name, None, &spec.labels), name, &spec)
+        check_network(user.state, user.rights, find_owner(name, /* stack */ None, &spec.labels), name, &spec)
     };
     let audit = move |state: &State| {
         AuditEntry::for_object(state, "network.create", name, Subject::Network(name))
@@ -43,7 +43,7 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a NetworkSpec) -> Handler<'a> {
             return Err(Rejection::Conflict(format!("there is already a network {name}{owner}")));
         }
         let mut allocator = NetworkAllocator::new(state);
-        allocator.create_network(name, None, spec)?;
+        allocator.create_network(name, /* stack */ None, spec)?;
         Ok(allocator.events)
     })
 }
@@ -61,7 +61,7 @@ fn set_ingress(state: &State, spec: &NetworkSpec) -> EventsResult {
     match state.network(INGRESS_NETWORK) {
         Some(known) if known.spec == *spec => {}
         Some(known) => allocator.change_network(known, spec)?,
-        None => allocator.create_network(INGRESS_NETWORK, None, spec)?,
+        None => allocator.create_network(INGRESS_NETWORK, /* stack */ None, spec)?,
     }
     Ok(allocator.events)
 }

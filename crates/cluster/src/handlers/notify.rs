@@ -41,8 +41,8 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
             .with_effects(move |state| record_update(state, name, *revision, update)),
         NotifyChange::Attempt { name, result } => {
             Rules::for_controllers(Level::SIXTH).with_effects(move |state| match result {
-                Ok(number) => record_attempt(state, name, Some(*number), None),
-                Err(failure) => record_attempt(state, name, None, Some(failure.as_str())),
+                Ok(number) => record_attempt(state, name, Some(*number), /* failure */ None),
+                Err(failure) => record_attempt(state, name, /* done */ None, Some(failure.as_str())),
             })
         }
         NotifyChange::PartialDelivery { name, number, reason } => Rules::for_controllers(Level::SEVENTH)

@@ -277,7 +277,7 @@ fn clean_up<'a>(name: &'a str, stack: &'a str) -> Handler<'a> {
             }
             Some(Cleanup::Expire(names)) => {
                 for volume in &names {
-                    events.extend(volumes::remove(volume, false).derive_events(state)?);
+                    events.extend(volumes::remove(volume, /* force */ false).derive_events(state)?);
                 }
                 draft.source.former_previews.insert(stack.into(), FormerPreview::Expired(state.now()));
             }
@@ -325,7 +325,7 @@ fn record_poll<'a>(name: &'a str, version: u64, poll: &'a PollResult) -> Handler
             let is_main_stack = stack == name;
             // A preview must not take over a stack that somebody else has created.
             if !is_already_wanted && (is_main_stack || state.is_free_for_preview(stored, stack)) {
-                draft.begin(stack, revision, false);
+                draft.begin(stack, revision, /* is_requested */ false);
             }
         }
         let mut events = remove_obsolete_previews(&mut draft, stored, wanted)?;

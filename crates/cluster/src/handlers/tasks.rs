@@ -68,7 +68,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         // The command was created for an older state. If the slot has another task by now, the new one must
         // not run beside it.
         let is_occupied = if uses_legacy_slot_rule(state) {
-            state.is_occupied(task.service, task.slot, None)
+            state.is_occupied(task.service, task.slot, /* except */ None)
         } else {
             state.find_blocking_task(task.into()).is_some()
                 || started_slots.contains(&(task.service, task.slot))

@@ -42,7 +42,7 @@ impl State {
 /// Creates a volume that no stack declares. Without `node`, its first use determines its node.
 pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeId>) -> Handler<'a> {
     let check = move |user: User| {
-        let stack = find_owner(name, None, &spec.labels);
+        let stack = find_owner(name, /* stack */ None, &spec.labels);
         // An existing name is rejected below with a conflict, which tells Docker's clients that they can use
         // the volume. So the full check, whose refusal would hide that conflict, is skipped.
         if user.state.volume(name).is_some() {

@@ -43,7 +43,7 @@ pub fn find_service_owner<'a>(name: &'a ServiceName, spec: &'a ServiceSpec) -> &
     let labels = if has_own_label { &spec.labels } else { &spec.template.container.labels };
     match spec.run {
         Some(run) if run.created_by_node_user => RUN_STACK,
-        Some(_) => find_owner(&name.service, None, labels),
+        Some(_) => find_owner(&name.service, /* stack */ None, labels),
         None => &name.stack,
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn reconcile(context: &Context<'_>, slots: &[SlotTasks<'_>], changes:
         if position < count {
             reconcile_slot_with_canary(context, slot, writes_data, changes);
         } else {
-            stop_canaries(slot, None, changes);
+            stop_canaries(slot, /* kept */ None, changes);
             keep_old_task(context, &slot.old, changes);
         }
     }

@@ -147,7 +147,7 @@ pub(super) fn replace_ended_task(
 
 /// Returns when a new task may run: at once, or after the end of the slot's other tasks.
 pub(super) fn choose_start(context: &Context<'_>, slot: &SlotTasks<'_>) -> Start {
-    choose_delayed_start(context, slot, None)
+    choose_delayed_start(context, slot, /* not_before */ None)
 }
 
 /// Returns when a new task may run: at once, or after `not_before` and the end of the slot's other tasks.

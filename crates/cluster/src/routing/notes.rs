@@ -30,7 +30,7 @@ pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName,
                 .map_or(0, |found| found.routers.len() + found.barriers.len())
         };
         let ports = [settings.options.http_port, settings.options.https_port];
-        let router_count = count_routers(true);
+        let router_count = count_routers(/* reads_traefik */ true);
         if let Some(note) = describe_network(&spec.name, name, service) {
             notes.push((ServiceName::new(&spec.name, name), note));
         }
@@ -38,14 +38,18 @@ pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName,
             || ports.iter().any(|port| publishes_port(&service.template.container, *port).is_some());
         let labels = [&service.template.container.labels, &service.labels];
         let note = match router_count {
-            0 if service.mode.is_job() && read_labels(name, labels, true).gets_requests() => {
+            0 if service.mode.is_job()
+                && read_labels(name, labels, /* reads_traefik */ true).gets_requests() =>
+            {
                 "its labels for routes have no effect, because it is a job".to_owned()
             }
             0 => continue,
             _ if after.level() < Level::ROUTES => {
                 format!("Wharf serves routes only from feature level {} on", Level::ROUTES)
             }
-            _ if settings.ignores_traefik_labels && router_count > count_routers(false) => {
+            _ if settings.ignores_traefik_labels
+                && router_count > count_routers(/* reads_traefik */ false) =>
+            {
                 "only Traefik reads its labels; to let Wharf serve them: wharf proxy set --traefik-labels on"
                     .to_owned()
             }
@@ -67,7 +71,9 @@ pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName,
 
 /// Returns a note if a label names a network that the service is not in.
 fn describe_network(stack: &str, name: &str, service: &ServiceSpec) -> Option<String> {
-    let wanted = read_declarations(name, service, true).filter(Declarations::gets_requests)?.network?;
+    let wanted = read_declarations(name, service, /* reads_traefik */ true)
+        .filter(Declarations::gets_requests)?
+        .network?;
     let container = &service.template.container;
     let is_wanted = |known: &String| *known == wanted || *known == format!("{stack}_{wanted}");
     (!container.networks.is_empty() && !container.networks.keys().any(is_wanted)).then(|| {

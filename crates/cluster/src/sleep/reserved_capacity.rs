@@ -111,7 +111,7 @@ fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'
 /// Returns the node to which a local volume or a bind-mounted directory with data binds the task of slot 1.
 fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     let container = &service.spec.template.container;
-    let context = TaskContext::new(service, Slot::Replica(1), None);
+    let context = TaskContext::new(service, Slot::Replica(1), /* node */ None);
     let of_volume = expand_volume_names(container, Some(context)).find_map(|name| {
         let volume = state.volume(&name).filter(|volume| !volume.is_shared() && volume.csi.is_none())?;
         if volume.nodes.len() == 1 { volume.nodes.keys().next().copied() } else { None }

@@ -57,7 +57,11 @@ pub(crate) fn may_get_requests(spec: &ServiceSpec) -> bool {
 /// Returns all routers that the labels of a service declare, including Traefik's labels and invalid routers
 /// (*barriers*).
 pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
-    let mut declarations = read_labels(name, [&service.template.container.labels, &service.labels], true);
+    let mut declarations = read_labels(
+        name,
+        [&service.template.container.labels, &service.labels],
+        /* reads_traefik */ true,
+    );
     declarations.routers.append(&mut declarations.barriers);
     declarations.routers
 }

@@ -202,7 +202,7 @@ fn parse_resources(
         pids_limit: parse_limit(get_limit("pids"), service.field("pids_limit"), parse_pids_limit, report),
         reservations: Reservation {
             // Services have no equivalent key for reserved CPUs.
-            nano_cpus: parse_limit(get_reservation("cpus"), None, parse_cpus, report),
+            nano_cpus: parse_limit(get_reservation("cpus"), /* in_service */ None, parse_cpus, report),
             memory: parse_limit(
                 get_reservation("memory"),
                 service.field("mem_reservation"),

@@ -44,7 +44,9 @@ pub(super) fn parse_schedule(
 
 /// Parses `x-wharf-schedule`: a cron expression, or a mapping with the key `cron`.
 fn parse_section(field: &Field<'_>, report: &mut Report) -> Option<Schedule> {
-    let Some(section) = field.as_object() else { return parse_times(field, None, report) };
+    let Some(section) = field.as_object() else {
+        return parse_times(field, /* zone */ None, report);
+    };
     let Some(cron) = section.field("cron") else {
         return field.reject_with_hint(
             report,

@@ -110,7 +110,7 @@ async fn read_list(visitor: &Visitor, name: &str, what: Option<What>) -> Result<
     let Some(what) = what else { return Ok(Vec::new()) };
     let progress = visitor.api().run_volume_job(create_request(name, what)).await?.into_inner();
     let late = |_| Status::deadline_exceeded("there is no answer; load the page again to try once more");
-    timeout(LIST_TIMEOUT, wait_for_end(progress, None)).await.map_err(late)?
+    timeout(LIST_TIMEOUT, wait_for_end(progress, /* omissions */ None)).await.map_err(late)?
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {

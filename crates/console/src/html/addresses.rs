@@ -51,7 +51,7 @@ impl Addresses<'_> {
         let ingress_ports =
             || list_ports(service).iter().filter(|port| port.mode == PortMode::Ingress.keyword());
         for port in ingress_ports() {
-            if let Some(host) = self.find_node_address(None)
+            if let Some(host) = self.find_node_address(/* id */ None)
                 && let Some(published) = port.published
             {
                 addresses.push(describe_port(host, port.host_ip(), (published, port.target), &port.protocol));

@@ -268,7 +268,7 @@ pub(crate) async fn read_as_text(
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
     // Each stream is sorted, so they are merged by always taking the oldest of their next entries.
     let mut sources = Vec::new();
-    for mut rest in query.open(visitor, false, None).await? {
+    for mut rest in query.open(visitor, /* follow */ false, /* tail */ None).await? {
         if let Some(next) = rest.message().await? {
             sources.push(PeekedStream { next, rest });
         }

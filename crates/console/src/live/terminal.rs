@@ -103,7 +103,7 @@ impl Terminal {
         // Scroll the view back so that each of these lines becomes row 0 in turn, the oldest first.
         for distance in (1..=screen.scrollback_len()).rev() {
             screen.set_scrollback(distance);
-            scrolled.push(render_row(screen, 0, None));
+            scrolled.push(render_row(screen, 0, /* cursor */ None));
         }
         screen.clear_scrollback();
         let (rows, columns) = screen.size();

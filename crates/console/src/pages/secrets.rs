@@ -30,7 +30,7 @@ pub(super) async fn load(visitor: &Visitor, page: &'static Page, filter: &str) -
         let may_remove = file.stack.is_empty()
             && !name.contains('/')
             && file.used_by.is_empty()
-            && visitor.rights.allows(Action::Deploy, find_owner(name, None, &file.labels));
+            && visitor.rights.allows(Action::Deploy, find_owner(name, /* stack */ None, &file.labels));
         let question = format!("Remove the {kind} {name}? Its content is lost.");
         let mut cells = lists::render_cells(file);
         cells.push(html! {

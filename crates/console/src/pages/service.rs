@@ -185,7 +185,7 @@ pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
                     }
                 }
                 @if !rollout.canary {
-                    (render_bar(service.up_to_date.into(), service.desired.into(), None))
+                    (render_bar(service.up_to_date.into(), service.desired.into(), /* tone */ None))
                 } @else if rights.allows(Action::Deploy, &service.stack) {
                     div .actions {
                         (buttons::render_promote(&service.name))

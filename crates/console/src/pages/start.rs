@@ -67,7 +67,10 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
                 (stack::render_list(visitor, &services, &problems, &addresses, ROWS))
             }
         }
-        section #nodes { h2 { a href="nodes" { "Nodes" } } (nodes::render_list(&nodes, &used, None, ROWS)) }
+        section #nodes {
+            h2 { a href="nodes" { "Nodes" } }
+            (nodes::render_list(&nodes, &used, /* rights */ None, ROWS))
+        }
         (render_events("Recent changes", events.iter().filter(|event| event.kind() != Some(Kind::Task))))
     };
     let watches = select_kinds(&GetRequest::default(), &[Kind::Event, Kind::Service, Kind::Node]);

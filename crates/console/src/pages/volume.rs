@@ -254,7 +254,7 @@ pub(super) fn render_jobs(job_list: &VolumeJobProgress, volumes: &[Volume], righ
                                 ))
                             }
                         }
-                        @if job.total > 0 { (render_bar(job.bytes, job.total, None)) }
+                        @if job.total > 0 { (render_bar(job.bytes, job.total, /* tone */ None)) }
                     }
                 }
                 @for job in ended {

@@ -124,7 +124,7 @@ fn describe<'a>(
     version: ApiVersion,
     now: u64,
 ) -> Entry<'a> {
-    let mut endpoints = networking::describe_endpoints(container, networks, None, version);
+    let mut endpoints = networking::describe_endpoints(container, networks, /* details */ None, version);
     if let Some(bridge) = endpoints.get_mut("bridge")
         && let Some(address) = node.addresses.get(&container.task.id)
     {
@@ -293,7 +293,8 @@ impl<'a> Selection<'a> {
         if !self.filters.contains("network") {
             return true;
         }
-        let endpoints = networking::describe_endpoints(container, networks, None, ApiVersion::MAX);
+        let endpoints =
+            networking::describe_endpoints(container, networks, /* details */ None, ApiVersion::MAX);
         // A network matches by its name, or by at least three characters of its id.
         endpoints.iter().any(|(name, endpoint)| {
             let is_id = |wanted: &str| wanted.len() > 2 && endpoint.network_id.starts_with(wanted);

@@ -134,7 +134,7 @@ async fn wait_for_code(engine: &Engine, container: &Container, exit_wait: Sessio
         tracing::debug!(container = container.name(), error = %last_error, "waiting again for an exit");
         sleep(RETRY_INTERVAL).await;
         // The new wait starts before the state is read, so that no exit between the two is missed.
-        let exit_wait = open_exit_wait(engine, container, false).await;
+        let exit_wait = open_exit_wait(engine, container, /* only_if_running */ false).await;
         match lookup::find_task(engine, container.task_id()).await {
             // The time of the last exit has changed, so the exit happened during the interruption.
             Ok(Some(current)) if current.finished() != container.finished() => return Ok(current.exit_code()),
@@ -213,7 +213,7 @@ async fn wait_until_removed(
 /// Returns `None` if the node has removed the container.
 async fn reopen_exit_wait(engine: &Engine, container: &Container) -> Option<Session> {
     loop {
-        match open_exit_wait(engine, container, false).await {
+        match open_exit_wait(engine, container, /* only_if_running */ false).await {
             Ok(session) => return Some(session),
             Err(error) if error.status == StatusCode::NOT_FOUND => return None,
             Err(_) => sleep(RETRY_INTERVAL).await,

@@ -91,7 +91,7 @@ impl ProviderClient {
     pub async fn discover(&self, issuer: &str) -> Result<Endpoints, ProviderError> {
         let url =
             self.parse_url(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))?;
-        let document = self.get(&url, None).await?;
+        let document = self.get(&url, /* bearer */ None).await?;
         if document["issuer"] != issuer {
             let named = document["issuer"].as_str().unwrap_or_default();
             return Err(ProviderError(format!(
@@ -112,7 +112,7 @@ impl ProviderClient {
     /// Reads the current keys of an issuer.
     pub async fn fetch_keys(&self, issuer: &str) -> Result<KeySet, ProviderError> {
         let endpoints = self.discover(issuer).await?;
-        Ok(KeySet::from_json(&self.get(&endpoints.keys, None).await?))
+        Ok(KeySet::from_json(&self.get(&endpoints.keys, /* bearer */ None).await?))
     }
 
     /// Reads a JSON document, with a bearer token if there is one.

@@ -186,7 +186,7 @@ impl<'a> ArchiveFiles<'a> {
                     // The outer error comes from reading the archive, and the inner one from the closure.
                     copied.map_err(archive_error)?.context("write", content.root())?;
                     // There is no expected digest or size to verify.
-                    let (digest, size) = writer.commit(None, None)?;
+                    let (digest, size) = writer.commit(/* expected */ None, /* size */ None)?;
                     found.files.insert(path, StoredFile { digest, size });
                 }
                 EntryKind::Symlink | EntryKind::HardLink => {
@@ -290,7 +290,7 @@ impl<'a> ArchiveFiles<'a> {
                 let mut gzip = create_gzip_encoder(writer);
                 let written = std::io::copy(&mut uncompressed, &mut gzip).and_then(|_| gzip.finish());
                 let writer = written.context("write", self.content.root())?;
-                let (digest, size) = writer.commit(None, None)?;
+                let (digest, size) = writer.commit(/* expected */ None, /* size */ None)?;
                 return Ok(Descriptor::new(media_type::OCI_LAYER_GZIP, digest, size));
             }
         };

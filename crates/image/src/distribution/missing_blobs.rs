@@ -29,7 +29,7 @@ impl Images {
             let mut result = Err(ContentError::NotFound(layer.digest).into());
             for source in known_images.iter().filter(|known| known.layers.contains(layer)) {
                 // `None` selects the stored credentials for the registry.
-                result = self.fetch_blob(&source.name, layer, None).await;
+                result = self.fetch_blob(&source.name, layer, /* credentials */ None).await;
                 if result.is_ok() {
                     break;
                 }

@@ -262,7 +262,7 @@ impl Pull {
         // With this field set, all downloads go to neighbours. The source now has a digest, so there is no
         // tag to check.
         self.registry_error = Some(error);
-        self.pull_from_source(false).await
+        self.pull_from_source(/* check_tag */ false).await
     }
 
     /// Pulls from `self.source`. Before it downloads any manifest, it tries to reuse a local image.
@@ -291,7 +291,7 @@ impl Pull {
     /// Downloads the document that `name` refers to, follows indexes to the manifest for the platform, and
     /// then downloads that image. Ends early if a manifest on the way belongs to a complete local image.
     async fn fetch_image(&self, name: &ImageName) -> PullResult {
-        let top = self.fetch_manifest(name, None).await?;
+        let top = self.fetch_manifest(name, /* target */ None).await?;
         let mut pinned = self.inner().pins.new_guard();
         pinned.add([top.descriptor.digest]);
         self.store_manifest(&top).await?;

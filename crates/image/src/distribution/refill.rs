@@ -56,7 +56,7 @@ impl Images {
             image.manifest.clone()
         } else {
             // The record has no descriptor of the index, so the media type is taken from the document.
-            let index = Document::parse(&bytes, None).map_err(PushError::BadManifest)?;
+            let index = Document::parse(&bytes, /* content_type */ None).map_err(PushError::BadManifest)?;
             Descriptor::new(index.media_type(), top_digest, bytes.len() as u64)
         };
         Ok(client.push_manifest(&top_name, &descriptor, bytes, credentials.as_ref()).await?)

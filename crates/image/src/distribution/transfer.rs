@@ -146,7 +146,7 @@ impl Transfer {
         from: RegistryImage<'_>,
         to: RegistryImage<'_>,
     ) -> Result<Digest, TransferError> {
-        let (top, manifests) = self.fetch_manifests(from, None).await?;
+        let (top, manifests) = self.fetch_manifests(from, /* platform */ None).await?;
         let blobs = collect_blobs(from.name, &manifests)?;
         self.report_start(&top, &blobs);
         let transfers: Vec<_> = blobs.iter().map(|blob| self.copy_blob(from, to, blob)).collect();
@@ -176,7 +176,8 @@ impl Transfer {
 
     /// Uploads an image from the content store, with everything that belongs to it.
     pub async fn upload(&self, top: &Descriptor, to: RegistryImage<'_>) -> Result<Digest, TransferError> {
-        let manifests = self.collect_manifests(self.read_manifest(top).await?, to.name, None).await?;
+        let manifests =
+            self.collect_manifests(self.read_manifest(top).await?, to.name, /* from */ None).await?;
         let blobs = collect_blobs(to.name, &manifests)?;
         self.report_start(top, &blobs);
         let transfers: Vec<_> = blobs.iter().map(|blob| self.upload_blob(to, blob)).collect();
@@ -337,7 +338,7 @@ impl Transfer {
         let listeners = self.listeners.clone();
         let on_progress = Arc::new(move |done| listeners.layer(digest, LayerPhase::Uploading, done, size));
         // `None`: the blob is sent in one request, not in chunks.
-        self.client.upload_blob(to.name, &source, to.credentials, None, on_progress).await?;
+        self.client.upload_blob(to.name, &source, to.credentials, /* chunk_size */ None, on_progress).await?;
         self.listeners.layer(digest, LayerPhase::Done, size, size);
         Ok(())
     }

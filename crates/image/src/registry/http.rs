@@ -296,8 +296,8 @@ impl Http {
 
     /// Sends a request to another server than the registry, and checks the response.
     pub(super) async fn send_without_credentials(&self, spec: &RequestSpec) -> Result<Response, Failure> {
-        let response = self.transmit(spec, None, None).await?;
-        self.check(response, false).await
+        let response = self.transmit(spec, /* image */ None, /* authorization */ None).await?;
+        self.check(response, /* with_credentials */ false).await
     }
 
     /// Sends a request with the given authorization, and returns the response whatever its status. `image` is

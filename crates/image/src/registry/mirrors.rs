@@ -109,7 +109,8 @@ impl RegistryClient {
         name: &ImageName,
         platform: &Platform,
     ) -> Result<Option<ImageVariant>, RegistryError> {
-        let (top, source) = self.find_manifest(name, None).await?;
+        // Without explicit credentials, the client uses those that are stored for the registry.
+        let (top, source) = self.find_manifest(name, /* credentials */ None).await?;
         self.describe_variant(&source, top, platform).await
     }
 

@@ -169,7 +169,7 @@ impl Images {
         let pins = pins.clone();
         self.run_layer_work(move |inner| {
             // `None` keeps all times.
-            let created = create_layer(inner, &key, None, &view, &pins)?;
+            let created = create_layer(inner, &key, /* latest_time */ None, &view, &pins)?;
             Ok(created.map(|(layer, _)| layer))
         })
         .await
@@ -213,7 +213,12 @@ impl Images {
                 return Err(LayerError::NotMounted(key));
             }
             // `None` keeps the owners.
-            directory::archive(&snapshot.rootfs, None, Times::NotAfter(latest_time), &mut out)?;
+            directory::archive(
+                &snapshot.rootfs,
+                /* owner */ None,
+                Times::NotAfter(latest_time),
+                &mut out,
+            )?;
             out.flush().context("write", Path::new("the archive"))?;
             Ok(())
         })

@@ -66,7 +66,7 @@ impl SharedStores {
     fn find_referenced(&self, manifest: &Digest) -> Vec<Digest> {
         let mut found = vec![*manifest];
         let Ok(bytes) = self.content.read(manifest, MAX_DOCUMENT_SIZE) else { return found };
-        if let Ok(Document::Manifest(document)) = Document::parse(&bytes, None) {
+        if let Ok(Document::Manifest(document)) = Document::parse(&bytes, /* content_type */ None) {
             found.push(document.config.digest);
             found.extend(document.layers.iter().map(|l| l.digest));
             let config = self.content.read(&document.config.digest, MAX_DOCUMENT_SIZE);

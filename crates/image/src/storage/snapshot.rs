@@ -180,7 +180,7 @@ impl Snapshots {
     /// Creates and mounts a root filesystem over the layers `chain_ids`, lowest first. If the key already has
     /// a snapshot of these layers, returns it, and mounts it again after a reboot.
     pub fn prepare(&self, key: &SnapshotKey, chain_ids: &[Digest]) -> Result<Snapshot, SnapshotError> {
-        self.prepare_in_user_namespace(key, chain_ids, None)
+        self.prepare_in_user_namespace(key, chain_ids, /* user_namespace */ None)
     }
 
     /// Like [`Snapshots::prepare`], with file owners mapped to a user namespace.

@@ -68,7 +68,7 @@ pub fn parse_proxy_header(bytes: &[u8]) -> Option<HeaderProgress> {
                 addresses.first_chunk::<16>().map(|source| complete(Some(IpAddr::from(*source))))
             }
             // A health check of the balancer, or a client without an IP address.
-            (LOCAL | PROXY, _) => Some(complete(None)),
+            (LOCAL | PROXY, _) => Some(complete(/* client */ None)),
             _ => None,
         };
     }
@@ -78,7 +78,7 @@ pub fn parse_proxy_header(bytes: &[u8]) -> Option<HeaderProgress> {
         return (bytes.len() < MAX_TEXT_LENGTH).then_some(HeaderProgress::Incomplete(1));
     };
     match line.split(' ').collect::<Vec<_>>()[..] {
-        ["UNKNOWN", ..] => Some(complete(None)),
+        ["UNKNOWN", ..] => Some(complete(/* client */ None)),
         ["TCP4" | "TCP6", source, _, _, _] => source.parse().ok().map(|source| complete(Some(source))),
         _ => None,
     }

@@ -148,7 +148,11 @@ impl Sample {
             && stats.opened.elapsed() > START_TIME
             && !server.is_removed()
         {
-            stats.counters.lock().new.add(&Answers { refused: 1, ..Answers::of_request(true, 0) });
+            stats
+                .counters
+                .lock()
+                .new
+                .add(&Answers { refused: 1, ..Answers::of_request(/* is_error */ true, 0) });
         }
     }
 }

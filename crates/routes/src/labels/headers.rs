@@ -44,7 +44,7 @@ pub(super) fn read_headers(options: &mut Options<'_>) -> Result<Vec<Step>, Label
     }
     // The proxy knows the scheme by itself, and RFC 6797 forbids the header for HSTS without TLS.
     options.ignore_value("sslproxyheaders.x-forwarded-proto", |scheme| scheme == "https");
-    options.ignore_flag("forcestsheader", false);
+    options.ignore_flag("forcestsheader", /* fixed */ false);
     // In Traefik, `hostsproxyheaders` only affects `allowedhosts` and `sslhost`.
     options.ignore(&["hostsproxyheaders"]);
     let subdomains = options.parse_flag("stsincludesubdomains")?;

@@ -131,7 +131,7 @@ fn read_step(kind: &str, options: &mut Options<'_>) -> Result<Option<Step>, Labe
             if options.is_empty() {
                 options.warnings.push(describe_ineffective(label));
             }
-            options.ignore_flag("autodetect", false);
+            options.ignore_flag("autodetect", /* fixed */ false);
             return Ok(None);
         }
         _ => return Err(describe_unsupported(options.any_label)),
@@ -273,7 +273,7 @@ fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProb
     // the response is streamed and keeps its `Location`, and certificates of tasks are never verified.
     options.ignore(&["trustforwardheader", "maxresponsebodysize"]);
     for key in ["tls.insecureskipverify", "preservelocationheader"] {
-        options.ignore_flag(key, true);
+        options.ignore_flag(key, /* fixed */ true);
         options.warn(key);
     }
     Ok(ForwardAuth {

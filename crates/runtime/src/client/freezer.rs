@@ -87,7 +87,7 @@ pub(crate) fn set_frozen(host: &HostFacts, cgroup: &Path, frozen: bool) -> io::R
         }
         if Instant::now() > deadline {
             // A partly paused container is of no use, so the processes that have paused already are resumed.
-            freezer.request(false)?;
+            freezer.request(/* frozen */ false)?;
             return Err(io::Error::new(io::ErrorKind::TimedOut, "some processes did not pause in time"));
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -67,7 +67,7 @@ fn list_limit_files(
     if host.swap_accounting {
         // With cgroup v1, the limit for memory must never exceed the one for memory and swap together. So the
         // latter is removed first, and set again below.
-        set("memory", "memory.memsw.limit_in_bytes", "", None, no_limit);
+        set("memory", "memory.memsw.limit_in_bytes", "", /* value */ None, no_limit);
     }
     set("memory", "memory.limit_in_bytes", "memory.max", memory.limit().map(|v| v.to_string()), no_limit);
     if host.swap_accounting {
@@ -92,7 +92,7 @@ fn list_limit_files(
     } else {
         // In cgroup v2, an empty list means the CPUs of the parent. It is written as a newline, because an
         // empty write has no effect. Cgroup v1 has no such value.
-        set("cpuset", "", "cpuset.cpus", None, "\n");
+        set("cpuset", "", "cpuset.cpus", /* value */ None, "\n");
     }
     set("pids", "pids.max", "pids.max", resources.pids().as_ref().map(|p| p.limit().to_string()), "max");
     Ok(files)

@@ -25,7 +25,7 @@ const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 /// # Errors
 /// If the process cannot be started.
 pub fn exec(bundle: &Path, process: &Path, pid_file: &Path) -> anyhow::Result<i32> {
-    let pid = start(bundle, process, pid_file, None)?;
+    let pid = start(bundle, process, pid_file, /* console */ None)?;
     match wait_for(Pid::from_raw(pid))? {
         WaitStatus::Exited(_, code) => Ok(code),
         WaitStatus::Signaled(_, signal, _) => Ok(128 + signal as i32),

@@ -57,7 +57,7 @@ pub fn interact(bundle: &Path, process: &Path, pid_file: &Path, socket: RawFd) -
     let (pid, terminal) = match start_command(bundle, process, pid_file) {
         Ok(started) => started,
         Err(error) => {
-            send_report(&socket, &Report::Failed(format!("{error:#}")), None)?;
+            send_report(&socket, &Report::Failed(format!("{error:#}")), /* terminal */ None)?;
             return Ok(NOT_STARTED);
         }
     };
@@ -104,7 +104,7 @@ fn send_report(socket: &OwnedFd, report: &Report, terminal: Option<&OwnedFd>) ->
 fn start_command(bundle: &Path, process: &Path, pid_file: &Path) -> anyhow::Result<(i32, Option<OwnedFd>)> {
     let described: Process = read_json(process)?.context("the description of the process is missing")?;
     if described.terminal() != Some(true) {
-        return Ok((exec::start(bundle, process, pid_file, None)?, None));
+        return Ok((exec::start(bundle, process, pid_file, /* console */ None)?, None));
     }
     // The socket for the terminal is in the bundle, and is named after the pid file: `<name>.sock`.
     std::env::set_current_dir(bundle).with_context(|| format!("cannot enter {}", bundle.display()))?;

@@ -195,9 +195,9 @@ pub(crate) fn build_oci_rules(
         rule
     };
     if spec.privileged {
-        return Ok(vec![all_devices(true)]);
+        return Ok(vec![all_devices(/* allow */ true)]);
     }
-    let mut rules = vec![all_devices(false)];
+    let mut rules = vec![all_devices(/* allow */ false)];
     for device in granted.iter().filter(|device| !device.permissions.is_empty()) {
         rules.push(build_rule(
             device.node.typ(),

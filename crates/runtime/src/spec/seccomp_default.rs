@@ -108,10 +108,13 @@ pub(crate) fn build_default_profile() -> Profile {
     rules.push(Rule { includes: tracing, ..allow("process_vm_readv process_vm_writev ptrace") });
     // All socket families except AF_ALG (38) and AF_VSOCK (40): those below 38, the one between, and those
     // above 40.
-    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpLt, AF_ALG, None)));
-    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpEq, AF_ALG + 1, None)));
-    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpGt, AF_VSOCK, None)));
-    rules.extend(PERSONALITIES.map(|p| allow_if("personality", compare_arg(0, Op::ScmpCmpEq, p, None))));
+    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpLt, AF_ALG, /* value_two */ None)));
+    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpEq, AF_ALG + 1, /* value_two */ None)));
+    rules.push(allow_if("socket", compare_arg(0, Op::ScmpCmpGt, AF_VSOCK, /* value_two */ None)));
+    rules.extend(
+        PERSONALITIES
+            .map(|p| allow_if("personality", compare_arg(0, Op::ScmpCmpEq, p, /* value_two */ None))),
+    );
     rules.push(Rule { includes: on_arches(&["amd64"]), ..allow("arch_prctl modify_ldt") });
     rules.push(Rule { includes: on_arches(&["arm64"]), ..allow(ARM) });
     rules.extend(BY_CAPABILITY.map(|(cap, names)| Rule { includes: with_capability(cap), ..allow(names) }));

@@ -51,7 +51,7 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
     let wanted_name = args.name.clone().or(repeated_context.clone()).or(options.context.map(str::to_owned));
     // A code works only once. So what could prevent saving the context is checked before the login.
     if let Some(name) = wanted_name.as_deref()
-        && !can_save(&contexts, name, None)?
+        && !can_save(&contexts, name, /* logged_in */ None)?
     {
         return Err(Failure::conflict(format!(
             "context {name} belongs to an admin; choose a name with --as"

@@ -146,7 +146,7 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
             if !provider.rules.contains(&rule) {
                 provider.rules.push(rule);
             }
-            store(client, record, provider, false).await?;
+            store(client, record, provider, /* check_issuer */ false).await?;
             print_line(&format!("rule added to provider {name}"))
         }
         RuleCommand::Ls { provider, list } => {
@@ -161,7 +161,7 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
                 )));
             }
             let rule = provider.rules.remove(number - 1);
-            store(client, record, provider, false).await?;
+            store(client, record, provider, /* check_issuer */ false).await?;
             print_line(&format!("rule for {} removed from provider {name}", format_claims(&rule)))
         }
     }

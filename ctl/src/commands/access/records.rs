@@ -40,7 +40,7 @@ pub(super) async fn find(client: &Client, kind: AccessKind, name: &str) -> Resul
 /// Stores a record. Its version must be 0 for a new record, and otherwise the version that was read, so that
 /// a concurrent change is not overwritten.
 pub(super) async fn store(client: &Client, record: AccessRecord) -> Result<()> {
-    store_checked(client, record, false).await
+    store_checked(client, record, /* try_provider */ false).await
 }
 
 /// Stores a record. With `try_provider`, the leader first reads the keys of the provider in it.

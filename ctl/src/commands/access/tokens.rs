@@ -32,9 +32,13 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
                 Account { expires: expires.0.map(time_after), ..create_account(AccountKind::Token, roles) };
             let end = describe_end(&account);
             // The account expires, so its secret needs no expiry of its own.
-            let token =
-                store_with_secret(client, AccessRecord { name, ..AccessRecord::default() }, account, None)
-                    .await?;
+            let token = store_with_secret(
+                client,
+                AccessRecord { name, ..AccessRecord::default() },
+                account,
+                /* expires */ None,
+            )
+            .await?;
             print_token(&token, &end)
         }
         AccessTokenCommand::Reset { name, expires } => reset_token(client, &name, expires).await,

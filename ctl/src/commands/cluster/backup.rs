@@ -98,7 +98,7 @@ fn check_replaceable(path: &Path) -> Result<()> {
 async fn receive_backup(client: &Client, out: &mut impl Write) -> Result<()> {
     let mut stream: Streaming<BackupChunk> =
         client.call(|mut api| async move { api.backup(BackupRequest {}).await }).await?;
-    let progress = TransferProgress::new("backup", None);
+    let progress = TransferProgress::new("backup", /* size */ None);
     while let Some(chunk) = stream.message().await? {
         out.write_all(&chunk.data)?;
         progress.add(chunk.data.len());

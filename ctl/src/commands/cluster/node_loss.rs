@@ -66,7 +66,7 @@ fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
 pub(super) async fn set_check(client: &Client, switch: Option<Switch>) -> Result<()> {
     // The cluster stores this with the settings of rebalancing. `None` leaves a setting as it is.
     let checks_node_loss = switch.map(|switch| switch == Switch::On);
-    let settings = set_balance(client, None, checks_node_loss).await?;
+    let settings = set_balance(client, /* stable_millis */ None, checks_node_loss).await?;
     print_line(if settings.checks_node_loss {
         "the check is on: wharf status lists each node whose tasks would find no other place"
     } else {

@@ -210,7 +210,7 @@ async fn set_automatic(client: &Client, switch: Option<Switch>, stable_time: Opt
     let millis =
         u64::try_from(stable_time.unwrap_or(DEFAULT_STABLE_TIME).as_millis()).unwrap_or(u64::MAX).max(1);
     let stable_millis = switch.map(|switch| if switch == Switch::On { millis } else { 0 });
-    print_line(&match set_balance(client, stable_millis, None).await?.stable_millis {
+    print_line(&match set_balance(client, stable_millis, /* checks_node_loss */ None).await?.stable_millis {
         0 => "automatic rebalancing is off".to_owned(),
         millis => format!(
             "automatic rebalancing is on, between nodes that have been stable for {}",

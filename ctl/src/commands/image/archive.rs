@@ -37,7 +37,7 @@ pub(crate) async fn prepare_transfer(
     directory: &Path,
     label: &str,
 ) -> Result<(Transfer, CredentialsByRegistry)> {
-    let mut options = registry::registry_options(client, None);
+    let mut options = registry::registry_options(client, /* plain_http */ None);
     let mut credentials = CredentialsByRegistry::new();
     for name in names {
         if args.plain_http {

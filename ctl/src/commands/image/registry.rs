@@ -120,7 +120,7 @@ pub(crate) async fn open_store(
     root: PathBuf,
 ) -> Result<Images> {
     let mut options = ImagesOptions::for_client(root);
-    options.registry = registry_options(client, None);
+    options.registry = registry_options(client, /* plain_http */ None);
     if plain_http {
         options.registry.plain_http.extend(names.iter().map(|name| name.registry().to_owned()));
     }

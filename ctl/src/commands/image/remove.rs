@@ -32,7 +32,8 @@ pub(crate) async fn remove(
 /// If the image does not exist.
 pub(crate) async fn remove_local(client: Option<&Client>, name: &str) -> Result<()> {
     // The store accesses no registry here, so it needs no settings for registries.
-    let images = registry::open_store(client, &[], false, registry::local_store_path()?).await?;
+    let images =
+        registry::open_store(client, &[], /* plain_http */ false, registry::local_store_path()?).await?;
     let name = resolve_local(client, &images, name)?;
     let is_removed = images.remove(&name).await?;
     if !is_removed {

@@ -291,7 +291,7 @@ pub(super) fn check_clock(problem: &Problem) -> Option<Finding> {
 
 /// Checks what the controllers know about the cluster's machines.
 pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
-    let mut findings = check_controllers(members, None);
+    let mut findings = check_controllers(members, /* except */ None);
     let voters = members.count_voters();
     if voters == 2 || (voters == 1 && members.nodes.len() >= 3) {
         let text = "it accepts no changes after the loss of one controller; to have three, use: wharf machine add --controllers 3 MACHINE...";

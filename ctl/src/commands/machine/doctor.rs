@@ -118,8 +118,9 @@ impl Report {
                     "{}; check the controllers' machines, and start a majority (docs/disaster.md)",
                     failure.message
                 );
-                self.add(vec![Finding::problem("the cluster", &text)], None)?;
-                return Ok(Members::read(client, true).await.ok());
+                self.add(vec![Finding::problem("the cluster", &text)], /* success */ None)?;
+                // A stale read needs no leader, so it may still return the members.
+                return Ok(Members::read(client, /* stale */ true).await.ok());
             }
         };
         // Read the state of the proxies before the network test, because its routes start further proxies.
@@ -155,8 +156,10 @@ impl Report {
                 let success = outcome.describe_success();
                 self.add(outcome.findings, success)?;
             }
-            Err(failure) => self
-                .add(vec![Finding::problem("the test of the network has failed", &failure.message)], None)?,
+            Err(failure) => self.add(
+                vec![Finding::problem("the test of the network has failed", &failure.message)],
+                /* success */ None,
+            )?,
         }
 
         for line in super::open_ports::describe_open_ports(client).await? {
@@ -214,7 +217,10 @@ impl Report {
         let name = &shell.name;
         let facts = match Facts::read_all(shell, controllers).await {
             Ok(facts) => facts,
-            Err(failure) => return self.add(vec![Finding { is_problem: true, text: failure.message }], None),
+            Err(failure) => {
+                return self
+                    .add(vec![Finding { is_problem: true, text: failure.message }], /* success */ None);
+            }
         };
         // A machine without a cluster is checked as a future node.
         let roles = if facts.is_member() { facts.list_roles() } else { vec![AGENT] };

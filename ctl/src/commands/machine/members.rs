@@ -22,7 +22,7 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) async fn fetch(client: &Client) -> Result<Self> {
-        Self::read(client, false).await
+        Self::read(client, /* stale */ false).await
     }
 
     /// Fetches the members. With `stale`, a controller also answers without a leader, perhaps with outdated

@@ -33,7 +33,8 @@ impl RegistryMachine {
         let members = Members::fetch(client).await?;
         let machine = Machine::inspect(members.find_destination(word), &members.list_addresses()).await?;
         let Machine { shell, facts } = &machine;
-        let Some((node, host)) = members.find_node(facts).zip(firewall::find_host(facts, &members, None))
+        let Some((node, host)) =
+            members.find_node(facts).zip(firewall::find_host(facts, &members, /* proxy */ None))
         else {
             return Err(Failure::failed(format!(
                 "{0} is not a node of this cluster; first run: wharf machine add {0}",

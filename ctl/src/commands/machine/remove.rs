@@ -290,7 +290,14 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
     // after the drain. The volumes have been moved by now, so any that remain are losses.
     let check_again = async || {
         check_containers(client, node).await?;
-        if args.force { Ok(()) } else { accept_losses(&list_losses(client, node, false).await?, false) }
+        if args.force {
+            Ok(())
+        } else {
+            accept_losses(
+                &list_losses(client, node, /* moves_volumes */ false).await?,
+                /* force */ false,
+            )
+        }
     };
     check_again().await?;
     let command = NodeCommand::Drain {

@@ -119,7 +119,7 @@ fn format_details(message: &dyn Described) -> String {
     }
     for rows in message.detail_tables().into_iter().filter(|rows| !rows.is_empty()) {
         text.push('\n');
-        text.push_str(&fit_rows(rows, true).render());
+        text.push_str(&fit_rows(rows, /* wide */ true).render());
     }
     text
 }
@@ -127,7 +127,11 @@ fn format_details(message: &dyn Described) -> String {
 /// Returns an empty line and the table of the selected tasks, if there are any.
 async fn format_tasks(client: &Client, request: &GetRequest) -> Result<String> {
     let tasks = client.get(request).await?;
-    Ok(if tasks.is_empty() { String::new() } else { format!("\n{}", object_table(&tasks, false).render()) })
+    Ok(if tasks.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", object_table(&tasks, /* wide */ false).render())
+    })
 }
 
 async fn describe_stack(client: &Client, stack: &Stack) -> Result<String> {

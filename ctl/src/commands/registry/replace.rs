@@ -60,7 +60,7 @@ pub(super) async fn replace(client: &Client, args: &ReplaceRegistry) -> Result<(
     }
     confirm(&format!("Fill {new} from the nodes, and use it in place of {lost}?"), args.yes).await?;
     if let Some(machine) = &machine {
-        machine.start_registry(client, None).await?;
+        machine.start_registry(client, /* primary */ None).await?;
     }
     // From here on, `new` is the name in image names. A promoted replica continues under the lost registry's
     // name.

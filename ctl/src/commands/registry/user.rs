@@ -81,7 +81,8 @@ pub(crate) async fn run(client: &Client, command: RegistryUserCommand) -> Result
         }
         RegistryUserCommand::Ls { registry, output } => {
             let registry = Registry::connect(client, registry).await?;
-            let list: AccountList = parse_response(&registry.request(Method::GET, "", None).await?)?;
+            let list: AccountList =
+                parse_response(&registry.request(Method::GET, "", /* document */ None).await?)?;
             print_accounts(&list.accounts, output)
         }
         RegistryUserCommand::Set { name, grants, registry } => {
@@ -99,7 +100,7 @@ pub(crate) async fn run(client: &Client, command: RegistryUserCommand) -> Result
         RegistryUserCommand::Rm { accounts, registry } => {
             let registry = Registry::connect(client, registry).await?;
             for name in accounts {
-                registry.request(Method::DELETE, &name, None).await?;
+                registry.request(Method::DELETE, &name, /* document */ None).await?;
                 print_line(&format!("account {name} removed"))?;
             }
             Ok(())
@@ -117,7 +118,7 @@ pub(crate) async fn print_own_password(client: &Client, registry: Option<String>
         password: String,
     }
     let Registry { client, host } = Registry::connect(client, registry).await?;
-    let (status, body) = client.send_json(&host, Method::POST, PASSWORD_PATH, None).await?;
+    let (status, body) = client.send_json(&host, Method::POST, PASSWORD_PATH, /* document */ None).await?;
     if status.is_success() {
         return print_line(&parse_response::<Issued>(&body)?.password);
     }
@@ -145,7 +146,7 @@ impl Registry {
         })?;
         // No registry is marked as plain HTTP here (`None`), because the cluster's settings say which ones
         // have no TLS.
-        let connection = RegistryClient::new(registry_options(Some(client), None));
+        let connection = RegistryClient::new(registry_options(Some(client), /* plain_http */ None));
         connection.update_settings(Registries::fetch(client).await?.settings());
         Ok(Registry { client: connection, host: parse_host(&registry)? })
     }

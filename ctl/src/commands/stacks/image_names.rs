@@ -96,7 +96,7 @@ pub(crate) async fn confirm_moves(moves: &[ImageProblem], yes: bool) -> Result<(
         return Err(Failure::failed(format!("{}\nnothing was changed", lines.join("\n"))));
     }
     warn_about_moves(moves);
-    confirm("Use the other registry?", false).await
+    confirm("Use the other registry?", /* yes */ false).await
 }
 
 fn describe_move(problem: &ImageProblem) -> String {

@@ -78,7 +78,7 @@ pub(crate) async fn copy(client: &Client, args: Cp) -> Result<()> {
         }
         (Endpoint::Task(task, path), Endpoint::Local(to)) => copy_out(client, &args, &task, &path, to).await,
         (Endpoint::Stream, Endpoint::Task(task, path)) => {
-            let session = open_copy_in(client, &task, &path, args.archive, None).await?;
+            let session = open_copy_in(client, &task, &path, args.archive, /* source */ None).await?;
             // Standard input is already an archive, so no packing can fail.
             send_archive(session, read_stdin(), std::future::ready(Ok(()))).await
         }

@@ -30,7 +30,7 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
     let name = &task.name;
     let to = args.to.unwrap_or_default();
     if !args.restart {
-        let refusal = match request_move(client, &task, &to, false).await? {
+        let refusal = match request_move(client, &task, &to, /* restart */ false).await? {
             Ok(()) => return print_new_node(client, &task).await,
             Err(refusal) => refusal,
         };
@@ -44,11 +44,11 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
             return Err(Failure::failed(format!("{}; {offer}", refusal.message())));
         }
         eprintln!("{}", sanitize(refusal.message()));
-        confirm(&format!("Stop {name}, and start it on {to} instead?"), false).await?;
+        confirm(&format!("Stop {name}, and start it on {to} instead?"), /* yes */ false).await?;
     }
     let services = vec![task.service.clone()];
     let before = follow::record_state_of_services(client, &services).await?;
-    request_move(client, &task, &to, true).await??;
+    request_move(client, &task, &to, /* restart */ true).await??;
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
 }
 
@@ -62,7 +62,7 @@ pub(in crate::commands) async fn move_all_from(client: &Client, node: &str) -> R
     let tasks = into_tasks(client.get(&request).await?);
     // The tasks of global services have slot 0.
     for task in tasks.iter().filter(|task| task.is_starting_or_running() && task.slot != 0) {
-        match request_move(client, task, "", false).await? {
+        match request_move(client, task, "", /* restart */ false).await? {
             Ok(()) => print_new_node(client, task).await?,
             Err(refusal) => eprintln!("{}", sanitize(refusal.message())),
         }

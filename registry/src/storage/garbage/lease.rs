@@ -67,7 +67,7 @@ impl Storage {
 
     /// Returns the name of the lease with the highest number.
     async fn find_last_collector(&self) -> Result<Option<String>, StorageError> {
-        let mut page = self.objects.list_names(&layout::collectors(), None, usize::MAX).await?;
+        let mut page = self.objects.list_names(&layout::collectors(), /* after */ None, usize::MAX).await?;
         Ok(page.names.pop())
     }
 }

@@ -74,7 +74,7 @@ impl Storage {
         // order, an upload that finishes meanwhile appears in at least one of the lists.
         let uploads = self.list_uploads().await?;
         content.retain(|path, _| layout::content_upload(path).is_none_or(|id| !uploads.contains(&id)));
-        let mut walk = RepoWalk::new(None);
+        let mut walk = RepoWalk::new(/* after */ None);
         while let Some(repo) = walk.next(self).await? {
             let links = self.objects.list(&layout::blob_links(&repo)).map_ok(|link| self.follow_link(link));
             let mut links = links.try_buffer_unordered(PARALLEL_REQUESTS);

@@ -55,7 +55,7 @@ impl State {
         let Some(source_address) =
             self.choose_source_address(&requested, &target.addresses, previous.address)
         else {
-            self.release_addresses(None, &allocated);
+            self.release_addresses(/* address */ None, &allocated);
             return Err(NetworkError::NoFreeAddress(self.node_pool.subnet()));
         };
         target.address = source_address;
@@ -100,7 +100,7 @@ impl State {
                     allocated.insert(network.vni, address);
                 }
                 Err(error) => {
-                    self.release_addresses(None, &allocated);
+                    self.release_addresses(/* address */ None, &allocated);
                     return Err(error);
                 }
             }

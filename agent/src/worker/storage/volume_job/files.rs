@@ -114,7 +114,9 @@ impl JobFiles {
 
     /// Starts to scan a directory, and returns its size.
     fn start_scanner(&mut self, directory: PathBuf) -> io::Result<u64> {
-        let bytes = measure_tree(FileHandle::open_local(&directory, false)?).map_err(io::Error::other)?.bytes;
+        let bytes = measure_tree(FileHandle::open_local(&directory, /* follow */ false)?)
+            .map_err(io::Error::other)?
+            .bytes;
         self.progress.expect_bytes(bytes);
         self.scanner = Some(Scanner::new(directory, bytes, self.cancelled.clone()));
         Ok(bytes)

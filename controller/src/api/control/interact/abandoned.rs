@@ -30,7 +30,7 @@ pub(super) async fn remove_run(core: &Core, caller: &Caller, name: &ServiceName,
         let current = *leadership.borrow_and_update();
         let removed = if current.leading {
             let command = Command::RemoveService { service: name.clone(), volumes: false };
-            core.proposer.propose(None, command).await.map(drop).map_err(Status::from)
+            core.proposer.propose(/* request */ None, command).await.map(drop).map_err(Status::from)
         } else if let Some(leader) = current.leader
             && leader != core.id.0
         {

@@ -54,13 +54,16 @@ fn find_required_rights(what: &What) -> RequiredRights<'_> {
     let deploy = |store, writes| RequiredRights { action: Action::Deploy, store, writes };
     match what {
         What::Build(build) => {
-            deploy(None, list_pushes(build).iter().map(|name| ImageWrite::Push(name)).collect())
+            deploy(
+                /* store */ None,
+                list_pushes(build).iter().map(|name| ImageWrite::Push(name)).collect(),
+            )
         }
         // A local commit stores the image instead of pushing it, and needs no name.
         What::Commit(commit) if commit.local => {
             deploy(Some(&commit.store), omit_empty(&commit.name).map(ImageWrite::Store).collect())
         }
-        What::Commit(commit) => deploy(None, vec![ImageWrite::Push(&commit.name)]),
+        What::Commit(commit) => deploy(/* store */ None, vec![ImageWrite::Push(&commit.name)]),
         What::Image(ImageAction { what: Some(action), store }) => find_rights_for_action(action, store),
         _ => RequiredRights { action: Action::Manage, store: None, writes: Vec::new() },
     }

@@ -106,7 +106,7 @@ fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
 async fn choose_node(state: Arc<State>, name: String, spec: Arc<ServiceSpec>) -> Option<NodeId> {
     let state_for_decision = state.clone();
     // `None`: the task does not have to be near other containers.
-    let decide = move || choose_container_node(&state_for_decision, &name, &spec, None).ok();
+    let decide = move || choose_container_node(&state_for_decision, &name, &spec, /* near */ None).ok();
     // If the state is large, the decision runs on another thread.
     offload::run_decision(&state, decide).await.flatten()
 }

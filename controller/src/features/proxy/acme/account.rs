@@ -127,7 +127,7 @@ async fn store_key(core: &Core, name: &str, key: &PrivatePkcs8KeyDer<'_>) -> Res
     let secret = secret.map_err(|status| anyhow!("{}", status.message()))?;
     // `public` is for the certificate of a CA. An account has none.
     let record = ProxyRecord::Key(Arc::new(IssuerKey { name: name.into(), public: String::new(), secret }));
-    Ok(core.proposer.propose(None, Command::StoreProxyRecord { record }).await.map(drop)?)
+    Ok(core.proposer.propose(/* request */ None, Command::StoreProxyRecord { record }).await.map(drop)?)
 }
 
 /// Sends the requests of the ACME library.

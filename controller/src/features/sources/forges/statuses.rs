@@ -206,7 +206,7 @@ async fn send(core: &Core, name: &str, stack: &str, commit: &str, progress: &Pro
     };
     let status = CommitStatus { stack, commit, reference: &progress.reference, state: progress.state, link };
     let earlier = match repository.locate_earlier_statuses(&status)? {
-        Some(url) => call(core, name, url, None).await?,
+        Some(url) => call(core, name, url, /* body */ None).await?,
         None => Value::Null,
     };
     let (url, body) = repository.build_request(&status, &earlier)?;

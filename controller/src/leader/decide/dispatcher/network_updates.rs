@@ -196,8 +196,13 @@ impl NetworkUpdates {
                     // The partners are this node's relays, or the nodes for which it relays. These tunnels
                     // always use WireGuard, so the keys are included.
                     let partners = context.networks.peers.relays.list_partners(self.node);
-                    let nodes = partners
-                        .filter_map(|(id, way)| Some(describe_peer(context.state.node(id)?, way, true)));
+                    let nodes = partners.filter_map(|(id, way)| {
+                        Some(describe_peer(
+                            context.state.node(id)?,
+                            way,
+                            /* is_in_encrypted_network */ true,
+                        ))
+                    });
                     update.relay_partners = Some(RelayPartners { nodes: nodes.collect() });
                 }
             }

@@ -72,7 +72,7 @@ impl Planner<'_> {
                 // The idempotent creation is repeated until the driver reports the copy as complete.
                 CsiCopyState::Pending | CsiCopyState::Kept => {
                     let place = object.requested.as_ref().or(self.csi.storage.requested.as_ref());
-                    self.create(object, &noun, place.cloned().unwrap_or_default(), None);
+                    self.create(object, &noun, place.cloned().unwrap_or_default(), /* for_node */ None);
                 }
             }
         }
@@ -120,7 +120,7 @@ impl Planner<'_> {
             // The object was never created, or is deleted.
             (None, None) => return true,
             // The driver may have created the object. Only repeating the creation reveals the id to delete.
-            (None, Some(place)) => self.create(object, noun, place.clone(), None),
+            (None, Some(place)) => self.create(object, noun, place.clone(), /* for_node */ None),
             (Some(handle), _) => {
                 // The handle of a snapshot has no topology, so the place for which its volume was requested
                 // is used.

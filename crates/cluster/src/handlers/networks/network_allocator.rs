@@ -322,7 +322,7 @@ impl<'a> NetworkAllocator<'a> {
         }
         for name in container.network_names() {
             if name == INGRESS_NETWORK && !self.networks.contains_key(name) {
-                self.create_network(INGRESS_NETWORK, None, &NetworkSpec::default())?;
+                self.create_network(INGRESS_NETWORK, /* stack */ None, &NetworkSpec::default())?;
             }
             self.add_service_to(id, service, name)?;
         }

@@ -43,7 +43,7 @@ pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
             "job {name} is suspended; to resume it: wharf scale {name}=1"
         )));
     }
-    Ok(start(state, service, None))
+    Ok(start(state, service, /* due */ None))
 }
 
 /// Records that the execution for a time of the schedule does not start, for the reason in `message`.

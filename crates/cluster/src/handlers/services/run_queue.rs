@@ -45,7 +45,8 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
             )));
         }
         let values = Arc::new(values.clone());
-        let execution = Execution { state: ExecutionState::Waiting, values, ..new_execution(state, job, None) };
+        let execution =
+            Execution { state: ExecutionState::Waiting, values, ..new_execution(state, job, /* due */ None) };
         Ok(vec![Event::ExecutionRecorded { id: job.id, execution }])
     })
 }

@@ -101,7 +101,7 @@ pub(super) fn request(name: &str) -> Handler<'_> {
             return Err(refuse_unknown_commit(source));
         };
         let mut draft = Draft::new(state, source);
-        draft.begin(name, wanted, true);
+        draft.begin(name, wanted, /* is_requested */ true);
         Ok(draft.finish())
     })
 }

@@ -27,7 +27,7 @@ pub(super) fn connect(
 pub(super) fn disconnect(state: &mut State, id: TaskId, network: &Arc<str>) {
     // A task's addresses are stored with the VXLAN id (VNI) of their network.
     let vni = state.network(network).map(|network| network.vni);
-    let Some(task) = set_connection(state, id, network, None) else { return };
+    let Some(task) = set_connection(state, id, network, /* names */ None) else { return };
     task.fixed_addresses.remove(network);
     // If the task joins the network again, it gets another address.
     task.status.addresses.retain(|(other, _)| Some(*other) != vni);

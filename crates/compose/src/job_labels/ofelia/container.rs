@@ -128,10 +128,10 @@ fn parse_mount(label: &str, text: &str) -> Result<Mount, LabelProblem> {
     let kind = if is_docker_socket(Path::new(source)) {
         // The job gets Wharf's endpoint of Docker's API instead. The agent provides this socket, so no
         // directory is created for it.
-        bind(CLUSTER_SOCKET, false)
+        bind(CLUSTER_SOCKET, /* create_host_path */ false)
     } else if source.starts_with('/') {
         // As with `docker run --volume`, a missing directory is created.
-        bind(source, true)
+        bind(source, /* create_host_path */ true)
     } else if source.starts_with(|c: char| c.is_ascii_alphanumeric()) && !source.contains('/') {
         MountKind::Volume { name: Some(source.to_owned()), nocopy: false, subpath: None }
     } else {

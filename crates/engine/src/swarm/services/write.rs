@@ -46,7 +46,8 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         )));
     }
     let name = full_name(&posted.name, &posted.labels);
-    let ConvertedService { spec, jobs, warnings } = convert(engine, &call, &name, None, posted).await?;
+    let ConvertedService { spec, jobs, warnings } =
+        convert(engine, &call, &name, /* service */ None, posted).await?;
     // Version 0: the service must not exist.
     let created = store_service(engine, name, spec, 0).await?;
     jobs.apply(engine).await?;

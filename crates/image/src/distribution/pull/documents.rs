@@ -33,7 +33,7 @@ impl Pull {
         let bytes = self.ask_neighbours(target.unwrap_or(digest), digest, digest).await;
         let bytes = bytes.map_err(|failures| failures.into_error(error.clone()))?;
         // Neighbours send no media type, so it is taken from the document.
-        let document = Document::parse(&bytes, None)
+        let document = Document::parse(&bytes, /* content_type */ None)
             .map_err(|cause| RegistryError::BadManifest { name: self.name.familiar(), cause })?;
         let descriptor = Descriptor::new(document.media_type(), digest, bytes.len() as u64);
         Ok(FetchedManifest { descriptor, bytes, document })

@@ -65,7 +65,7 @@ pub fn pack(
     out: impl Write,
 ) -> Result<(), CopyError> {
     // With `None`, the files keep their owners and times.
-    let mut writer = TreeWriter::new(out, None, Times::NotAfter(None)).with_id_maps(ids.clone());
+    let mut writer = TreeWriter::new(out, /* owner */ None, Times::NotAfter(None)).with_id_maps(ids.clone());
     walk(start, name, mounts, &mut writer)?;
     writer.finish().map_err(|error| CopyError::Write(Arc::new(error)))
 }
@@ -78,7 +78,7 @@ pub fn pack(
 /// If a file cannot be read or the archive cannot be written.
 pub fn pack_exactly(start: FileHandle, name: &Path, out: impl Write) -> Result<(), CopyError> {
     // Files keep their own owners and times.
-    let mut writer = TreeWriter::new(out, None, Times::NotAfter(None)).preserve_all();
+    let mut writer = TreeWriter::new(out, /* owner */ None, Times::NotAfter(None)).preserve_all();
     walk(start, name, MountedContent::Included, &mut writer)?;
     writer.finish().map_err(|error| CopyError::Write(Arc::new(error)))
 }

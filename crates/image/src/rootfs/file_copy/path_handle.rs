@@ -29,7 +29,7 @@ impl FileHandle {
 
     /// Inspects the entry `name` of this directory. Links are not followed.
     pub(crate) fn open_child(&self, name: &OsStr) -> io::Result<Self> {
-        FileHandle::open_local(&self.path.join(name), false)
+        FileHandle::open_local(&self.path.join(name), /* follow */ false)
     }
 
     /// Returns the metadata, as read when the handle was created.

@@ -120,7 +120,9 @@ impl Root {
     pub fn resolve_links(&self, path: CopyPath) -> io::Result<CopyPath> {
         let mut current = path;
         for _ in 0..MAX_LINKS {
-            let Some(file) = if_exists(self.open_file(&current.path, false))? else { return Ok(current) };
+            let Some(file) = if_exists(self.open_file(&current.path, /* follow */ false))? else {
+                return Ok(current);
+            };
             if !file.metadata().is_symlink() {
                 return Ok(current);
             }

@@ -32,7 +32,7 @@ pub fn save_changed_files(rootfs: &Path, changes: &[Change], directory: &Path) -
     let root = Root::open_directory(rootfs)?;
     let mut removed = Vec::new();
     let mut archive = BufWriter::new(File::create(directory.join(ARCHIVE))?);
-    let mut writer = TreeWriter::new(&mut archive, None, Times::NotAfter(None)).preserve_all();
+    let mut writer = TreeWriter::new(&mut archive, /* owner */ None, Times::NotAfter(None)).preserve_all();
     for Change { kind, path } in changes {
         let name = path.as_os_str().as_bytes();
         let follow_link = false;

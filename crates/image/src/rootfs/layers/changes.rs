@@ -58,7 +58,7 @@ impl Comparison<'_> {
     /// Lists the changes in `upper` compared with the layers `lowers`, which are given topmost first.
     pub(super) fn list_changes(&self, upper: &Path, lowers: &[PathBuf]) -> io::Result<Vec<Change>> {
         let mut found = Vec::new();
-        let root = FileHandle::open_local(upper, true)?;
+        let root = FileHandle::open_local(upper, /* follow */ true)?;
         self.compare_directory(&root, Path::new(""), lowers, self.is_copy, 0, &mut found)?;
         Ok(found)
     }

@@ -41,14 +41,15 @@ pub(super) fn archive(
     let mut diff_writer = DiffWriter {
         root: upper,
         view,
-        writer: TreeWriter::new(out, None, Times::NotAfter(latest_time)).with_id_maps(view.ids.clone()),
+        writer: TreeWriter::new(out, /* owner */ None, Times::NotAfter(latest_time))
+            .with_id_maps(view.ids.clone()),
         pending: Vec::new(),
         has_changes: false,
         latest_time,
         depth: 0,
     };
     // `true` means that a link at the end of the path is followed.
-    let root = FileHandle::open_local(upper, true).context("inspect", upper)?;
+    let root = FileHandle::open_local(upper, /* follow */ true).context("inspect", upper)?;
     // The root directory gets an entry only if its owner or mode differs from that in the topmost layer.
     if let Some(top_layer) = lowers.first() {
         let below = fs::metadata(top_layer).context("inspect", top_layer)?;

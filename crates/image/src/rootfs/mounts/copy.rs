@@ -34,7 +34,7 @@ impl Mounter for CopyMounter {
         }
         if let Some(user_namespace) = &overlay.user_namespace {
             // `None`, because a copy has no upper directory.
-            user_namespace.change_owners(&copy, None)?;
+            user_namespace.change_owners(&copy, /* upper */ None)?;
         }
         // An earlier attempt may have left a directory at the target.
         if_exists(remove_tree(&overlay.target))?;

@@ -157,7 +157,7 @@ impl<'a> LayerDirectory<'a> {
     /// the root, the root gets the attributes that it has in the layers below.
     pub(super) fn finish(mut self) -> UnpackResult<()> {
         if !self.has_root_entry {
-            self.inherit_attributes(&[], None)?;
+            self.inherit_attributes(&[], /* entry */ None)?;
         }
         if self.root_is_opaque {
             // Overlayfs ignores the opaque attribute of the root, so the entries below are hidden one by one.

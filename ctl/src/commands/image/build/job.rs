@@ -221,7 +221,7 @@ impl Job {
                 Dockerfile::File(path) => path.clone(),
                 Dockerfile::Text { .. } => root.join("Dockerfile"),
             };
-            scan_directory(None, root, &dockerfile)
+            scan_directory(/* name */ None, root, &dockerfile)
         });
         let named = self.contexts.iter().filter_map(|(name, context)| match context {
             ContextSource::Directory(root) => {

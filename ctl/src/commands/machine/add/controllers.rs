@@ -121,7 +121,7 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     // changes.
     let warnings = run_all(gaps.iter().map(|(machine, gaps)| gaps.close(machine))).await?;
     reject_problems(&warnings.into_iter().flatten().collect::<Vec<_>>())?;
-    reject_problems(&checks::check_controllers(&Members::fetch(client).await?, None))?;
+    reject_problems(&checks::check_controllers(&Members::fetch(client).await?, /* except */ None))?;
     for machine in &chosen {
         join(client, machine).await.map_err(|failure| {
             advise(failure, "Do not keep an even number of controllers: see wharf get controllers, and wharf controller rm")
@@ -149,7 +149,7 @@ async fn choose(members: &Members, added: Vec<Machine>, count: usize) -> Result<
 /// Returns the rules that the firewall of a node lacks for a controller: for the other members, and for this
 /// computer.
 fn find_gaps<'a>(Machine { shell, facts }: &'a Machine, members: &Members) -> Option<Gaps<'a>> {
-    let host = Host { roles: vec![CONTROLLER], ..firewall::find_host(facts, members, None)? };
+    let host = Host { roles: vec![CONTROLLER], ..firewall::find_host(facts, members, /* proxy */ None)? };
     let needs = [
         firewall::list_needs(facts, &host, &Host::list_members(members)),
         firewall::list_client_needs(facts, &host),

@@ -68,7 +68,8 @@ pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
     let contexts = Contexts::open()?;
     // If the user has a selected context, it stays selected, so that commands without --context keep using
     // the same cluster.
-    let current = contexts.select(None).ok().filter(|current| contexts.contains(current).unwrap_or(false));
+    let current =
+        contexts.select(/* given */ None).ok().filter(|current| contexts.contains(current).unwrap_or(false));
     contexts.save(&context)?;
     contexts.save_reported_addresses(name, &reported)?;
     contexts.update_settings(|settings| {

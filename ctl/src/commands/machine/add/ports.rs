@@ -159,7 +159,8 @@ impl<'a> PortPlan<'a> {
         }
         let named = parties.len();
         for machine in existing {
-            if let Some(host) = members.and_then(|members| firewall::find_host(&machine.facts, members, None))
+            if let Some(host) = members
+                .and_then(|members| firewall::find_host(&machine.facts, members, /* proxy */ None))
             {
                 let needs = firewall::list_needs(&machine.facts, &host, &new_hosts);
                 parties.push(create_party(machine, host, needs));

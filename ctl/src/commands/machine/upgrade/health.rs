@@ -116,7 +116,7 @@ async fn find_trouble(client: &Client, facts: &Facts) -> Option<(&'static str, S
         Ok(members) => members,
         Err(failure) => return Some((CONTROLLER, failure.message)),
     };
-    if let Some(problem) = checks::check_controllers(&members, None).into_iter().next() {
+    if let Some(problem) = checks::check_controllers(&members, /* except */ None).into_iter().next() {
         return Some((CONTROLLER, problem.text));
     }
     // A node counts as ready for some seconds after its agent has stopped, so the new agent has to answer
