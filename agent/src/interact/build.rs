@@ -383,7 +383,8 @@ async fn send_chunks(
         Ok::<(), Refusal>(())
     };
     let (result, sent) = futures::join!(work, sending);
-    // If both have failed, the error of sending is returned.
+    // The two run concurrently, so their errors are checked only when both have ended. If both have failed,
+    // the error of sending is returned.
     sent?;
     result
 }

@@ -16,13 +16,15 @@ const MAX_NAME_LENGTH: usize = 63;
 const NAME_RULE: &str =
     "project names consist of up to 63 lower-case letters, digits, - and _, and start with a letter or digit";
 
-/// Finds the project's name. The first of these that is set is used:
+/// Finds the project's name. The first of these that is set and not empty is used:
 ///
-/// 1. the name in `input`, or else the variable `COMPOSE_PROJECT_NAME`;
-/// 2. the key `name` of the last file that has one;
+/// 1. the name in `input`, or the variable `COMPOSE_PROJECT_NAME` if `input` has no name. An empty name in
+///    `input` also hides the variable, so the search continues with the files;
+/// 2. the key `name` of the files, from the last file to the first;
 /// 3. the name of the project directory.
 ///
-/// An invalid name is reported, but returned anyway.
+/// An invalid name is reported, but returned anyway. The result is empty if the directory's name is needed
+/// and yields no name, which is reported, too.
 pub(crate) fn find_project_name(
     input: &LoadInput,
     files: &[ComposeDocument],

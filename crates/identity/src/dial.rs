@@ -212,7 +212,9 @@ pub enum DialError {
     /// The address does not respond.
     #[error("cannot reach {address}: {reason}")]
     Unreachable { address: String, reason: String },
-    /// The server responds, but one side does not trust the other.
+    /// The server responds, but no secure connection comes about: one side does not trust the other, TLS
+    /// fails for another reason, the server's certificate cannot be read, or HTTP/2 fails after the
+    /// handshake.
     #[error("no trusted connection to {address}: {reason}")]
     Tls { address: String, reason: String },
     /// The controller belongs to another cluster than the token.

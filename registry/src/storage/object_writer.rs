@@ -75,6 +75,7 @@ impl ObjectWriter {
         };
         let written = upload.put_part(payload.clone());
         self.running = Some(tokio::spawn(async move {
+            // Hashing and writing run concurrently, so their errors are checked when both have ended.
             let (hasher, written) = tokio::join!(hash(hasher, payload), written);
             written?;
             hasher
@@ -115,6 +116,7 @@ impl ObjectWriter {
             upload.complete().await?;
         } else {
             let payload = self.take_part();
+            // Hashing and writing run concurrently, so their errors are checked when both have ended.
             let (hashed, written) =
                 tokio::join!(hash(hasher, payload.clone()), self.objects.put_payload(&self.path, payload));
             written?;

@@ -247,6 +247,7 @@ impl Scenario {
         self.print_history(&state);
         self.state = state.clone();
         self.findings.state = state.clone();
+        // A violation is returned only now, so that the printed history and the findings include this step.
         checked?;
         if std::mem::replace(&mut self.commands, commands) != commands {
             self.observer.observe(&*self.platform, &state, &self.projects, &mut self.findings);

@@ -1,6 +1,13 @@
 //! Changes the networks of running containers. A container has one interface for all networks that the node
 //! routes, with an address in each of them, so a change only adds and removes addresses and routes. Plugins
 //! (CNI) connect it to the other networks.
+//!
+//! A task's *attachment* records its addresses and network settings. It is kept in the router's state, and in
+//! a file from which a restarted agent reads it. A task without one is *detached*.
+//!
+//! After a change of the state, the packet filter, the DNS server and the file have to follow it, even if an
+//! earlier step has failed. So some errors are returned only at the end. If two steps fail, it does not
+//! matter which error is returned: the worker reports it and repeats the call (`worker/networks.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,8 +20,8 @@ use super::{LINK_PREFIX, Router};
 use crate::network::{Attachment, NetworkError, RequestedNetwork};
 
 impl Router {
-    /// Connects an attached task to exactly these networks. Returns its new attachment. After an error, the
-    /// worker repeats the call.
+    /// Connects an attached task to exactly these networks, and returns its new attachment. A detached task
+    /// has no attachment to return, so the call fails with `NotAttached`.
     pub(super) async fn set_task_networks(
         &self,
         task: TaskId,
@@ -28,7 +35,10 @@ impl Router {
             return Ok(attached);
         }
         let cni_result = self.set_cni_networks(task, &mut attached, &cni_networks).await;
-        // The new state is stored even after a failure, because some of the networks may have changed.
+        // The attachment is stored, published and saved even if a plugin has failed, because other CNI
+        // networks may have changed before that. The state was unlocked while the plugins ran, so this uses
+        // `replace`: unlike `insert`, it keeps links that were set meanwhile, and stores nothing for a
+        // detached task.
         let stored = self.state.lock().replace(task, attached.clone());
         let Some(stored) = stored else {
             // The task was detached meanwhile, so disconnect it from all CNI networks again.
@@ -42,7 +52,7 @@ impl Router {
     }
 
     /// Replaces the `links` of an attached task: the additional DNS names that only this task can look up,
-    /// each with the name that it stands for.
+    /// each with the name that it stands for. A detached task has no links to replace, which is not an error.
     pub(super) async fn set_task_links(
         &self,
         task: TaskId,
@@ -52,13 +62,15 @@ impl Router {
             let mut state = self.state.lock();
             let Some(mut attached) = state.attached().get(&task).cloned() else { return Ok(()) };
             attached.set_links(links);
+            // The state is still locked, so `insert` cannot overwrite another change.
             state.insert(task, attached);
         }
         self.publish_dns_data().await;
         self.save_attachment(task)
     }
 
-    /// Replaces the addresses that may connect to the ports which an attached task publishes on this node.
+    /// Replaces the addresses that may connect to the ports which an attached task publishes on this node. A
+    /// detached task has no ports to limit, which is not an error.
     pub(super) async fn set_task_sources(
         &self,
         task: TaskId,
@@ -75,10 +87,11 @@ impl Router {
             let attached = Attachment { allowed_sources: allowed.clone(), ..attached.clone() };
             state.insert(task, attached);
         }
-        let filtered = self.apply_firewall_rules().await;
-        let saved = self.save_attachment(task);
-        filtered?;
-        saved
+        // The state has the new limits, so they are saved even if the packet filter cannot be changed now.
+        let filter_result = self.apply_firewall_rules().await;
+        let save_result = self.save_attachment(task);
+        filter_result?;
+        save_result
     }
 
     /// Writes the current attachment of a task to its file, unless the task was detached. The state stays
@@ -95,7 +108,9 @@ impl Router {
         task: TaskId,
         networks: &[RequestedNetwork<'_>],
     ) -> Result<Attachment, NetworkError> {
-        // Keeps a repair from running meanwhile, which would add the removed addresses again.
+        // The repair loop (`repair.rs`) restores addresses that the state has and the kernel lacks, so it
+        // would add again the addresses that are being removed here. It locks `containers` for writing. This
+        // read lock keeps it out, but lets other containers change at the same time.
         let _containers = self.kernel_watch.containers.read().await;
         let change = {
             let mut state = self.state.lock();
@@ -113,10 +128,12 @@ impl Router {
         }
         // The container has its new addresses now, so a later failure does not revert the change.
         let attached = self.state.lock().complete_change(task, change).ok_or(NetworkError::NotAttached)?;
-        let filtered = self.apply_firewall_rules().await;
+        // An error of the packet filter is returned last, because a repeated call would find no change, and
+        // would skip DNS and the file. `maintain_packet_filters` retries the packet filter.
+        let filter_result = self.apply_firewall_rules().await;
         self.publish_dns_data().await;
         self.save_attachment(task)?;
-        filtered?;
+        filter_result?;
         Ok(attached)
     }
 

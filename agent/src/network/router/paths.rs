@@ -74,6 +74,8 @@ impl Router {
         if !has_changed {
             return Ok(());
         }
+        // The MTUs are updated even if the view cannot be applied, because the faults are stored already, so
+        // a further call with the same faults does nothing.
         let view_result = self.apply_view().await;
         let mtu_result = self.update_mtus().await;
         view_result?;

@@ -146,8 +146,10 @@ impl Router {
             let findings = self.compare(&kernel, &networks);
             let Some(first_difference) = findings.differences.first() else { return Ok(findings) };
             if round == ROUNDS {
+                // Only the error of the last round counts, because a round can repair what an earlier one
+                // could not.
                 last_round?;
-                // Every repair has succeeded, but a difference is still there.
+                // Every repair of the last round has succeeded, but a difference is still there.
                 let difference = first_difference.describe(&kernel);
                 return Err(NetworkError::Other(format!("{difference}, also after each repair")));
             }

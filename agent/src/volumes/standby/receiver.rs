@@ -185,7 +185,8 @@ async fn receive_snapshot(
         Ok(store.has_snapshot(&name))
     })
     .await;
-    // An error of the transfer takes precedence over an error of the cleanup.
+    // An error of the transfer is returned only now, because the cleanup has to free the space first. It
+    // takes precedence over an error of the cleanup.
     received?;
     ensure!(has_snapshot?, INVALID_STREAM);
     Ok(())

@@ -179,6 +179,8 @@ impl Runner {
         self.observed.is_prepared = true;
         self.never_started = false;
         let addresses_returned = network.lend_addresses(id, &saved.addresses, /* is_lent */ false).await;
+        // These errors are returned only now, because the container runs in any case: it has to be recorded
+        // as running, and has to give the lent addresses back.
         checked?;
         addresses_returned?;
         // Should the machine restart, the next agent must know that the program has run. The controllers

@@ -150,6 +150,7 @@ impl Worker {
         parts::create_checkpoint_dir(directory, memory)?;
         network.set_blocked(task, true).await?;
         let save = async { anyhow::Ok(self.checkpoints()?.save(&id, directory, Connections::Keep).await?) };
+        // Both steps run to their end before an error is returned, so that neither is cancelled halfway.
         let (saved, described) = tokio::join!(save, self.describe_for_move(task));
         saved?;
         write_json(&directory.join(SAVED_TASK), &described?)
@@ -230,6 +231,7 @@ impl Worker {
         let network = self.moving_network()?;
         let translated = network.add_connections(task, &hold.connections).await;
         let unblocked = network.set_blocked(task, false).await;
+        // The errors are returned only now, so that a failed step does not leave the network blocked.
         resumed?;
         unblocked?;
         Ok(translated?)

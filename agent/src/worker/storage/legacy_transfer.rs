@@ -71,6 +71,7 @@ impl Worker {
         // read only once.
         let hashing = run_blocking(move || Ok(fingerprint_tree(open_volume(&hashed_dir)?)?));
         let (packed, (), digest) = tokio::join!(packing, sending, hashing);
+        // The three run concurrently, so their errors are checked only when all have ended.
         packed?;
         content.digest = Bytes::copy_from_slice(&digest?);
         // As above, the caller notices a closed stream.

@@ -68,6 +68,8 @@ pub(super) async fn create_by_hand(
 ) -> Result<()> {
     for volume in volumes {
         let checked = check_not_paused(&job.core.published.state(), volume);
+        // Paused backups are an error only without `resume`. With it, the present data is accepted, which
+        // ends the pause.
         if checked.is_err() && request.resume {
             job.core.proposer.propose(/* request */ None, volume.create_acceptance()).await?;
         } else {

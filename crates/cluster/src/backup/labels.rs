@@ -4,6 +4,9 @@
 //! Labels can ask for a command before or after the data is copied, such as a database dump, and for the
 //! containers to be stopped instead of paused. A service *sleeps* while it is scaled to zero until it is
 //! needed.
+//!
+//! Labels are read in two ways. `find_task_label` decides what happens in an existing task, so it checks
+//! permissions. `list_spec_label_values` tells what a service asks for, even if it has no task.
 
 use crate::{
     access::may_labels_control,
@@ -61,8 +64,8 @@ pub fn find_commands(state: &State, volume: &str, time: CommandTime) -> Vec<Back
         .filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
     let find_command = |task: &Task| {
         time.labels().into_iter().find_map(|label| {
-            let command = find_label(state, task, label)?.to_owned();
-            let user = find_label(state, task, &format!("{label}.user")).unwrap_or_default().to_owned();
+            let command = find_task_label(state, task, label)?.to_owned();
+            let user = find_task_label(state, task, &format!("{label}.user")).unwrap_or_default().to_owned();
             Some(BackupCommand { service: task.service, task: task.id, command, user })
         })
     };
@@ -89,24 +92,31 @@ pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceN
 /// * services that are awake, because the end of a task would spoil the copy.
 #[must_use]
 pub fn list_services_to_keep_awake(state: &State, volume: &str) -> Vec<ServiceId> {
-    let needed = list_sleepers(state, volume)
+    let needed = list_services_that_can_sleep(state, volume)
         .filter(|service| !service.spec.is_asleep() || has_command_before(service));
     needed.map(|service| service.id).collect()
 }
 
-/// Returns the services that use a volume and can sleep.
-fn list_sleepers<'a>(state: &'a State, volume: &str) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+/// Returns the services that use a volume and may be scaled to zero, whether they are asleep now or not.
+fn list_services_that_can_sleep<'a>(
+    state: &'a State,
+    volume: &str,
+) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
     let services =
         state.services_using_volume(volume).into_iter().filter_map(move |name| state.service_named(&name));
     services.filter(|service| service.spec.can_sleep())
 }
 
 fn has_command_before(service: &Service) -> bool {
-    list_label_values(service, &CommandTime::Before.labels()).next().is_some()
+    list_spec_label_values(service, &CommandTime::Before.labels()).next().is_some()
 }
 
-/// Returns the values that the current spec of a service has for some labels, unless they are empty.
-fn list_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterator<Item = &'a String> {
+/// Returns all non-empty values that the current spec of a service has for the labels `names`, both among the
+/// labels of its containers and among its own.
+///
+/// No permission is checked, because that check needs a task. These values never run as commands: the callers
+/// only test whether a command or a stop is requested.
+fn list_spec_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterator<Item = &'a String> {
     let labels = [&service.spec.template.container.labels, &service.spec.labels];
     let values =
         labels.into_iter().flat_map(move |labels| names.iter().filter_map(move |name| labels.get(*name)));
@@ -118,22 +128,29 @@ fn list_label_values<'a>(service: &'a Service, names: &'a [&str]) -> impl Iterat
 #[must_use]
 pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
     let asks_to_stop = |task: &Task| {
-        let mut values = STOP_LABELS.iter().filter_map(|label| find_label(state, task, label));
+        let mut values = STOP_LABELS.iter().filter_map(|label| find_task_label(state, task, label));
         values.any(|value| !value.eq_ignore_ascii_case("false"))
     };
-    // A sleeping service has no task whose labels could be read, but may wake before the copy. So the labels
-    // of its spec count, too.
-    let mut waking = list_sleepers(state, volume).filter(|service| !state.has_placed_task(service));
+    // A sleeping service has no task whose labels could be read, but may wake before the copy. So if a
+    // service can sleep and has no task on a node, the labels of its spec count, too.
+    let mut services_without_task =
+        list_services_that_can_sleep(state, volume).filter(|service| !state.has_placed_task(service));
     let is_asked = state.tasks_using_volume(volume).any(|task| asks_to_stop(task))
-        || waking.any(|service| {
-            list_label_values(service, &STOP_LABELS).any(|value| !value.eq_ignore_ascii_case("false"))
+        || services_without_task.any(|service| {
+            list_spec_label_values(service, &STOP_LABELS).any(|value| !value.eq_ignore_ascii_case("false"))
         });
     if is_asked { CopyMode::Stop } else { CopyMode::Pause }
 }
 
-/// Returns a label of a task's container or else of its service, unless it is empty. A label of the service
-/// only counts if the user who has written it may enter the task (`may_labels_control`).
-fn find_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a str> {
+/// Returns the value of a label for a task:
+///
+/// 1. If the task's container has the label, that value counts. It is part of the task's own template, so it
+///    needs no permission.
+/// 2. Otherwise, the label of the service counts, but only if the user who last changed the service may run
+///    commands in the task (`may_labels_control`). The task may stem from an admin's privileged template.
+///
+/// An empty value yields `None`. So an empty label of the container also hides the label of the service.
+fn find_task_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a str> {
     let of_container = state.template_of(task).and_then(|template| template.container.labels.get(label));
     let of_service = || {
         let service = state.service(task.service)?;

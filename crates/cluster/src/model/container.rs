@@ -17,7 +17,8 @@ use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::Path};
 
-/// Settings of a container. Field names are the keys of the Compose specification.
+/// Settings of a container. Many fields are named after their key in the Compose specification. Others
+/// combine several keys, such as `mounts` and `isolation`, or exist only in Wharf.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {
@@ -212,8 +213,9 @@ impl ContainerSpec {
 /// Longest host name in bytes (RFC 1123).
 const MAX_HOST_NAME_LENGTH: usize = 63;
 
-/// Returns the host name of a task: `given`, or a name derived from the task's name: `shop/web.3` becomes
-/// `web-3`. The result has no dot, because programs would take the rest for the search domain.
+/// Returns the host name of a task. A non-empty `given` name is returned unchanged. Otherwise, the name is
+/// derived from the task's name: `shop/web.3` becomes `web-3`. A derived name has no dot, because programs
+/// would take the rest for the search domain.
 #[must_use]
 pub fn choose_hostname(given: Option<&str>, task: &str) -> String {
     if let Some(given) = given.filter(|given| !given.is_empty()) {

@@ -75,6 +75,7 @@ async fn switch_containers(
     };
     let calls: Vec<_> =
         tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch)).collect();
+    // All calls end before the first error is returned, so that a failure does not cancel the other calls.
     for result in join_all(calls).await {
         result?;
     }

@@ -5,6 +5,10 @@
 //!   `docker compose`.
 //! * `RUN_STACK` collects the other containers, such as those of `docker run`.
 //!
+//! The cluster stores all standalone containers as services of `RUN_STACK`. These pages show each service
+//! under its *owner* instead: the stack that the container's label names, or else the stack that it is stored
+//! in.
+//!
 //! A *source* is a Git repository from which a stack is deployed.
 
 use std::collections::BTreeMap;
@@ -65,8 +69,9 @@ pub(super) async fn load_list(visitor: &Visitor, filter: &str) -> Result<View> {
     Ok(View { watches, ..View::new("Stacks", "stacks", content) })
 }
 
-/// Returns the routes and the nodes from which the addresses of all stacks follow. The list of stacks is
-/// useful without addresses, so a failure yields empty lists.
+/// Returns the routes and the nodes from which the addresses of all stacks follow. The nodes are needed only
+/// for published ports, so `load_publishers` returns all nodes if a service publishes a port, and otherwise
+/// none. The list of stacks is useful without addresses, so a failure yields empty lists.
 pub(super) async fn load_addresses(visitor: &Visitor, services: &[Service]) -> (Vec<Route>, Vec<Node>) {
     let (routes, nodes) = tokio::join!(visitor.list_routes(""), load_publishers(visitor, services));
     (routes.unwrap_or_default(), nodes.unwrap_or_default())
@@ -106,7 +111,8 @@ pub(super) fn render_list(
     table.render_selected(selection, &stacks, |((tone, state), name, services)| {
         let sum =
             |read: fn(&Service) -> u32| services.iter().map(|service| u64::from(read(service))).sum::<u64>();
-        // Slots that have ended for good (`finished`, or `completed` in a job) are not expected to run.
+        // Slots whose task has completed and is not restarted are not expected to run. `finished` counts
+        // them. For a job, `completed` counts the same slots, so the two numbers must not be added.
         let desired = sum(|service| service.desired.saturating_sub(service.finished.max(service.completed)));
         let changed = services.iter().map(|service| service.updated).max().unwrap_or_default();
         let stack_link = html! { a href=(link("stack", "name", name)) { (name) } };
@@ -126,6 +132,8 @@ pub(super) fn render_list(
 }
 
 pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
+    // `by_owner` selects the objects by their owner, so it includes containers that name this stack in a
+    // label.
     let scope = GetRequest { stack: name.to_owned(), by_owner: true, ..GetRequest::default() };
     let select = |kind: Kind| GetRequest { kind: kind.into(), ..scope.clone() };
     let (stacks, services, tasks, events) = tokio::try_join!(
@@ -192,6 +200,8 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             ]))
         }
     };
+    // The page is loaded again when an object in `watches` changes. `measured` has the ids of the running
+    // tasks whose use of CPU and memory it shows live.
     let watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
     Ok(View { watches, measured: select_measured(&tasks), ..View::new(name, "stacks", content) })
 }
@@ -231,6 +241,7 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
         @if is_offered(Switch::Stop) {
             (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop_question))
         }
+        // `render_final` is for actions that cannot be undone: the user has to type the stack's name.
         @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove_question)) }
     }
 }

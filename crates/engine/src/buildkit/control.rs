@@ -118,6 +118,8 @@ impl ControlService {
             // client has not requested it.
             let stored =
                 run_on_node(Output::Image { names: Vec::new(), push: false }, CacheExport::default()).await;
+            // The builds that wait for the image also have to learn of a failure, so it is returned only
+            // after this.
             job.set_image(image_id(&stored));
             stored?;
             // The first run has filled the node's cache. If the client wants nothing else, no second run is

@@ -34,6 +34,7 @@ impl Images {
                     break;
                 }
             }
+            // A failure counts only after all names were tried, because another registry may have the layer.
             result?;
         }
         Ok(())

@@ -9,7 +9,8 @@ use std::path::Path;
 use nix::cmsg_space;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
-/// Listens on a socket in the current directory. Call it before starting the runtime.
+/// Listens on a Unix socket at the path `name`. A relative path starts at the current directory, which the
+/// callers have set to the container's bundle. Call it before starting the runtime.
 pub(crate) fn listen(name: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(name)
 }

@@ -20,7 +20,7 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     let since = args.since.as_deref().map_or(Ok(0), time::parse_time).map_err(Failure::usage)?;
     let request = crate::names::select_stack(Kind::Event, args.stack.unwrap_or_default());
     let is_selected = |object: &Object| match &object.object {
-        Some(object::Object::Event(event)) => event.at >= since && is_about(event, &args.names),
+        Some(object::Object::Event(event)) => event.at >= since && matches_any_name(event, &args.names),
         _ => false,
     };
     let is_table = matches!(args.output, Format::Table | Format::Wide);
@@ -41,21 +41,25 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     get::print_list(&shown, args.output)
 }
 
-/// Returns whether an event is about one of the named objects, or about a part of it, see [`concerns`]. Names
-/// without a stack match in all stacks: `web` matches `shop/web`. Without names, all events match.
-fn is_about(event: &Event, names: &[String]) -> bool {
-    let without_stack = |name: &str| name.split_once('/').map(|(_, short)| short.to_owned());
-    // A copy of the event with the stack removed from its names.
-    let short = without_stack(&event.name).map(|name| Event {
+/// Returns whether an event matches one of the `names` on the command line. Without names, all events match.
+///
+/// [`concerns`] compares one full name. This function also accepts a name without its stack, which matches in
+/// all stacks: `web` matches `shop/web`.
+fn matches_any_name(event: &Event, names: &[String]) -> bool {
+    let without_stack = |name: &str| name.split_once('/').map(|(_, short_name)| short_name.to_owned());
+    // To compare such short names, `concerns` also gets a copy of the event without the stack: the task
+    // `shop/web.3` of `shop/web` becomes `web.3` of `web`. The copy has only the fields that `concerns`
+    // needs.
+    let short_event = without_stack(&event.name).map(|name| Event {
         name,
         service: without_stack(&event.service).unwrap_or_default(),
         kind: event.kind.clone(),
         ..Event::default()
     });
     names.is_empty()
-        || names
-            .iter()
-            .any(|name| concerns(event, name) || short.as_ref().is_some_and(|event| concerns(event, name)))
+        || names.iter().any(|name| {
+            concerns(event, name) || short_event.as_ref().is_some_and(|event| concerns(event, name))
+        })
 }
 
 /// Returns whether an event is about the object with this full name or about a part of it: a service or task
@@ -69,6 +73,13 @@ pub(super) fn concerns(event: &Event, name: &str) -> bool {
     {
         return true;
     }
+    // In all other cases, the event's name begins with `name`, because names have the form
+    // `STACK/SERVICE.SLOT`. For the task `shop/web.3`:
+    //
+    // * `shop/web.3` leaves no rest, so it is the object itself;
+    // * `shop` leaves `/web.3`, so it is the object's stack;
+    // * `shop/web` leaves `.3`. Names of services can contain dots, so `event.service` has to decide;
+    // * `sho` leaves `p/web.3`, and does not match.
     let Some(rest) = event.name.strip_prefix(name) else { return false };
     let is_object_or_in_stack = rest.is_empty() || rest.starts_with('/');
     is_object_or_in_stack || event.service == name || is_legacy_task_event(event, rest)
@@ -97,17 +108,17 @@ mod tests {
         for (name, expected) in
             [("shop", true), ("shop/web", true), ("web", true), ("web.3", true), ("sho", false)]
         {
-            assert_eq!(is_about(&web, &[name.to_owned()]), expected, "{name}");
+            assert_eq!(matches_any_name(&web, &[name.to_owned()]), expected, "{name}");
         }
-        assert!(is_about(&web, &[]));
+        assert!(matches_any_name(&web, &[]));
         // An older controller does not send the service.
-        assert!(is_about(&event("task", "shop/web.3", ""), &["web".to_owned()]));
+        assert!(matches_any_name(&event("task", "shop/web.3", ""), &["web".to_owned()]));
         // Names of services can contain dots.
         for app in [event("service", "shop/my.app", ""), event("task", "shop/my.app.1", "shop/my.app")] {
             for (name, expected) in
                 [("shop/my", false), ("my", false), ("shop/my.app", true), ("my.app", true)]
             {
-                assert_eq!(is_about(&app, &[name.to_owned()]), expected, "{name}");
+                assert_eq!(matches_any_name(&app, &[name.to_owned()]), expected, "{name}");
             }
         }
     }

@@ -131,6 +131,7 @@ async fn promote(client: &Client, host: &str, address: &str) -> Result<()> {
             ..Default::default()
         };
         let written = client.write(request, async |mut api, request| api.set_registry(request).await).await;
+        // An error is returned only after the deadline. Until then, the request is repeated.
         if written.is_ok() || Instant::now() > deadline {
             written?;
             return print_line(&format!("{address} serves registry {host}"));

@@ -47,6 +47,7 @@ pub(super) async fn upload_data(
             ProgressBar::new(bytes).with_style(style).with_message(sanitize(&format!("uploading {source}")));
         let shown = bar.clone();
         let uploaded = client.upload_directory(spec, upload, move |bytes| shown.inc(bytes)).await;
+        // The bar is cleared before an error is returned, so that it does not stay above the message.
         bar.finish_and_clear();
         uploaded?;
         eprintln!(

@@ -41,6 +41,7 @@ impl Storage {
         }
         let sweep = self.start_sweep(repo).await?;
         let result = self.delete_garbage(repo, policy, &sweep, &before, stats).await;
+        // The sweep is ended even if the deletion has failed, because pushes wait while it lasts.
         self.end_sweep(&sweep).await?;
         result?;
         Ok(Vec::new())

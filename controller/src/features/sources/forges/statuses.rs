@@ -1,5 +1,6 @@
 //! Loop of the leader that reports the state of each deployment as a commit status to the *forge* (such as
-//! GitHub) of its *source*, the Git repository from which it is deployed.
+//! GitHub) of its *source*, the Git repository from which it is deployed. The *state* is Wharf's record of
+//! how far a deployment has come. The *status* is the mark that the forge shows for it beside the commit.
 //!
 //! Setting a status is idempotent, so nothing is stored: a new leader sends the statuses of the last hours
 //! again. Each source has its own Tokio task, so a slow forge delays no other. The loop wakes that task
@@ -42,12 +43,12 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Size at which the rest of a response is ignored.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
-/// States of a source's deployments, by stack and commit.
-type States = BTreeMap<(Arc<str>, String), Progress>;
+/// Statuses of a source's deployments, by stack and commit.
+type Statuses = BTreeMap<(Arc<str>, String), StatusContent>;
 
 /// Content of a status about a deployment.
 #[derive(PartialEq, Eq)]
-struct Progress {
+struct StatusContent {
     /// Full name of the branch or tag.
     reference: String,
     state: DeploymentState,
@@ -97,52 +98,64 @@ fn find_changed_source(event: &Event) -> Option<Arc<str>> {
     }
 }
 
-/// Returns the state of the last deployment of each commit, if it is recent.
-fn list_states(source: &Source, now: Timestamp) -> States {
+/// Returns the statuses that the forge should show: for each stack and commit, the state of the last
+/// deployment that is younger than `MAX_AGE`.
+fn list_wanted_statuses(source: &Source, now: Timestamp) -> Statuses {
     let deployments = source.stacks.iter().flat_map(|(name, stack)| {
         let recent =
             stack.deployments.iter().filter(move |deployment| now.duration_since(deployment.since) < MAX_AGE);
         recent.map(move |deployment| {
-            let progress = Progress { reference: deployment.reference.clone(), state: deployment.state };
-            ((name.clone(), deployment.commit.id.clone()), progress)
+            let content = StatusContent { reference: deployment.reference.clone(), state: deployment.state };
+            ((name.clone(), deployment.commit.id.clone()), content)
         })
     });
-    let mut states = States::new();
+    let mut wanted = Statuses::new();
     // Later entries replace earlier ones.
-    states.extend(deployments);
-    states
+    wanted.extend(deployments);
+    wanted
 }
 
 /// Sends the statuses of a source whenever it has changed, and repeats the requests that fail.
+///
+/// Each pass sends the statuses that are due, and then waits:
+///
+/// * after no failure, until the source changes;
+/// * after a failure, for a growing delay, or until the source changes;
+/// * after a failure with the header `Retry-After`, for that pause or the growing delay, whichever is longer.
 async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiver<()>) {
     let backoff = ExponentialBuilder::new().with_max_delay(MAX_RETRY_DELAY).without_max_times();
-    let mut sent = States::new();
+    let mut sent = Statuses::new();
     let mut retry_delays = backoff.build();
     loop {
         let now = core.proposer.now();
-        let states =
-            core.published.state().source(&name).map(|source| list_states(source, now)).unwrap_or_default();
+        let wanted = core
+            .published
+            .state()
+            .source(&name)
+            .map(|source| list_wanted_statuses(source, now))
+            .unwrap_or_default();
         // A status is due if it was not sent yet, or if it has changed since then.
-        sent.retain(|key, progress| states.get(key) == Some(&*progress));
-        let due: States = states.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
-        let has_tried = !due.is_empty();
-        let mut failure = None;
-        let mut pause = None;
-        for (key, progress) in due {
+        sent.retain(|key, content| wanted.get(key) == Some(&*content));
+        let due: Statuses = wanted.into_iter().filter(|(key, _)| !sent.contains_key(key)).collect();
+        let has_due_statuses = !due.is_empty();
+        let mut last_error = None;
+        // Time for which the forge has asked to get no further request.
+        let mut forge_pause = None;
+        for (key, content) in due {
             let (stack, commit) = &key;
-            let Err(error) = send(&core, &name, stack, commit, &progress).await else {
-                sent.insert(key, progress);
+            let Err(error) = send(&core, &name, stack, commit, &content).await else {
+                sent.insert(key, content);
                 continue;
             };
-            // Continue with the other commits, because the forge may only have lost this one. But stop if it
-            // asks for a pause.
-            failure = Some(format!("{error:#}"));
-            pause = error.downcast_ref::<Refusal>().and_then(|refusal| refusal.retry_after);
-            if pause.is_some() {
+            // Continue with the other commits, because the failure may concern only this one, for example if
+            // the forge no longer has it. But stop if the forge asks for a pause.
+            last_error = Some(format!("{error:#}"));
+            forge_pause = error.downcast_ref::<Refusal>().and_then(|refusal| refusal.retry_after);
+            if forge_pause.is_some() {
                 break;
             }
         }
-        let delay = match failure {
+        let retry_delay = match last_error {
             Some(error) => {
                 // Users see the error with the source. It is logged only when it changes.
                 let previous = core.extension::<Forges>().errors.lock().insert(name.clone(), error.clone());
@@ -152,7 +165,9 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
                 retry_delays.next().unwrap_or(MAX_RETRY_DELAY)
             }
             None => {
-                if has_tried {
+                // Only a request that has succeeded shows that the forge works again. Without one, users
+                // still see the previous error.
+                if has_due_statuses {
                     core.extension::<Forges>().errors.lock().remove(&name);
                 }
                 retry_delays = backoff.build();
@@ -160,12 +175,17 @@ async fn follow_source(core: Arc<Core>, name: Arc<str>, mut woken: watch::Receiv
                 Duration::MAX
             }
         };
-        // Wait for the next attempt or change. The channel closes when the source or its token is removed.
-        let is_removed = match pause {
-            // A change of the source must not shorten the pause that the forge has asked for, so this waits
-            // only for the channel to close.
-            Some(pause) => timeout(pause.max(delay), woken.wait_for(|()| false)).await.is_ok(),
-            None => matches!(timeout(delay, woken.changed()).await, Ok(Err(_))),
+        // Wait for the next attempt or change. In both arms, `is_removed` means that the channel has closed,
+        // which happens when the source or its token is removed.
+        let is_removed = match forge_pause {
+            // A change of the source must not shorten the pause that the forge has asked for. The condition
+            // is never true, so `wait_for` returns before the timeout only if the channel closes.
+            Some(forge_pause) => {
+                timeout(forge_pause.max(retry_delay), woken.wait_for(|()| false)).await.is_ok()
+            }
+            // `Ok` means that the wait has ended before the timeout, and the inner `Err` that the channel has
+            // closed.
+            None => matches!(timeout(retry_delay, woken.changed()).await, Ok(Err(_))),
         };
         if is_removed {
             core.extension::<Forges>().errors.lock().remove(&name);
@@ -195,7 +215,7 @@ fn explain_refusal(status: StatusCode, reason: &str) -> String {
 }
 
 /// Sets the status of a stack at a commit. `name` is the name of the source.
-async fn send(core: &Core, name: &str, stack: &str, commit: &str, progress: &Progress) -> Result<()> {
+async fn send(core: &Core, name: &str, stack: &str, commit: &str, content: &StatusContent) -> Result<()> {
     let (repository, link) = {
         let cluster = core.published.state();
         let source = cluster.source(name).context("the source was removed")?;
@@ -204,14 +224,17 @@ async fn send(core: &Core, name: &str, stack: &str, commit: &str, progress: &Pro
             cluster.find_console_url().map(|url| format!("{url}/stack?name={stack}")),
         )
     };
-    let status = CommitStatus { stack, commit, reference: &progress.reference, state: progress.state, link };
-    let earlier = match repository.locate_earlier_statuses(&status)? {
+    let status = CommitStatus { stack, commit, reference: &content.reference, state: content.state, link };
+    // Only GitLab needs the statuses that the commit already has for this stack: a status that is still
+    // running can only be ended in its own pipeline, which the request then has to name.
+    let earlier_statuses = match repository.locate_earlier_statuses(&status)? {
         Some(url) => call(core, name, url, /* body */ None).await?,
         None => Value::Null,
     };
-    let (url, body) = repository.build_request(&status, &earlier)?;
+    let (url, body) = repository.build_request(&status, &earlier_statuses)?;
     let Err(error) = call(core, name, url, Some(&body)).await else { return Ok(()) };
     match error.downcast_ref::<Refusal>() {
+        // GitLab refuses to set a running status to "running" again. The commit then has the wanted status.
         Some(refusal) if repository.is_repetition(refusal.status, &refusal.reason) => Ok(()),
         _ => Err(error),
     }

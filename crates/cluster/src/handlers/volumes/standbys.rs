@@ -13,8 +13,10 @@
 //!  Handover or Takeover -- Resume ---> Steady, with the same writer
 //! ```
 //!
-//! A new writer, standby or volume begins a new *epoch*, in which the standby needs a new complete copy. Each
-//! new phase or epoch gets a new `version`, and a step that was decided for an older version is rejected.
+//! A new writer, standby or volume begins a new *epoch*. A copy counts only in its epoch, so the standby
+//! cannot take over until `ConfirmCopy` has recorded a complete copy in the new one. Data that the standby
+//! already has need not be sent again for that. Each new phase or epoch gets a new `version`, and a step that
+//! was decided for an older version is rejected.
 
 use super::{find_volume, volume_data::check_not_busy, volume_holds::find_tasks_to_stop};
 use crate::{
@@ -74,8 +76,9 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
             return Err(create_conflict());
         }
     }
-    // A writer creates an empty volume if it has no data of it. So it must be connected, and must have
-    // reported its volumes if the cluster was restored from a backup.
+    // When the writer gets the order, it creates an empty volume for each volume of which it has no data. So
+    // the state must be up to date about this node: the node must be connected, and after a restore of the
+    // cluster from a backup, it must have reported which volumes it has.
     let node = find_node(state, writer)?;
     if node.status.state != NodeState::Ready || node.volumes.awaits_report {
         return Err(create_conflict());
@@ -88,19 +91,24 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
         // node has kept from another cluster.
         None => (format!("{}-{}", state.next_id(), state.now().0).into(), None),
     };
-    // The unit's other volumes are about to leave it, and need the same record until then.
+    // `names` lacks the unit's volumes that are no longer to be replicated. A separate `Leave` removes each
+    // of them (`standby/grouping.rs`). Until then, they need the same record as the rest of the unit.
     if let Some(existing) = existing_unit {
         volumes.extend(existing.volumes.into_iter().filter(|volume| !names.contains(&volume.name)));
     }
     let order = StandbyOrder { unit, writer, standby, ..StandbyOrder::default() };
+    // The default record resets `was_copied`, also for an existing unit. With that flag, the writer would
+    // take a joining volume, which is not yet among the unit's data, for a volume whose data has vanished.
     Ok(record_all(&volumes, begin_epoch(state, order, &Standby::default())))
 }
 
 /// Returns the record of a new epoch with the nodes of `order`. Of the `previous` record, it keeps only
-/// whether the volumes were ever copied.
+/// `was_copied`: once a standby has had a copy, a writer that lacks the data must not create empty volumes.
 fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standby {
     Standby {
         order: StandbyOrder {
+            // `next_id` only reads the counter, so both fields get the same number. The counter advances when
+            // `StandbyChanged` is applied.
             version: state.next_id(),
             epoch: state.next_id(),
             phase: StandbyPhase::Steady,
@@ -184,8 +192,10 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
             snapshot: format_kept_snapshot_name(order.epoch),
         });
         events.extend([
-            // The record is cleared first, and set again below. If a volume in a unit left its writer, the
-            // unit's copies would be marked as abandoned.
+            // The record is cleared first, and set again below. Otherwise, `VolumeUnplaced` would see a
+            // volume that leaves its writer, and would mark the unit's copies as abandoned
+            // (`abandon_copies`). Nodes only keep such copies as snapshots, but the new writer has to
+            // continue with its copy.
             Event::StandbyChanged { name: name(), standby: None },
             Event::VolumeUnplaced { name: name(), node: from },
             Event::VolumePlaced { name: name(), node: to.id },
@@ -193,8 +203,8 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
         ]);
         tasks.extend(find_tasks_to_stop(state, &volume.name));
     }
-    // After a handover, the previous writer has the same data. It becomes the standby, so the next copy is
-    // small.
+    // After a handover, the previous writer has the same data. It becomes the standby, so the first copy of
+    // the new epoch has little to send. After a takeover, there is no standby until `Choose` names one.
     let new_order = StandbyOrder { writer: to.id, standby: is_handover.then_some(from), ..order.clone() };
     events.extend(record_all(&unit.volumes, begin_epoch(state, new_order, unit.record)));
     events.extend(tasks.into_iter().map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
@@ -242,7 +252,9 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
     Some(Ok(record_all(&unit.volumes, Standby { is_forced: true, ..record })))
 }
 
-/// Rejects the choice of a third node for a volume while its standby has a copy that could take over.
+/// Fails if the volume's standby is still in the cluster and has a complete copy. It is called before a
+/// volume is assigned to a node that it is not on, because the volume would then go on without the data of
+/// that copy.
 pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<(), Rejection> {
     let record = volume.standby.as_ref().filter(|record| record.has_copy);
     let Some(node) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };

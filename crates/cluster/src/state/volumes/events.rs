@@ -4,6 +4,9 @@
 //!
 //! A volume may have a *standby*, a second node to which its *writer* node sends copies. After the state was
 //! restored from a backup, `expects_data` marks such a volume until it is known which node has its data.
+//!
+//! Copies of the state share their volumes and nodes, so `get_mut` clones a shared object before it is
+//! changed. `change` is the same as `get_mut`, with the change in a closure. Both skip an unknown object.
 
 use crate::{
     event::Event,
@@ -70,6 +73,7 @@ impl Domain for Volumes {
             Event::VolumeRemoved { name } => {
                 state.volumes.remove(name);
             }
+            // `held` has the names of the volumes of which the node has data.
             Event::VolumesReported { node, held } => set_reported_volumes(state, *node, held.as_ref()),
             // A node has reported data of a volume that the state does not know.
             Event::VolumeFound { name, .. } => {
@@ -102,6 +106,8 @@ impl Domain for Volumes {
                     volume.moving = *moving;
                 }
             }
+            // A hold keeps all tasks from using the volume, for example during a restore, and `None` ends it.
+            // It is unrelated to a node's `held` volumes.
             Event::VolumeHeld { name, hold } => {
                 change(&mut state.volumes, name, |volume| volume.hold = *hold);
             }
@@ -215,13 +221,16 @@ impl Domain for Volumes {
 
 /// Records that a volume is no longer on a node. Its data may still be there.
 fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
+    // If the node is the volume's writer, replication ends, and the standby's copies can no longer take over.
     super::standby_events::abandon_copies(state, name, node);
+    // If the node was removed from the cluster, two facts about it are cleared below. Older controllers do
+    // not clear them, and all controllers must compute the same state, so this waits for the feature level.
     let is_node_gone = state.level() >= Level::REMOVED_NODE_CLEANUP && state.node(node).is_none();
     let Some(volume) = get_mut(&mut state.volumes, name) else { return };
     if is_node_gone {
-        // Backups had to fail without the node. That says nothing about those on the next node.
+        // Backups could only fail while the node was lost. That says nothing about backups on the next node.
         volume.backups.failure = None;
-        // A user has given up the lost data, or has chosen other data.
+        // A user has given up the lost data, or has chosen other data, so the volume no longer waits for it.
         volume.standby_history.expects_data = false;
     }
     volume.nodes.remove(&node);
@@ -305,7 +314,9 @@ fn clear_volume_data(state: &mut State, name: &Arc<str>, id: NodeId) {
 }
 
 fn new_volume(name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec, now: Timestamp) -> Volume {
-    // Without a schedule, the field keeps its default, which older versions need.
+    // Scheduled times up to `handled_until` count as done, so `now` prevents backups for the past. Without a
+    // schedule, `backups` keeps its default and is left out of the stored state. The volume is then stored as
+    // by controllers below feature level 5, which do not know the field.
     let handled_until = if find_schedule(spec).is_some() { now } else { Timestamp::default() };
     Volume {
         name: name.clone(),
