@@ -200,8 +200,21 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     assert!(response.contains("no controller confirms"), "{response}");
     cluster.registry_host().accept_packets();
     wait_for_roles(&cluster, &name, &[&second, &third]);
-    assert!(read_tag(&cluster, &name).contains(&digest));
-    assert!(read_tag(&cluster, &third).contains(&format!("use its primary at {name}")));
+    // A replica learns its new role a moment after the leader has stored it, and refuses requests until then.
+    let response = wait_until(
+        "the primary serves",
+        60,
+        || read_tag(&cluster, &name),
+        |response| !response.contains(" 503"),
+    );
+    assert!(response.contains(&digest), "{response}");
+    let advice = format!("use its primary at {name}");
+    wait_until(
+        "the standby names the primary",
+        60,
+        || read_tag(&cluster, &third),
+        |response| response.contains(&advice),
+    );
     let images = cluster.run_line("image ls");
     assert!(images.contains("built") && !images.contains("deleted"), "{images}");
 
