@@ -376,7 +376,9 @@ async fn send_chunks(
     mut chunks: mpsc::Receiver<Bytes>,
     work: impl Future<Output = Result<(), Refusal>>,
 ) -> Result<(), Refusal> {
-    let sending = async {
+    // This owns the receiver, so a failed send closes the channel. Otherwise `work` would block on it
+    // forever.
+    let sending = async move {
         while let Some(chunk) = chunks.recv().await {
             connection.send_message(&Message::Data(chunk.into())).await?;
         }
