@@ -16,7 +16,11 @@ fn create_task(slot: u32, node: u32) -> TaskRow {
         slot,
         addresses: vec![(7, Ipv4Addr::from_bits(0x0a00_0002 + (node << 8) + slot % 2))],
         is_starting: false,
-        common: TaskEndpoint { service: "lfls".into(), hostname: format!("web-{slot}"), ..Default::default() },
+        common: TaskEndpoint {
+            service: "lfls".into(),
+            hostname: format!("web-{slot}"),
+            ..Default::default()
+        },
         hostname_ends_with_slot: false,
     };
     row.split_hostname()
