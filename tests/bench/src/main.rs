@@ -1,7 +1,7 @@
 //! Benchmarks of the figures in the documentation, with real processes on this machine. Each subcommand
-//! measures one figure. Run it as root after `cargo build --release --bins`:
+//! measures one figure. Run it as root after `cargo build --profile dist --bins`:
 //!
-//! `cargo run --release -p wharf-bench -- writes --json writes.json`.
+//! `target/dist/wharf-bench writes --json writes.json`.
 
 mod agents;
 mod cluster;

@@ -42,7 +42,7 @@ impl Report {
 /// Returns the command line that repeats this benchmark.
 fn command_line() -> String {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    format!("cargo run --release -p wharf-bench -- {}", args.join(" "))
+    format!("wharf-bench {}", args.join(" "))
 }
 
 /// Statistics of repeated measurements.
