@@ -82,7 +82,7 @@ down() {
     print_step "Stopping the cluster"
     stop_process a1 wharf-agent
     if [ -d "$state/a1" ]; then
-        "$bin/wharf-agent" --rootless reset --yes --delete-volumes --data-dir "$state/a1" --run-dir "$run/a1" ||
+        WHARF_LOG=$reset_log "$bin/wharf-agent" --rootless reset --yes --delete-volumes --data-dir "$state/a1" --run-dir "$run/a1" ||
             die "cannot reset the agent; its data is still in $state/a1"
     fi
     stop_process registry wharf-registry
