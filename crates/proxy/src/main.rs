@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 /// Largest number of threads for connections. Each keeps its own connections to the tasks.
 const MAX_THREADS: usize = 16;
 
-/// A request makes about 30 allocations, some of them too large for the fast path of the C library.
+/// hyper allocates buffers for each request that are too large for the fast path of the C library.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
