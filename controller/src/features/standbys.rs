@@ -90,6 +90,7 @@ impl NodeStandbys {
             volumes: unit.volumes.iter().map(|volume| volume.name.to_string()).collect(),
             size_limits: limits.collect(),
             was_copied: unit.record.was_copied,
+            joining: unit.record.joining.iter().map(ToString::to_string).collect(),
             grants_lease: grants_lease(order, node),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             ..v1::StandbyOrder::from(order)

@@ -252,7 +252,8 @@ impl Duties {
         // A missing volume is not new, but has vanished, if the leader says that it was copied before
         // (`was_copied`), or if this loop has seen it. It must not be created again: the next round would
         // replace the standby's good copy with an empty volume.
-        if let Some(name) = missing.iter().find(|name| record.was_copied || self.seen_volumes.contains(*name))
+        if let Some(name) =
+            missing.iter().find(|name| record.expects_data(name) || self.seen_volumes.contains(*name))
         {
             bail!(
                 "the data of volume {name} is missing on this node; to use its standby: wharf volume use {name} --node NODE"

@@ -169,6 +169,7 @@ fn store_order(
         record.written_epoch = order.epoch;
     }
     record.was_copied = message.was_copied;
+    record.joining.clone_from(&message.joining);
     record.leftover = None;
     record.volumes.clone_from(&message.volumes);
     // Only the limits of the order's volumes are replaced. Volumes that have left the unit keep theirs,

@@ -61,6 +61,8 @@ pub(super) struct Record {
     pub(super) size_limits: BTreeMap<String, u64>,
     /// True if the writer must have the data of all volumes in the store already.
     pub(super) was_copied: bool,
+    /// Volumes that have joined since the last confirmed copy. `was_copied` does not apply to them.
+    pub(super) joining: Vec<String>,
     /// Address of the standby; empty if it is unknown.
     pub(super) address: String,
     /// Last complete snapshot that both nodes have had.
@@ -79,6 +81,11 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// Returns whether the writer must have the data of a volume of the order in the store already.
+    pub(super) fn expects_data(&self, name: &str) -> bool {
+        self.was_copied && !self.joining.iter().any(|joining| joining == name)
+    }
+
     /// Returns whether this node is the writer. The order alone does not tell, because a node keeps its last
     /// order after it has lost its role.
     pub(super) fn is_active_writer(&self) -> bool {
@@ -306,7 +313,9 @@ impl Unit {
     pub(super) fn create_report(&self) -> StandbyReport {
         let mut status = self.status.lock();
         let record = self.read();
+        let is_missing = |name: &String| record.expects_data(name) && !status.bound.contains(name);
         let report = Report {
+            lacks_data: record.is_active_writer() && record.volumes.iter().any(is_missing),
             awaits_promotion: record.awaits_promotion,
             blocking_tasks: status.blocking_tasks.clone(),
             error: if status.error.is_empty() { status.round_error.clone() } else { status.error.clone() },

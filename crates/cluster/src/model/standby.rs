@@ -70,6 +70,9 @@ pub struct Standby {
     /// True if a standby has ever had a copy of these volumes. From then on, a writer without their data must
     /// not create them.
     pub was_copied: bool,
+    /// Volumes that have joined since the last confirmed copy. `was_copied` does not apply to them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub joining: BTreeSet<Arc<str>>,
     /// True if a user has accepted any loss for the present takeover.
     pub is_forced: bool,
     /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes

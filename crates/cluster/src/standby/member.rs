@@ -105,6 +105,8 @@ pub struct Report {
     pub epoch: u64,
     /// True if the node is the new writer, and has the data only as its copy so far.
     pub awaits_promotion: bool,
+    /// True if a volume that was copied before is not mounted on the writer.
+    pub lacks_data: bool,
     /// True if the writer has sent its last round.
     pub is_sealed: bool,
     /// True if the standby knows that the lease of the writer has ended.

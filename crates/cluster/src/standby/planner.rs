@@ -110,10 +110,13 @@ impl Planner {
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
         // A volume only changes its unit when its writer follows the current order. A new writer that left
         // the unit before it has processed its promotion would treat the data as a mere copy.
+        // A writer that lacks data gets no larger unit, because the standby could not take over in the new
+        // epoch.
         let may_change = |volume: &Volume| {
             volume.standby.as_ref().is_none_or(|record| {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
-                report.is_some_and(|report| !report.awaits_promotion)
+                let is_leaving = || state.find_standby_writer(volume).is_none();
+                report.is_some_and(|report| !report.awaits_promotion && (!report.lacks_data || is_leaving()))
             })
         };
         let changes: Vec<StandbyChange> = steps.chain(regroup(state, may_change)).collect();

@@ -274,3 +274,47 @@ fn the_plan_says_why_a_volume_gets_no_standby() {
     let notes = list_notes(&World::at_newest_level(3), &[DATA, LOGS]);
     assert!(notes.contains("it needs btrfs-progs"), "{notes}");
 }
+
+/// Gives the database further volumes with a standby.
+fn add_volumes(world: &mut World, names: &[&str]) {
+    let mut spec = create_stack(&[DATA, LOGS]);
+    for name in names {
+        spec.volumes.insert((*name).to_owned(), spec.volumes[DATA].clone());
+        spec.services.get_mut("db").unwrap().template.container.mounts.push(volume_mount(name));
+    }
+    world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    world.run_for(10_000);
+}
+
+/// Lets a new leader decide once, with only this report of the writer.
+fn lead_without_standby(world: &mut World, report: Report) {
+    let order = read_record(world).order;
+    let mut planner = Planner::new(world.now);
+    let report = Report { version: order.version, epoch: order.epoch, ..report };
+    planner.receive(&world.state, order.writer, &order.unit, report, world.now);
+    for command in planner.decide(&world.state, world.now) {
+        world.propose(command).unwrap();
+    }
+}
+
+#[test]
+fn only_joining_volumes_may_start_empty() {
+    let (mut world, ..) = start();
+    for names in [&["shop_a"][..], &["shop_a", "shop_b"]] {
+        add_volumes(&mut world, names);
+        lead_without_standby(&mut world, Report::default());
+        let record = read_record(&world);
+        assert!(record.was_copied && !record.has_copy, "{record:?}");
+        assert_eq!(Vec::from_iter(record.joining.iter().map(|name| &**name)), names);
+    }
+    lead(&mut world, Duration::ZERO);
+    assert!(read_record(&world).joining.is_empty());
+}
+
+#[test]
+fn no_volume_joins_while_only_the_standby_has_the_data() {
+    let (mut world, ..) = start();
+    add_volumes(&mut world, &["shop_a"]);
+    lead_without_standby(&mut world, Report { lacks_data: true, ..Report::default() });
+    assert!(read_record(&world).has_copy && world.state.volume("shop_a").unwrap().standby.is_none());
+}

@@ -93,17 +93,23 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
     };
     // `names` lacks the unit's volumes that are no longer to be replicated. A separate `Leave` removes each
     // of them (`standby/grouping.rs`). Until then, they need the same record as the rest of the unit.
-    if let Some(existing) = existing_unit {
-        volumes.extend(existing.volumes.into_iter().filter(|volume| !names.contains(&volume.name)));
+    if let Some(existing) = &existing_unit {
+        volumes.extend(existing.volumes.iter().copied().filter(|volume| !names.contains(&volume.name)));
     }
+    let mut previous = existing_unit.map(|existing| existing.record.clone()).unwrap_or_default();
+    // The writer must not take a joining volume, which is not yet among the unit's data, for a volume whose
+    // data has vanished.
+    let joining = volumes
+        .iter()
+        .filter(|volume| volume.standby.as_ref().is_none_or(|record| record.order.unit != unit));
+    previous.joining.extend(joining.map(|volume| volume.name.clone()));
     let order = StandbyOrder { unit, writer, standby, ..StandbyOrder::default() };
-    // The default record resets `was_copied`, also for an existing unit. With that flag, the writer would
-    // take a joining volume, which is not yet among the unit's data, for a volume whose data has vanished.
-    Ok(record_all(&volumes, begin_epoch(state, order, &Standby::default())))
+    Ok(record_all(&volumes, begin_epoch(state, order, &previous)))
 }
 
 /// Returns the record of a new epoch with the nodes of `order`. Of the `previous` record, it keeps only
-/// `was_copied`: once a standby has had a copy, a writer that lacks the data must not create empty volumes.
+/// `was_copied` and `joining`: once a standby has had a copy of a volume, a writer that lacks the data must
+/// not create an empty volume.
 fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standby {
     Standby {
         order: StandbyOrder {
@@ -116,6 +122,7 @@ fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standb
         },
         since: state.now(),
         was_copied: previous.was_copied,
+        joining: previous.joining.clone(),
         ..Standby::default()
     }
 }
@@ -149,7 +156,7 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
             begin_epoch(state, StandbyOrder { standby, ..order.clone() }, record)
         }
         (StandbyStep::ConfirmCopy, StandbyPhase::Steady) => {
-            Standby { has_copy: true, was_copied: true, ..record.clone() }
+            Standby { has_copy: true, was_copied: true, joining: BTreeSet::new(), ..record.clone() }
         }
         (StandbyStep::RecordDelay(delay), _) => Standby { delay: delay.clone(), ..record.clone() },
         (StandbyStep::HandOver, StandbyPhase::Steady) => {
