@@ -26,8 +26,9 @@ const JOIN_FILE: &str = "joining.pem";
 const FORMER_AUTHORITIES_FILE: &str = "former-authorities";
 
 /// Held while credentials are saved, so that two saves do not mix their files. A controller saves from two
-/// places: the regular renewal, and when it signs a new certificate for itself.
-static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+/// places: the regular renewal, and when it signs a new certificate for itself. A load holds it, too, or it
+/// would take a running save for an interrupted one, and rename its key.
+static FILES_LOCK: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// Identity directory.
 #[derive(Debug, Clone)]
@@ -48,6 +49,7 @@ impl IdentityDirectory {
 
     /// Loads the identity, and completes an interrupted save. Returns `None` if none was completely saved.
     pub fn load(&self) -> Result<Option<Credentials>, StoreError> {
+        let _files = FILES_LOCK.lock();
         let (Some(ca), Some(cert)) = (self.read(CA_FILE)?, self.read(CERTIFICATE_FILE)?) else {
             return Ok(None);
         };
@@ -68,7 +70,7 @@ impl IdentityDirectory {
 
     /// Saves credentials in private files.
     pub fn save(&self, credentials: &Credentials) -> Result<(), StoreError> {
-        let _saving = SAVING.lock();
+        let _files = FILES_LOCK.lock();
         self.record_former_authorities(credentials)?;
         self.write(CA_FILE, credentials.ca_pem())?;
         self.write(NEXT_KEY_FILE, credentials.key_pem())?;

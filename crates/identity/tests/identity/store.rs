@@ -89,3 +89,22 @@ fn a_context_file_contains_the_complete_context() {
     fs::write(&path, vec![b' '; 2 << 20]).unwrap();
     assert!(matches!(ClientContext::load(&path), Err(StoreError::Read { .. })));
 }
+
+#[test]
+fn an_identity_can_be_loaded_while_it_is_saved() {
+    let authority = Authority::create("c1", SystemTime::now()).unwrap();
+    let versions = ["old", "new"].map(|id| issue(&authority, Role::Agent, id, HOUR));
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = IdentityDirectory::new(temporary.path());
+    directory.save(&versions[0]).unwrap();
+    std::thread::scope(|scope| {
+        let saving = scope.spawn(|| {
+            for credentials in versions.iter().cycle().take(50) {
+                directory.save(credentials).unwrap();
+            }
+        });
+        while !saving.is_finished() {
+            assert!(directory.load().unwrap().is_some());
+        }
+    });
+}
