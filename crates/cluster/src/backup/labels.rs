@@ -149,7 +149,7 @@ pub fn choose_copy_mode(state: &State, volume: &str) -> CopyMode {
 /// 2. Otherwise, the label of the service counts, but only if the user who last changed the service may run
 ///    commands in the task (`may_labels_control`). The task may stem from an admin's privileged template.
 ///
-/// An empty value yields `None`. So an empty label of the container also hides the label of the service.
+/// An empty value counts as a missing label, as in `list_spec_label_values`.
 fn find_task_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a str> {
     let of_container = state.template_of(task).and_then(|template| template.container.labels.get(label));
     let of_service = || {
@@ -157,6 +157,6 @@ fn find_task_label<'a>(state: &'a State, task: &Task, label: &str) -> Option<&'a
         let value = service.spec.labels.get(label)?;
         may_labels_control(state, service, task).then_some(value)
     };
-    let value = of_container.or_else(of_service)?;
-    Some(value.as_str()).filter(|value| !value.is_empty())
+    let is_set = |value: &&String| !value.is_empty();
+    of_container.filter(is_set).or_else(of_service).filter(is_set).map(String::as_str)
 }

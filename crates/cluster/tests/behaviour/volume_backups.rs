@@ -257,3 +257,16 @@ fn the_limit_of_a_volume_with_data_can_change_but_not_disappear() {
     assert_eq!(apply(limit_to("2G")), Ok(Some(2 << 30)));
     assert!(apply(VolumeSpec::default()).unwrap_err().to_string().contains("other driver_opts"));
 }
+
+#[test]
+fn an_empty_label_of_the_container_does_not_hide_the_command_of_the_service() {
+    let mut world = World::at_newest_level(1);
+    let spec = modify(with_volume(replicated("db:1", 1)), |spec| {
+        spec.labels.insert("wharf.backup.before".to_owned(), "dump".to_owned());
+        spec.template.container.labels.insert("wharf.backup.before".to_owned(), String::new());
+    });
+    world.apply("shop", vec![("db", spec)]).unwrap();
+    world.run_until_idle();
+    assert_eq!(find_service_without_task(&world.state, VOLUME), None);
+    assert_eq!(find_commands(&world.state, VOLUME, CommandTime::Before)[0].command, "dump");
+}
