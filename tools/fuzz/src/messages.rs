@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use prost::Message;
 use wharf_build::wire::Decoder;
 use wharf_proto::cluster::command::Command;
-use wharf_proto::cluster::ids::NodeId;
+use wharf_proto::cluster::ids::{NodeId, TaskId};
 use wharf_proto::cluster::level::Level;
 use wharf_proto::cluster::model::{NodeDescription, ServiceSpec, StackSpec, TaskTemplate};
-use wharf_proto::{Invalid, interact, v1};
+use wharf_proto::{Invalid, interact, network_packing, v1};
 
 /// Decodes and validates the message. An accepted message must stay the same when it is converted back and
 /// validated again.
@@ -37,8 +37,51 @@ pub fn check(data: &[u8]) {
             while let Ok(Some(_)) = decoder.next() {}
         }
         8 => v1::ProjectListing::decode(bytes).into_iter().for_each(check_listing),
+        9 => v1::NetworkNews::decode(bytes).into_iter().for_each(check_unpacking),
+        10 => wrap_packed_lists(bytes).into_iter().for_each(check_unpacking),
         _ => drop(v1::ControllerMessage::decode(bytes)),
     }
+}
+
+/// Checks that an accepted network update has only plain lists, with valid ids of tasks in the new entries.
+fn check_unpacking(mut update: v1::NetworkNews) {
+    let plain_count = update.tasks.len();
+    if network_packing::unpack(&mut update).is_ok() {
+        assert!(update.packed.is_empty());
+        assert!(update.tasks[plain_count..].iter().all(|task| task.id.parse::<TaskId>().is_ok()));
+    }
+}
+
+/// Returns an update of one network with these encoded `PackedNetworkLists`. They become an uncompressed
+/// block of DEFLATE, because few random changes of compressed data would get past the decompression.
+fn wrap_packed_lists(lists: &[u8]) -> Option<v1::NetworkNews> {
+    const LAST_STORED_BLOCK: &[u8] = &[1];
+    let length = u16::try_from(lists.len()).ok()?;
+    let packed = [LAST_STORED_BLOCK, &length.to_le_bytes(), &(!length).to_le_bytes(), lists].concat().into();
+    Some(v1::NetworkNews { packed, networks: vec![v1::NodeNetwork::default()], ..Default::default() })
+}
+
+/// Returns lists with two entries of each kind.
+fn create_packed_lists() -> v1::PackedNetworkLists {
+    let column = || vec![100, -1];
+    let tasks = v1::TaskRun {
+        common: Some(v1::TaskEndpoint { hostname: "web-".into(), ..Default::default() }),
+        is_starting: false,
+        hostname_ends_with_slot: true,
+        ids: column(),
+        nodes: column(),
+        slots: column(),
+        addresses: vec![v1::AddressColumn { vni: 0, addresses: column() }],
+    };
+    let peers = v1::PeerRun {
+        vni: 0,
+        common: Some(v1::NetworkPeer::default()),
+        prefix_length: 24,
+        nodes: column(),
+        addresses: column(),
+        subnets: column(),
+    };
+    v1::PackedNetworkLists { task_runs: vec![tasks], gone_tasks: column(), peer_runs: vec![peers] }
 }
 
 /// Checks that no entry of an accepted listing leads out of it, and that the listing is complete.
@@ -67,7 +110,8 @@ where
     assert_eq!(converted.as_ref().ok(), Some(&model), "{:?}", converted.as_ref().err());
 }
 
-/// Returns the stacks, services, nodes and reports in a log that an older version wrote.
+/// Returns the stacks, services, nodes and reports in a log that an older version wrote, a listing, and
+/// packed network lists.
 #[allow(clippy::expect_used, reason = "the log is part of the repository and valid")]
 pub fn seeds() -> Vec<Vec<u8>> {
     let seed = |kind: u8, encode: &dyn Fn(&mut Vec<u8>)| {
@@ -79,6 +123,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
         v1::ProjectEntry { path: "a/b".into(), size: 1, chunks: vec!["1f".into()], ..Default::default() };
     let listing = v1::ProjectListing::from_entries([file]);
     let mut seeds = vec![seed(8, &|buffer| listing.encode_raw(buffer))];
+    let lists = create_packed_lists();
+    let update = wrap_packed_lists(&lists.encode_to_vec()).expect("the lists are short");
+    network_packing::unpack(&mut update.clone()).expect("the lists are valid");
+    seeds.push(seed(9, &|buffer| update.encode_raw(buffer)));
+    seeds.push(seed(10, &|buffer| lists.encode_raw(buffer)));
     for entry in crate::codec::log_entries() {
         let envelope = wharf_codec::decode_command(&entry, Level::NEWEST).expect("the entry is valid");
         match envelope.command {

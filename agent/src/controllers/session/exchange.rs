@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Streaming};
 use wharf_proto::network_packing::unpack;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::controller_message::Message;
@@ -53,7 +53,7 @@ pub struct Exchange<'a> {
     pub to_controller: mpsc::Sender<AgentMessage>,
     inbound: Streaming<ControllerMessage>,
     /// Result of a poll of `inbound` that `coalesce_network_updates` has read ahead. `wait` returns it first.
-    read_ahead: Option<Result<Option<ControllerMessage>, Status>>,
+    read_ahead: Option<Result<Option<ControllerMessage>, SessionError>>,
     reports: &'a Reports,
     /// Last change of the assignment that was accepted.
     position: Position,
@@ -148,7 +148,7 @@ impl<'a> Exchange<'a> {
         let receive = async {
             match self.read_ahead.take() {
                 Some(received) => received,
-                None => self.inbound.message().await,
+                None => self.inbound.message().await.map_err(SessionError::from),
             }
         };
         tokio::select! {
@@ -191,14 +191,14 @@ impl<'a> Exchange<'a> {
                 Some(Ok(Some(ControllerMessage { message: Some(Message::NetworkNews(mut next)) })))
                     if coalesce::can_add(first, &next) =>
                 {
-                    match unpack(&mut next) {
+                    match unpack_update(&mut next) {
                         Ok(()) => coalesce::add(first, next),
                         // The next call of `wait` ends the session.
-                        Err(error) => self.read_ahead = Some(Err(Status::data_loss(error.to_string()))),
+                        Err(error) => self.read_ahead = Some(Err(error)),
                     }
                 }
                 None => return,
-                other => self.read_ahead = other,
+                Some(other) => self.read_ahead = Some(other.map_err(SessionError::from)),
             }
         }
     }
@@ -206,9 +206,7 @@ impl<'a> Exchange<'a> {
     /// Updates the state of the protocol with a received message, and returns the message.
     fn accept(&mut self, mut message: Message) -> Result<Message, SessionError> {
         match &mut message {
-            Message::NetworkNews(update) => {
-                unpack(update).map_err(|_| SessionError::Protocol("a damaged network update"))?;
-            }
+            Message::NetworkNews(update) => unpack_update(update)?,
             Message::Full(full) => _ = self.position.accept_full(full.generation)?,
             Message::Difference(difference) => _ = self.position.accept_difference(difference.generation)?,
             Message::Pace(pace) => self.heartbeats = Heartbeats::new(pace.heartbeat, pace.ttl),
@@ -250,11 +248,96 @@ impl<'a> Exchange<'a> {
     }
 }
 
+/// Moves the packed entries of a received update to its plain lists.
+fn unpack_update(update: &mut NetworkNews) -> Result<(), SessionError> {
+    unpack(update).map_err(|_| SessionError::Protocol("a damaged network update"))
+}
+
 /// Receives the first message, which is a welcome if the controller leads.
 async fn receive_welcome(inbound: &mut Streaming<ControllerMessage>) -> Result<Welcome, SessionError> {
     match inbound.message().await?.ok_or(SessionError::Closed)?.message {
         Some(Message::Welcome(welcome)) => Ok(welcome),
         Some(Message::Redirect(redirect)) => Err(SessionError::from_redirect(redirect.leader)),
         _ => Err(SessionError::Protocol("the first message is no welcome")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::Full;
+    use prost::{Message as _, bytes::Bytes};
+    use std::ops::Range;
+    use tonic_prost::ProstDecoder;
+    use wharf_cluster::ids::TaskId;
+    use wharf_proto::network_packing::{TaskChanges, pack};
+
+    /// Returns a session in which these updates have arrived.
+    fn create_exchange(reports: &Reports, updates: Vec<NetworkNews>) -> Exchange<'_> {
+        let mut body = Vec::new();
+        for update in updates {
+            let message = ControllerMessage { message: Some(Message::NetworkNews(update)) }.encode_to_vec();
+            // A frame of gRPC begins with a flag for compression, and the length.
+            body.push(0);
+            body.extend(u32::try_from(message.len()).unwrap().to_be_bytes());
+            body.extend(message);
+        }
+        let body = Full::new(Bytes::from(body));
+        Exchange {
+            welcome: Welcome::default(),
+            seen_address: None,
+            to_controller: mpsc::channel(1).0,
+            inbound: Streaming::new_request(ProstDecoder::<ControllerMessage>::default(), body, None, None),
+            read_ahead: None,
+            reports,
+            position: Position::start(1, 1, &Default::default()).unwrap(),
+            heartbeats: Heartbeats::new(60_000, 60_000),
+            last_received: Instant::now(),
+            last_report_sequence: 0,
+            reports_acknowledged: true,
+        }
+    }
+
+    fn pack_gone_tasks(ids: Range<u64>) -> NetworkNews {
+        let mut update = NetworkNews::default();
+        pack(&mut update, &TaskChanges { reachable: Vec::new(), gone: ids.map(TaskId).collect() });
+        assert!(!update.packed.is_empty());
+        update
+    }
+
+    async fn receive_update(exchange: &mut Exchange<'_>) -> Result<NetworkNews, SessionError> {
+        loop {
+            if let event @ SessionEvent::Received(_) = exchange.wait().await?
+                && let Some(Message::NetworkNews(mut update)) = exchange.handle(event).await?
+            {
+                exchange.coalesce_network_updates(&mut update);
+                return Ok(update);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn packed_updates_are_merged_until_one_changes_more_than_tasks() {
+        let reports = Reports::default();
+        let last = NetworkNews { gone_networks: vec![7], ..pack_gone_tasks(20..30) };
+        let mut exchange =
+            create_exchange(&reports, vec![pack_gone_tasks(1..10), pack_gone_tasks(5..20), last]);
+        for ids in [1..20, 20..30] {
+            let update = receive_update(&mut exchange).await.unwrap();
+            assert_eq!(update.gone_tasks, Vec::from_iter(ids.map(|id| TaskId(id).to_string())));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_damaged_update_has_the_same_error_alone_and_behind_another() {
+        let reports = Reports::default();
+        let damaged = NetworkNews { packed: vec![0xff].into(), ..NetworkNews::default() };
+        let alone = create_exchange(&reports, vec![damaged.clone()]);
+        let mut behind = create_exchange(&reports, vec![pack_gone_tasks(1..10), damaged]);
+        receive_update(&mut behind).await.unwrap();
+        for mut exchange in [alone, behind] {
+            let error = receive_update(&mut exchange).await.unwrap_err();
+            assert!(matches!(error, SessionError::Protocol(_)), "{error}");
+        }
     }
 }
