@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{self, AllowedSources, Protocol};
@@ -189,7 +190,11 @@ fn decode_attachment(bytes: &[u8]) -> Option<Attachment> {
 
 /// Directory with one file per attached task.
 #[derive(Debug)]
-pub(super) struct AttachmentStore(PathBuf);
+pub(super) struct AttachmentStore {
+    directory: PathBuf,
+    /// Tasks whose last save has failed.
+    outdated: Mutex<BTreeSet<TaskId>>,
+}
 
 impl AttachmentStore {
     /// Creates the directory if needed, and removes temporary files from it.
@@ -202,24 +207,25 @@ impl AttachmentStore {
                 fs::remove_file(&path).map_err(NetworkError::io("remove", &path))?;
             }
         }
-        Ok(AttachmentStore(directory.to_owned()))
+        Ok(AttachmentStore::new(directory))
     }
 
     /// Returns the store for reading only: changes nothing in the directory, which may not exist.
     pub(super) fn new(directory: &Path) -> Self {
-        AttachmentStore(directory.to_owned())
+        AttachmentStore { directory: directory.to_owned(), outdated: Mutex::default() }
     }
 
     /// Loads all attachments. Files that cannot be parsed are skipped. The router later removes them, with
     /// what is left of their tasks.
     pub(super) fn load(&self) -> Result<BTreeMap<TaskId, Attachment>, NetworkError> {
         let mut attachments = BTreeMap::new();
-        let Some(entries) = if_exists(fs::read_dir(&self.0)).map_err(NetworkError::io("read", &self.0))?
+        let Some(entries) =
+            if_exists(fs::read_dir(&self.directory)).map_err(NetworkError::io("read", &self.directory))?
         else {
             return Ok(attachments);
         };
         for entry in entries {
-            let path = entry.map_err(NetworkError::io("read", &self.0))?.path();
+            let path = entry.map_err(NetworkError::io("read", &self.directory))?.path();
             let id = path.file_stem().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
             let attached = fs::read(&path).ok().and_then(|bytes| decode_attachment(&bytes));
             if let (Some(id), Some(attached)) = (id, attached) {
@@ -231,26 +237,35 @@ impl AttachmentStore {
 
     /// Returns all tasks that have a file, even one that cannot be parsed.
     pub(super) fn list_tasks(&self) -> Result<Vec<TaskId>, NetworkError> {
-        let entries = fs::read_dir(&self.0).map_err(NetworkError::io("read", &self.0))?;
+        let entries = fs::read_dir(&self.directory).map_err(NetworkError::io("read", &self.directory))?;
         let names = entries.flatten().map(|entry| entry.path());
         Ok(names.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect())
     }
 
     pub(super) fn save(&self, task: TaskId, attached: &Attachment) -> Result<(), NetworkError> {
         let path = self.path(task);
+        self.outdated.lock().insert(task);
         // The file needs no fsync, because a restart of the machine removes the namespace that it describes.
         let written = encode_attachment(attached).map_err(io::Error::from);
         written
             .and_then(|bytes| write_atomically(&path, &bytes, 0o600, Durability::None))
-            .map_err(NetworkError::io("write", &path))
+            .map_err(NetworkError::io("write", &path))?;
+        self.outdated.lock().remove(&task);
+        Ok(())
+    }
+
+    /// Returns whether the last save of a task's attachment has failed.
+    pub(super) fn is_outdated(&self, task: TaskId) -> bool {
+        self.outdated.lock().contains(&task)
     }
 
     pub(super) fn remove(&self, task: TaskId) -> Result<(), NetworkError> {
+        self.outdated.lock().remove(&task);
         let path = self.path(task);
         if_exists(fs::remove_file(&path)).map(drop).map_err(NetworkError::io("remove", &path))
     }
 
     fn path(&self, task: TaskId) -> PathBuf {
-        self.0.join(format!("{task}.json"))
+        self.directory.join(format!("{task}.json"))
     }
 }

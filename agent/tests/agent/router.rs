@@ -8,7 +8,7 @@ use wharf_agent::network::address::Subnet;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network};
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{Port, PortRange};
+use wharf_cluster::model::{AllowedSources, Port, PortRange, SourceRule};
 
 use crate::support::real_node::list_names;
 use crate::support::traffic::{client_address_seen_by, inside, serve_connections};
@@ -244,5 +244,37 @@ fn a_free_subnet_is_chosen() {
         let router = open_on(dir.path(), Some("10.77.0.0/24".parse().unwrap())).await;
         assert_eq!(router.gateway().to_string(), "10.77.0.1");
         router.remove().await.unwrap();
+    });
+}
+
+#[test]
+fn a_change_that_could_not_be_saved_is_saved_by_the_next_attempt() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let router = open(dir.path()).await;
+        let task = TaskId(1);
+        let rule =
+            SourceRule { targets: SourceRule::ALL_PORTS, sources: ["10.0.0.0/8".parse().unwrap()].into() };
+        let limits = AllowedSources::new(vec![rule]).unwrap();
+        let options = AttachOptions { allowed_sources: Some(&limits), ..AttachOptions::default() };
+        router.attach(task, options).await.unwrap();
+        // The worker repeats these two calls until they succeed.
+        let remove_limits = async || {
+            router.set_allowed_sources(task, &AllowedSources::default()).await?;
+            router.set_networks(task, &[]).await
+        };
+
+        let records = dir.path().join("network");
+        let hidden = dir.path().join("hidden");
+        std::fs::rename(&records, &hidden).unwrap();
+        remove_limits().await.unwrap_err();
+        std::fs::rename(&hidden, &records).unwrap();
+        remove_limits().await.unwrap();
+
+        drop(router);
+        let router = open(dir.path()).await;
+        let loaded = router.attachments().remove(&task).unwrap();
+        router.detach(task).await.unwrap();
+        assert_eq!(loaded.allowed_sources, AllowedSources::default());
     });
 }

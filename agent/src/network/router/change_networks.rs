@@ -32,6 +32,10 @@ impl Router {
         let (routed, cni_networks) = self.state.lock().view().split_by_driver(networks);
         let mut attached = self.set_routed_networks(task, &routed).await?;
         if attached.cni_addresses.keys().eq(cni_networks.keys()) {
+            // A repeated call finds no change, but may still have to save an earlier one.
+            if self.attachment_store.is_outdated(task) {
+                self.save_attachment(task)?;
+            }
             return Ok(attached);
         }
         let cni_result = self.set_cni_networks(task, &mut attached, &cni_networks).await;
