@@ -380,6 +380,8 @@ fn format_number(name: &str, number: &str) -> String {
     } else if name.ends_with(".max_failure_ratio") {
         // The value is in parts per million.
         format_decimal(value, 6)
+    } else if name == "deploy.x-wharf-canary.share" {
+        format!("{value}%")
     } else {
         number.to_owned()
     }

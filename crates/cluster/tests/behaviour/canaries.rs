@@ -9,6 +9,7 @@ use wharf_cluster::{
     access::measure_usage,
     canary::{Measurements, awaits_promotion, judge},
     command::Command,
+    diff::diff_specs,
     ids::TaskId,
     model::{
         Availability, Canary, CanaryVerdict, Quota, RestartCondition, RolloutState, ServiceSpec, StackSpec,
@@ -399,4 +400,11 @@ fn an_old_task_without_restarts_is_reported_while_the_canary_runs() {
     world.run_for(1_000);
     assert_eq!(read_rollout(&world).0, RolloutState::Updating);
     assert_eq!(find_unreplaced_tasks(&world.state, world.service(WEB)), [old.id]);
+}
+
+#[test]
+fn a_plan_shows_the_share_as_a_percentage() {
+    let before = create_web("web:1", 2);
+    let after = change_settings(before.clone(), |canary| canary.share = 20);
+    assert_eq!(diff_specs("shop", &before, &after)[0].to_string(), "deploy.x-wharf-canary.share: 10% -> 20%");
 }
