@@ -5,7 +5,6 @@ use clap::{
     Args, Subcommand,
     builder::{PossibleValue, PossibleValuesParser},
 };
-use std::fmt::Write;
 use wharf_cluster::{
     access::{Action, PRIVILEGE_KINDS},
     model::{Grant, StackPattern},
@@ -145,14 +144,26 @@ Example:
     },
 }
 
+/// Returns the table of privileges. It wraps its own lines, because clap would continue them in the first
+/// column.
 fn list_privileges() -> String {
-    let mut text = "WHAT is one of the following. A value may end with a star, except a path.".to_owned();
+    const WIDTH: usize = 80;
+    const FIRST_COLUMN: usize = 20;
+    let mut lines =
+        vec!["WHAT is one of the following. A value may end with a star, except a path.".to_owned()];
     for (kind, value, meaning) in PRIVILEGE_KINDS {
         let entry = if value.is_empty() { kind.to_owned() } else { format!("{kind}:{value}") };
-        // Writing to a string cannot fail.
-        let _ = write!(text, "\n  {entry:<20} {meaning}");
+        let mut line = format!("  {entry:FIRST_COLUMN$}");
+        for word in meaning.split(' ') {
+            if line.len() + 1 + word.len() > WIDTH {
+                lines.push(line);
+                line = format!("  {:FIRST_COLUMN$}", "");
+            }
+            line.extend([" ", word]);
+        }
+        lines.push(line);
     }
-    text
+    lines.join("\n")
 }
 
 #[derive(Debug, Subcommand)]
