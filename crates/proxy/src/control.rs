@@ -34,11 +34,7 @@ pub fn serve(socket: &UnixListener, threads: usize) -> anyhow::Result<()> {
         match socket.accept() {
             // The agent repeats a request that has failed. It also connects without a request, to see whether
             // the process lives.
-            Ok((stream, _)) => {
-                drop(control.answer(&stream));
-                // Parsing a large table leaves free pages in this thread's heap.
-                mimalloc::collect(true);
-            }
+            Ok((stream, _)) => drop(control.answer(&stream)),
             // Clients may have taken all file descriptors.
             Err(_) => std::thread::sleep(Duration::from_millis(10)),
         }
@@ -132,6 +128,8 @@ impl Control {
         proxy.counts_by_route.lock().drop_unused_names();
         self.reloads += 1;
         self.reloaded = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        // Parsing a large table leaves free pages in this thread's heap.
+        mimalloc::collect(true);
         problems
     }
 
