@@ -10,6 +10,7 @@
 mod canary;
 mod connect;
 mod demand;
+mod driver;
 mod http1;
 mod http2;
 mod pool;

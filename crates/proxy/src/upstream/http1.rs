@@ -1,19 +1,13 @@
 //! Sends a request to a task's container over HTTP/1.1, and keeps idle connections for reuse.
 //!
-//! hyper splits a client connection into a sender and a *driver*, a future that does all reading and writing.
-//! Usually the driver is spawned, which costs two wake-ups for each request. Here it is polled inline: first
-//! by `send`, and then by the body of the response.
-//!
-//! * Only the driver is polled with the real waker. The response and its body only make progress when the
-//!   driver runs, so they are polled right after it, with a no-op waker.
-//! * An idle connection is not polled at all, so `check_idle` has to find out whether the container has
-//!   closed it.
+//! The connection's `Driver` is polled first by `send`, and then by the body of the response. Nothing polls
+//! an idle connection, so `check_idle` has to find out whether the container has closed it.
 
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::Instant,
 };
 
@@ -27,7 +21,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::task::unconstrained;
 
-use super::{Failure, MAX_HEADER_BYTES, Server, classify_error, connect::connect};
+use super::{Failure, MAX_HEADER_BYTES, Server, classify_error, connect::connect, driver::Driver};
 use crate::{
     body::{BodySource, RequestBody, ResponseBody},
     connection::MAX_HEADER_LINES,
@@ -36,8 +30,7 @@ use crate::{
 /// Connection to a task.
 pub(super) struct Http1Connection {
     sender: SendRequest<RequestBody>,
-    /// Reads and writes; `None` once it has ended.
-    driver: Option<Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>>,
+    driver: Driver,
 }
 
 impl Http1Connection {
@@ -52,31 +45,13 @@ impl Http1Connection {
             .allow_obsolete_multiline_headers_in_responses(true)
             .handshake(TokioIo::new(transport));
         let (sender, connection) = handshake.await.map_err(std::io::Error::other)?;
-        Ok(Http1Connection { sender, driver: Some(Box::pin(connection.with_upgrades())) })
+        Ok(Http1Connection { sender, driver: Driver::new(connection.with_upgrades()) })
     }
 
-    /// Polls the driver once, and drops it if it has ended. Its result is ignored, because errors also arrive
-    /// through the response or its body.
-    fn drive(&mut self, cx: &mut Context<'_>) {
-        if let Some(driver) = &mut self.driver
-            && driver.as_mut().poll(cx).is_ready()
-        {
-            self.driver = None;
-        }
-    }
-
-    /// Lets the driver continue in the background, if it has not ended.
-    fn spawn_driver(&mut self) {
-        if let Some(driver) = self.driver.take() {
-            tokio::spawn(driver);
-        }
-    }
-
-    /// Returns whether the connection is open and can take a request. It polls with a no-op waker, because
-    /// nothing waits for an idle connection.
+    /// Returns whether the connection is open and can take a request.
     fn check_idle(&mut self) -> bool {
-        self.drive(&mut Context::from_waker(Waker::noop()));
-        self.driver.is_some() && self.sender.is_ready()
+        self.driver.advance();
+        !self.driver.has_ended() && self.sender.is_ready()
     }
 }
 
@@ -141,16 +116,13 @@ pub(super) async fn send(
     set_framing_headers(&mut request);
     relay_continue(&mut request);
     // tokio's cooperative scheduling can make a ready future return `Pending` and wake its waker. With the
-    // no-op waker, that wake-up would be lost, so `unconstrained` turns the mechanism off.
+    // no-op waker of `poll_output`, that wake-up would be lost, so the mechanism is turned off.
     let mut response = pin!(unconstrained(connection.sender.try_send_request(request)));
-    let response = poll_fn(|cx| {
-        connection.drive(cx);
-        response.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-    });
+    let response = poll_fn(|cx| connection.driver.poll_output(cx, |cx| response.as_mut().poll(cx)));
     let response = response.await.map_err(|error| classify_error(error, was_reused))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // After an upgrade, the driver has to run to its end, when it hands the socket over to the tunnel.
-        connection.spawn_driver();
+        connection.driver.spawn();
     }
     let is_success = response.status().is_success();
     Ok(response.map(|incoming| {
@@ -169,6 +141,7 @@ pub(super) async fn send(
 /// Body of a response. It owns the connection, and returns it to the idle connections when it is dropped.
 pub(crate) struct Http1Body {
     pub(crate) incoming: Incoming,
+    /// `None` only while the body is dropped.
     connection: Option<Http1Connection>,
     server: Arc<Server>,
     thread: usize,
@@ -178,15 +151,8 @@ pub(crate) struct Http1Body {
 
 impl Http1Body {
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let mut poll_incoming =
-            || Pin::new(&mut self.incoming).poll_frame(&mut Context::from_waker(Waker::noop()));
-        let mut polled = poll_incoming();
-        if polled.is_pending() {
-            if let Some(connection) = &mut self.connection {
-                connection.drive(cx);
-            }
-            polled = poll_incoming();
-        }
+        let Some(connection) = &mut self.connection else { return Poll::Ready(None) };
+        let polled = connection.driver.poll_output(cx, |cx| Pin::new(&mut self.incoming).poll_frame(cx));
         self.has_ended = matches!(polled, Poll::Ready(None));
         polled
     }
@@ -206,7 +172,7 @@ impl Drop for Http1Body {
         } else if self.is_success {
             // The container may have responded before the end of the upload. After a success, it may still
             // read the rest, so the driver keeps sending it.
-            connection.spawn_driver();
+            connection.driver.spawn();
         }
     }
 }
