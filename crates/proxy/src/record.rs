@@ -135,12 +135,16 @@ impl Record {
             line.extend_from_slice(start.as_bytes());
             serde_json::to_writer(line, text)
         };
+        // `write!` would take several times as long for each number.
+        let add_number = |line: &mut Vec<u8>, start: &str, number: u64| {
+            line.extend_from_slice(start.as_bytes());
+            serde_json::to_writer(line, &number)
+        };
         let started = humantime::format_rfc3339_millis(SystemTime::now() - duration);
-        write!(
-            line,
-            r#"{{"StartUTC":"{started}","ClientHost":"{}","RequestProtocol":"{:?}""#,
-            self.address, self.version
-        )?;
+        write!(line, r#"{{"StartUTC":"{started}""#)?;
+        line.extend_from_slice(br#","ClientHost":"#);
+        serde_json::to_writer(&mut *line, &self.address)?;
+        write!(line, r#","RequestProtocol":"{:?}""#, self.version)?;
         add_text(line, r#","entryPointName":"#, self.client().slot.entrance.name())?;
         add_text(
             line,
@@ -155,13 +159,10 @@ impl Record {
         let path = self.target.path();
         let end = (0..=path.len().min(MAX_PATH_LENGTH)).rfind(|end| path.is_char_boundary(*end)).unwrap_or(0);
         add_text(line, r#","RequestPath":"#, &path[..end])?;
-        let status = self.status.as_u16();
-        let size = self.response_bytes;
-        let nanos = duration.as_nanos();
-        write!(
-            line,
-            r#","RequestContentSize":{request_bytes},"DownstreamStatus":{status},"DownstreamContentSize":{size},"Duration":{nanos}"#
-        )?;
+        add_number(line, r#","RequestContentSize":"#, request_bytes)?;
+        add_number(line, r#","DownstreamStatus":"#, self.status.as_u16().into())?;
+        add_number(line, r#","DownstreamContentSize":"#, self.response_bytes)?;
+        add_number(line, r#","Duration":"#, duration.as_nanos().try_into().unwrap_or(u64::MAX))?;
         if let Some(route) = &self.route {
             add_text(line, r#","Stack":"#, &route.stack)?;
             add_text(line, r#","RouterName":"#, &route.name)?;

@@ -238,31 +238,32 @@ fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
 
 /// Removes the headers that concern only one connection (RFC 9110, 7.6.1).
 pub(crate) fn remove_hop_headers(headers: &mut HeaderMap) {
-    // `Connection` can name further hop-by-hop headers.
-    let options =
-        list_items(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
-    let mut named: Vec<String> = options.map(str::to_ascii_lowercase).collect();
-    named.sort_unstable();
-    // `Transfer-Encoding` overrides `Content-Length`, so that length may be wrong and is removed, too.
-    let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
-    remove_where(headers, |name| {
-        matches!(
-            name,
-            "connection"
-                | "proxy-connection"
-                | "keep-alive"
-                | "te"
-                | "transfer-encoding"
-                | "upgrade"
-                | "proxy-authorization"
-        ) || (is_chunked && name == "content-length")
-            || named.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
-    });
+    let mut hop_headers = Vec::new();
+    for (name, value) in &*headers {
+        match name.as_str() {
+            // `Connection` can name further hop-by-hop headers.
+            "connection" if value != "keep-alive" => {
+                hop_headers.extend(split_items(value).filter_map(|item| HeaderName::try_from(item).ok()));
+            }
+            // `Transfer-Encoding` overrides `Content-Length`, so that length may be wrong.
+            "transfer-encoding" => hop_headers.push(header::CONTENT_LENGTH),
+            "connection" | "proxy-connection" | "keep-alive" | "te" | "upgrade" | "proxy-authorization" => {}
+            _ => continue,
+        }
+        hop_headers.push(name.clone());
+    }
+    for name in hop_headers {
+        headers.remove(name);
+    }
 }
 
 fn list_items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    headers.get_all(name).iter().flat_map(split_items)
+}
+
+fn split_items(value: &HeaderValue) -> impl Iterator<Item = &str> {
     // A value that is not text counts as one invalid item.
-    headers.get_all(name).iter().flat_map(|value| value.to_str().unwrap_or("?").split(',')).map(str::trim)
+    value.to_str().unwrap_or("?").split(',').map(str::trim)
 }
 
 fn join_values(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
