@@ -10,7 +10,6 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use rustls_pki_types::{CertificateDer, pem::PemObject};
-use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use wharf_routes::{
     control::Entrance,
@@ -21,6 +20,7 @@ use crate::{
     certificates::{ACME_PROTOCOL, Certificates, complete_config},
     connection::Client,
     request::{Origin, Refusal},
+    socket::BatchedSocket,
     state::Proxy,
 };
 
@@ -131,8 +131,8 @@ fn create_config(options: &TlsOptions, certificates: Arc<Certificates>) -> anyho
 /// default options.
 pub(crate) async fn accept(
     proxy: &Proxy,
-    socket: TcpStream,
-) -> io::Result<(TlsStream<TcpStream>, Option<Arc<Profile>>)> {
+    socket: BatchedSocket,
+) -> io::Result<(TlsStream<BatchedSocket>, Option<Arc<Profile>>)> {
     let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
     let profile = {
         let hello = start.client_hello();

@@ -4,7 +4,7 @@
 //! * `control`: requests of the agent; `state`: what all threads share; `housekeeping`: periodic work;
 //!   [`confine`]: drops privileges
 //! * `connection`: accepts connections, and speaks HTTP with clients; `handshakes`: TLS; `certificates`:
-//!   chooses a certificate
+//!   chooses a certificate; `socket`: batches the system calls of all connections
 //! * `request`: handles one request; `routes`: finds its route; `actions`: middlewares
 //! * `upstream`: chooses a task, and forwards the request; `body`: streams bodies; `record`: access log;
 //!   `counts`: counters
@@ -21,6 +21,7 @@ mod housekeeping;
 mod record;
 mod request;
 mod routes;
+mod socket;
 mod state;
 mod upstream;
 

@@ -20,7 +20,7 @@ use hyper::{body::Incoming, server::conn::http1::Builder, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::AsyncWriteExt,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -56,8 +56,9 @@ pub(super) async fn serve(mut stream: ClientStream, deadline: Instant) {
             let wait_until = header_deadline.unwrap_or(idle_since + IDLE_TIMEOUT);
             let has_received = timeout_at(wait_until, stream.receive()).await == Ok(Some(()));
             if !has_received {
-                // With TLS, the shutdown tells the client that nothing was cut off.
-                let _ = Box::pin(timeout(CHECK_INTERVAL, stream.shutdown())).await;
+                // With TLS, the shutdown tells the client that nothing was cut off. It waits for the end of
+                // the last response, at most for the kernel's send timeout.
+                let _ = stream.shutdown().await;
                 return;
             }
             is_busy = header_deadline.is_none() && idle_since.elapsed() < BUSY_GAP;

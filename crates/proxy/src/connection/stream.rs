@@ -14,23 +14,21 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, UnixStream},
+    net::UnixStream,
     time::{Sleep, sleep},
 };
 use tokio_rustls::TlsStream;
 
 use super::{Client, input_buffer::InputBuffer};
+use crate::socket::BatchedSocket;
 
 /// Longest time for which the rest of a refused body is read and discarded before the connection is closed.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 
-/// Largest number of bytes that are copied together for one write.
-const MAX_JOINED_BYTES: usize = 2048;
-
 /// Connection to a client or a task.
 pub(crate) enum Transport {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(BatchedSocket),
+    Tls(Box<TlsStream<BatchedSocket>>),
     /// Connection to the agent's socket for the web console.
     Local(UnixStream),
 }
@@ -56,27 +54,6 @@ impl AsyncRead for Transport {
     }
 }
 
-/// Writes several parts to a socket. Most requests and many responses are small. Copying their parts together
-/// is then cheaper than `writev`, which takes the kernel's longer way through the checks for files.
-fn poll_send_parts(
-    stream: &mut TcpStream,
-    cx: &mut Context<'_>,
-    parts: &[IoSlice<'_>],
-) -> Poll<io::Result<usize>> {
-    if let [part] = parts {
-        return Pin::new(stream).poll_write(cx, part);
-    }
-    if parts.iter().map(|part| part.len()).sum::<usize>() > MAX_JOINED_BYTES {
-        return Pin::new(stream).poll_write_vectored(cx, parts);
-    }
-    let mut space = [MaybeUninit::uninit(); MAX_JOINED_BYTES];
-    let mut joined = ReadBuf::uninit(&mut space);
-    for part in parts {
-        joined.put_slice(part);
-    }
-    Pin::new(stream).poll_write(cx, joined.filled())
-}
-
 impl AsyncWrite for Transport {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         forward!(self.get_mut(), poll_write(cx, bytes))
@@ -87,10 +64,7 @@ impl AsyncWrite for Transport {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Transport::Plain(stream) => poll_send_parts(stream, cx, parts),
-            other => forward!(other, poll_write_vectored(cx, parts)),
-        }
+        forward!(self.get_mut(), poll_write_vectored(cx, parts))
     }
 
     fn is_write_vectored(&self) -> bool {

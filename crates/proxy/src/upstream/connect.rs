@@ -16,7 +16,10 @@ use tokio_rustls::TlsConnector;
 use wharf_routes::{control::CONSOLE_SOCKET, table::Scheme};
 
 use super::{Server, stream::TaskStream};
-use crate::connection::{Transport, set_tcp_options};
+use crate::{
+    connection::{Transport, set_tcp_options},
+    socket::BatchedSocket,
+};
 
 /// Timeout for a TCP connection. It allows for a lost packet, which the kernel repeats after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -46,6 +49,7 @@ pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<Task
         socket.bind((source, 0).into())?;
     }
     let stream = timeout(CONNECT_TIMEOUT, socket.connect(server.address.into())).await??;
+    let stream = BatchedSocket::new(stream);
     if server.scheme != Scheme::Https {
         return Ok(TaskStream::new(Transport::Plain(stream), &server.sockets));
     }

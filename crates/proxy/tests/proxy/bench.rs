@@ -220,3 +220,12 @@ pub fn echo(mut stream: TcpStream) {
     write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}", text.len())
         .unwrap();
 }
+
+/// Switches to a protocol that returns each byte.
+pub fn echo_in_tunnel(mut stream: TcpStream) {
+    read_head(&mut stream);
+    stream
+        .write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+        .unwrap();
+    drop(std::io::copy(&mut &stream, &mut &stream));
+}

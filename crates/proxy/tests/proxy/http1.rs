@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use wharf_routes::table::Scheme;
 
-use crate::bench::{Bench, echo, read_body, read_head};
+use crate::bench::{Bench, echo, echo_in_tunnel, read_body, read_head};
 
 #[test]
 fn characters_that_scripts_leave_unencoded_pass() {
@@ -53,13 +53,7 @@ fn each_request_of_a_connection_is_repaired_and_no_body() {
 
 #[test]
 fn bytes_after_a_switch_of_the_protocol_are_not_changed() {
-    let bench = Bench::start(Scheme::Http, |mut stream| {
-        read_head(&mut stream);
-        stream
-            .write_all(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
-            .unwrap();
-        drop(std::io::copy(&mut &stream, &mut &stream));
-    });
+    let bench = Bench::start(Scheme::Http, echo_in_tunnel);
     let mut stream = Bench::connect(bench.http_port);
     stream
         .write_all(b"GET /?\" HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")

@@ -10,6 +10,7 @@ mod certificates;
 mod http1;
 mod http2;
 mod limits;
+mod load;
 mod routes;
 mod sleeping;
 mod waits;
