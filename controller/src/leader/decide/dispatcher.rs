@@ -21,7 +21,7 @@
 //!   of a node
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`:
 //!   build the parts
-//! * `network_changes`: what all nodes of a network have to be sent
+//! * `network_changes`: what all nodes of a network have to be sent; `task_announcements`: limits the rate
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
@@ -69,6 +69,7 @@ mod registries;
 mod reports;
 mod returning_nodes;
 mod session;
+mod task_announcements;
 #[cfg(test)]
 mod tests;
 
@@ -90,13 +91,14 @@ use duplicate_agents::DuplicateAgents;
 use failure_detector::FailureDetector;
 use floating_address::{FloatingParts, assign_parts};
 use network_updates::NetworkContext;
-use networks::{NetworkIndex, NetworkItem};
+use networks::NetworkIndex;
 use node_tasks::NodeTasks;
 use node_updates::NodeUpdates;
 use proxies::ProxyData;
 use reports::ReportQueue;
 use returning_nodes::ReturningNodes;
 use session::{Outbox, Session, SessionContext};
+use task_announcements::{ChangesByNetwork, TaskAnnouncements};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
@@ -150,7 +152,7 @@ pub struct Effects {
     pub ready_sessions: Vec<SessionKey>,
     /// Sessions that have ended, with the reason.
     pub ended_sessions: Vec<(SessionKey, EndReason)>,
-    /// True if there are commands to propose.
+    /// True if there are commands to propose, or if the next deadline has become earlier.
     pub has_commands: bool,
 }
 
@@ -166,7 +168,8 @@ pub struct DispatcherState {
     networks: NetworkIndex,
     /// Changes that concern all nodes of a network and are not in their outboxes yet, by the network's VXLAN
     /// id.
-    undistributed_changes: BTreeMap<u32, BTreeSet<NetworkItem>>,
+    undistributed_changes: ChangesByNetwork,
+    announcements: TaskAnnouncements,
     /// Time until which nodes that are down are expected back (see `expected_nodes.rs`).
     expected_until: Duration,
     /// Tasks that have to stop once no node sends them new connections.
@@ -233,6 +236,7 @@ impl DispatcherState {
             draining: DrainingTasks::from_state(state, &networks),
             networks,
             undistributed_changes: BTreeMap::new(),
+            announcements: TaskAnnouncements::default(),
             expected_until: Duration::ZERO,
             proxies: ProxyData::default(),
             floating_parts: assign_parts(state),
@@ -302,6 +306,7 @@ impl DispatcherState {
     #[must_use]
     pub fn take_messages(&mut self, session: SessionKey, state: &State) -> Vec<Message> {
         self.distribute_network_changes();
+        self.announce_before_assignment(session.node);
         let messages = self.take_from_session(session, state, Session::take_messages);
         // Large changes of networks are sent in parts. If some are left, the session remains ready.
         if let Some(outbox) = self.find_outbox(session) {
@@ -366,6 +371,7 @@ impl DispatcherState {
     #[must_use]
     pub fn take_proposals(&mut self, state: &State, now: Duration) -> Vec<Proposal> {
         let mut proposals = Vec::new();
+        self.announcements.set_time(now);
         self.failure_detector.record_check(now, self.heartbeat_interval(), self.node_timeout());
         let commands = self.take_node_commands(state, now);
         if !commands.is_empty() {
@@ -417,6 +423,7 @@ impl DispatcherState {
         // Checks are due regularly, even if no node can be silent: a late check shows that this controller
         // was not running.
         let next_check = self.failure_detector.next_check(self.heartbeat_interval());
+        let next_check = self.announcements.next_deadline().map_or(next_check, |end| end.min(next_check));
         // While a proposal about nodes is pending, no other one can be made, so the other deadlines do not
         // matter.
         if self.node_updates.is_pending() {
@@ -436,6 +443,7 @@ impl DispatcherState {
             ended_sessions: std::mem::take(&mut self.ended_sessions),
             has_commands: self.reports.is_due()
                 || self.node_updates.is_due()
+                || self.announcements.has_new_deadline()
                 || (self.returning_nodes.is_due() && !self.node_updates.is_pending()),
         }
     }

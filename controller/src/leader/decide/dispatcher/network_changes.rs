@@ -81,9 +81,21 @@ impl DispatcherState {
         })
     }
 
-    /// Passes the changes for whole networks to the sessions of their nodes.
+    /// Passes the waiting announcements to a node whose assignment changes, so that its new tasks find the
+    /// names of all tasks that have started before them.
+    pub(super) fn announce_before_assignment(&mut self, node: NodeId) {
+        if let Some(session) = self.sessions.get_mut(&node)
+            && !session.outbox.changed_tasks.is_empty()
+        {
+            session.outbox.changed_networks.own.extend(self.announcements.list_waiting(node, &self.networks));
+        }
+    }
+
+    /// Passes the changes for whole networks to the sessions of their nodes, except for announcements of
+    /// tasks that have to wait.
     pub(super) fn distribute_network_changes(&mut self) {
-        while let Some((vni, items)) = self.undistributed_changes.pop_first() {
+        for (vni, items) in self.announcements.take_due(take(&mut self.undistributed_changes), &self.networks)
+        {
             let (tasks, others): (Vec<_>, Vec<_>) =
                 items.into_iter().partition(|item| matches!(item, NetworkItem::Task(_)));
             let others: Option<Arc<[NetworkItem]>> = (!others.is_empty()).then(|| others.into());

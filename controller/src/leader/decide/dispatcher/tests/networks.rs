@@ -1,6 +1,6 @@
 //! Network updates, and tasks that stop only when no node sends to them any more.
 
-use super::*;
+use super::{super::networks::NetworkItem, *};
 use wharf_cluster::{
     level::Level,
     model::{DesiredState, Mode, NetworkSpec, NetworkUse, Port, PortMode, StackSpec},
@@ -19,7 +19,7 @@ pub(super) fn start_cluster(nodes: usize) -> (TestCluster, Vec<NodeId>) {
 /// Applies a stack with one service, which has the alias `www` in the network `shop_back`.
 fn apply_stack(cluster: &mut TestCluster, network: NetworkSpec) {
     // Enough slots for the tasks that the tests create.
-    let mode = Mode::Replicated { replicas: 9 };
+    let mode = Mode::Replicated { replicas: 50 };
     let mut web = ServiceSpec { mode, ..ServiceSpec::default() };
     let aliases = NetworkUse { aliases: vec!["www".to_owned()], ..NetworkUse::default() };
     web.template.container.networks.insert("shop_back".to_owned(), aliases);
@@ -499,4 +499,42 @@ fn many_changes_are_sent_in_parts_but_all_before_a_new_task() {
     assert_eq!((update.networks.len(), update.gone_tasks.len()), (1, 500));
     cluster.place(nodes[2]);
     assert_eq!(count_tasks(&mut cluster, nodes[2]), 1200);
+}
+
+#[test]
+fn a_burst_of_new_tasks_is_announced_together_but_before_any_other_change() {
+    let (mut cluster, nodes) = start_cluster(40);
+    let mut tasks = Vec::from_iter(nodes.iter().map(|node| (*node, cluster.place(*node))));
+    let observer = nodes[0];
+    // Returns the numbers of new and of gone tasks that the observer is told now.
+    let take_changes = |cluster: &mut TestCluster| {
+        find_network_update(&cluster.take_messages(observer))
+            .map_or((0, 0), |update| (update.tasks.len(), update.gone_tasks.len()))
+    };
+    let mut start_next = |cluster: &mut TestCluster| {
+        let (node, task) = tasks.pop().unwrap();
+        report_state(cluster, node, task, "running");
+        (task, take_changes(cluster).0)
+    };
+    take_changes(&mut cluster);
+    cluster.advance(Duration::from_secs(5), &nodes);
+    let (started, announced): (Vec<_>, Vec<_>) = (0..12).map(|_| start_next(&mut cluster)).unzip();
+    assert_eq!(announced, [1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0]);
+
+    // The dispatcher's deadline ends the wait, without any other event.
+    assert_eq!(cluster.dispatcher.next_deadline(), cluster.now + Duration::from_millis(200));
+    cluster.now = cluster.dispatcher.next_deadline();
+    cluster.apply_proposals();
+    assert!(cluster.dispatcher.take_effects().ready_sessions.contains(&cluster.key(observer)));
+    assert_eq!(take_changes(&mut cluster), (4, 0));
+
+    assert_eq!(start_next(&mut cluster).1, 0);
+    assert!(cluster.dispatcher.take_effects().has_commands, "the caller must learn the new deadline");
+    stop(&mut cluster, started[0]);
+    assert_eq!(take_changes(&mut cluster), (1, 1));
+
+    // A new task finds the names of all tasks that have started before it.
+    assert_eq!(start_next(&mut cluster).1, 0);
+    cluster.place(observer);
+    assert_eq!(take_changes(&mut cluster), (1, 0));
 }
