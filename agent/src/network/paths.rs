@@ -31,6 +31,8 @@ const CHECKS_PER_ROUND: usize = 10;
 const RECHECKS_PER_ROUND: usize = 5;
 /// Rounds from the beginning of a path's check to the next one, unless there are too many paths.
 const ROUNDS_PER_CHECK: u64 = 2;
+/// Largest number of rounds by which the first checks of many new paths are postponed.
+const MAX_SETUP_ROUNDS: usize = 10;
 /// Number of failed checks in a row after which a path is reported to users. These checks take longer than
 /// the controllers need to declare a node down, so a node that is simply down is not reported as a broken
 /// path.
@@ -186,8 +188,13 @@ impl Schedule {
     pub(super) fn begin_round(&mut self, paths: &BTreeSet<Path>) -> Vec<Path> {
         self.round += 1;
         self.paths.retain(|path, _| paths.contains(path));
+        // When many nodes join a network at once, they need time to create their tunnels. An earlier check
+        // would find broken paths, and keep connections away from healthy tasks.
+        let new_paths = paths.len() - self.paths.len();
+        let delay = (new_paths / CHECKS_PER_ROUND).min(MAX_SETUP_ROUNDS) as u64;
+        let first_due = if delay == 0 { 0 } else { self.round + delay };
         for path in paths {
-            self.paths.entry(*path).or_default();
+            self.paths.entry(*path).or_insert(Progress { due: first_due, ..Progress::default() });
         }
         let round = self.round;
         let mut due: Vec<_> = self
@@ -251,12 +258,22 @@ mod tests {
     }
 
     #[test]
+    fn only_paths_that_appear_in_large_numbers_get_time_for_their_setup() {
+        let create_path = |node| Path { node: NodeId(node), encrypted: false };
+        let mut paths: BTreeSet<Path> = (0..30).map(create_path).collect();
+        let mut schedule = Schedule::default();
+        assert_eq!([(); 4].map(|()| schedule.begin_round(&paths).len()), [0, 0, 0, 10]);
+        paths.insert(create_path(99));
+        assert_eq!(schedule.begin_round(&paths)[0], create_path(99));
+    }
+
+    #[test]
     fn every_path_gets_its_turn_at_a_fixed_cost() {
         let paths: BTreeSet<Path> =
             (0..1000).map(|node| Path { node: NodeId(node), encrypted: false }).collect();
         let mut schedule = Schedule::default();
         let mut checked = BTreeSet::new();
-        for _ in 0..100 {
+        for _ in 0..110 {
             let round = schedule.begin_round(&paths);
             assert!(round.len() <= 15, "{round:?}");
             for path in round {
