@@ -13,7 +13,7 @@ mod comparison;
 mod listing;
 mod nftables;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -16,7 +16,7 @@ use crate::network::rules::tests::{create_rules, create_task};
 use crate::network::test_updates::{RandomUpdates, VNIS};
 use crate::network::view::ClusterView;
 
-pub(super) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
+pub(in crate::network) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
     let run = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let mut runtime = tokio::runtime::Builder::new_current_thread();

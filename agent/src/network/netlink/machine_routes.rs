@@ -71,3 +71,41 @@ impl Netlink {
             .collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+
+    use super::*;
+    use crate::network::filter::tests::run_in_own_network;
+
+    /// ICMP message "fragmentation needed, MTU 1200", about an echo reply from 10.9.0.1 to 10.64.4.0.
+    const TOO_LARGE: [u8; 36] = [
+        3, 4, 0x15, 0x24, 0, 0, 4, 176, 0x45, 0, 5, 220, 0, 0, 0x40, 0, 64, 1, 0, 0, 10, 9, 0, 1, 10, 64, 4,
+        0, 0, 0, 0, 0, 0, 0, 0, 0,
+    ];
+
+    fn run_shell(script: &str) {
+        assert!(
+            Command::new("timeout").args(["60", "sh", "-ec", script]).status().unwrap().success(),
+            "{script}"
+        );
+    }
+
+    #[test]
+    fn a_cached_path_is_not_a_route_of_the_machine() {
+        run_in_own_network(async {
+            run_shell(
+                "ip link set lo up; ip link add uplink up type bridge; \
+                 ip address add 10.9.0.1/24 dev uplink; ip route add default via 10.9.0.2",
+            );
+            let raw = socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Icmp);
+            std::net::UdpSocket::from(raw.unwrap()).send_to(&TOO_LARGE, "10.9.0.1:0").unwrap();
+            run_shell("until ip route show cache | grep -q 10.64.4.0; do sleep 0.05; done");
+            let routes = Netlink::open().unwrap().list_machine_routes(|_| false).await.unwrap();
+            assert_eq!(Vec::from_iter(routes.iter().map(|route| route.subnet.to_string())), ["10.9.0.0/24"]);
+        });
+    }
+}

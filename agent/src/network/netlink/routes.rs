@@ -154,6 +154,11 @@ fn build_route(to: Cidr, link_index: Option<u32>) -> RouteMessage {
 
 /// Returns the subnet that an IPv4 route leads to, or `None` for a default route or an IPv6 route.
 pub(super) fn find_route_subnet(route: &RouteMessage) -> Option<Subnet> {
+    // Lists also contain what the kernel has cached about single addresses after ICMP messages, such as a
+    // redirect. These entries last for minutes, and say nothing about the use of the address.
+    if route.header.flags.contains(RouteFlags::Cloned) {
+        return None;
+    }
     let prefix = route.header.destination_prefix_length;
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(address)) if prefix > 0 => {
