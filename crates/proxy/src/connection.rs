@@ -42,7 +42,7 @@ use crate::{
     certificates::ACME_PROTOCOL,
     handshakes::{self, Profile},
     record::{UnreadableRequest, log_refused_connection},
-    socket::BatchedSocket,
+    socket::{BatchedSocket, OnDrop},
     state::{Proxy, Worker},
 };
 use stream::ClientStream;
@@ -213,7 +213,7 @@ async fn open(
         address = header.client.unwrap_or(address).to_canonical();
         slot.assign_client(address)?;
     }
-    let socket = BatchedSocket::new(socket);
+    let socket = BatchedSocket::new(socket, OnDrop::Close);
     let mut profile = None;
     let (transport, negotiated_http2) = match slot.entrance {
         Entrance::Http => (Transport::Plain(socket), None),

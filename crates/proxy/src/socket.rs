@@ -43,8 +43,11 @@ async fn run_batches(mut queued: UnboundedReceiver<Arc<Shared>>) {
     let mut batch = Vec::new();
     while queued.recv_many(&mut batch, usize::MAX).await > 0 {
         for shared in batch.drain(..) {
-            if let Some(state) = &mut *shared.state.lock() {
-                state.transfer();
+            let mut slot = shared.state.lock();
+            let Some(state) = &mut *slot else { continue };
+            state.transfer();
+            if state.is_orphaned && state.output.is_empty() {
+                *slot = None;
             }
         }
     }
@@ -54,12 +57,23 @@ async fn run_batches(mut queued: UnboundedReceiver<Arc<Shared>>) {
 pub(crate) struct BatchedSocket {
     shared: Arc<Shared>,
     descriptor: RawFd,
+    on_drop: OnDrop,
+}
+
+/// Treatment of the output that the kernel has not accepted when a socket is dropped without a shutdown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDrop {
+    /// The output gets one attempt. A client's socket must not outlive its place in the limit of connections.
+    Close,
+    /// The socket stays open until the output is sent, at most for the kernel's send timeout. A task may
+    /// answer long before it reads the end of an upload.
+    FinishOutput,
 }
 
 /// Part of a socket that its owner shares with the batches. As a waker, it queues the socket.
 struct Shared {
     queue: UnboundedSender<Arc<Shared>>,
-    /// `None` once the owner has dropped the socket.
+    /// `None` once the socket is closed, which also ends the cycle of references through its waker.
     state: Mutex<Option<State>>,
 }
 
@@ -87,6 +101,8 @@ struct State {
     /// The owner's wakers, while it waits for input or for capacity.
     reader: Option<Waker>,
     writer: Option<Waker>,
+    /// True if the owner has dropped the socket.
+    is_orphaned: bool,
 }
 
 impl State {
@@ -183,7 +199,7 @@ fn track_wait<T>(polled: Poll<T>, waiting: &mut Option<Waker>, cx: &Context<'_>)
 
 impl BatchedSocket {
     /// Wraps a connection. The caller must run in the single-threaded runtime that `stream` belongs to.
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: TcpStream, on_drop: OnDrop) -> Self {
         let descriptor = stream.as_raw_fd();
         let shared = Arc::new(Shared { queue: QUEUE.with(Clone::clone), state: Mutex::new(None) });
         *shared.state.lock() = Some(State {
@@ -194,8 +210,9 @@ impl BatchedSocket {
             write_failure: None,
             reader: None,
             writer: None,
+            is_orphaned: false,
         });
-        BatchedSocket { shared, descriptor }
+        BatchedSocket { shared, descriptor, on_drop }
     }
 
     fn poll_state<T>(&self, poll: impl FnOnce(&mut State) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -205,14 +222,16 @@ impl BatchedSocket {
 
 impl Drop for BatchedSocket {
     fn drop(&mut self) {
-        // Taking the state closes the socket, and breaks the cycle of references through its waker.
-        if let Some(state) = self.shared.state.lock().take()
-            && !state.output.is_empty()
-        {
-            // Only failed connections end without a shutdown. Their last bytes, such as a TLS alert, get one
-            // attempt.
+        let mut slot = self.shared.state.lock();
+        if let Some(state) = slot.as_mut().filter(|state| !state.output.is_empty()) {
+            if self.on_drop == OnDrop::FinishOutput {
+                state.is_orphaned = true;
+                return;
+            }
+            // The connection has failed, so its last bytes, such as a TLS alert, may be lost.
             let _ = state.stream.try_write(&state.output);
         }
+        *slot = None;
     }
 }
 

@@ -148,10 +148,14 @@ async fn serve_until_quiet(
     let start = stream.input.unread();
     match pause {
         PauseReason::Quiet => return Some(stream),
-        PauseReason::Late if !start.is_empty() => {
-            let problem =
-                format!("the header of the request is incomplete after {} seconds", HEADER_TIMEOUT.as_secs());
-            client.report_unreadable(UnreadableRequest { status: 0, start }, &problem);
+        PauseReason::Late => {
+            if !start.is_empty() {
+                let seconds = HEADER_TIMEOUT.as_secs();
+                let problem = format!("the header of the request is incomplete after {seconds} seconds");
+                client.report_unreadable(UnreadableRequest { status: 0, start }, &problem);
+            }
+            // The end of the previous response may still wait for the client.
+            let _ = stream.shutdown().await;
         }
         PauseReason::Ended(Err(error)) if error.is_parse() => {
             // Only hyper's own buffer is logged. hyper removes a header from it before some checks, and the
@@ -160,7 +164,7 @@ async fn serve_until_quiet(
             let (status, problem) = describe_invalid(&error, start);
             client.report_unreadable(UnreadableRequest { status, start }, &problem);
         }
-        PauseReason::Late | PauseReason::Ended(_) => {}
+        PauseReason::Ended(_) => {}
     }
     None
 }

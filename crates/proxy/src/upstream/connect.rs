@@ -18,7 +18,7 @@ use wharf_routes::{control::CONSOLE_SOCKET, table::Scheme};
 use super::{Server, stream::TaskStream};
 use crate::{
     connection::{Transport, set_tcp_options},
-    socket::BatchedSocket,
+    socket::{BatchedSocket, OnDrop},
 };
 
 /// Timeout for a TCP connection. It allows for a lost packet, which the kernel repeats after a second.
@@ -49,7 +49,7 @@ pub(super) async fn connect(server: &Server, protocol: &[u8]) -> io::Result<Task
         socket.bind((source, 0).into())?;
     }
     let stream = timeout(CONNECT_TIMEOUT, socket.connect(server.address.into())).await??;
-    let stream = BatchedSocket::new(stream);
+    let stream = BatchedSocket::new(stream, OnDrop::FinishOutput);
     if server.scheme != Scheme::Https {
         return Ok(TaskStream::new(Transport::Plain(stream), &server.sockets));
     }
