@@ -13,6 +13,7 @@ use std::{
 use super::{
     DispatcherState,
     networks::{NetworkIndex, NetworkItem},
+    task_announcements::is_announcement,
 };
 use wharf_cluster::ids::NodeId;
 
@@ -96,8 +97,10 @@ impl DispatcherState {
     pub(super) fn distribute_network_changes(&mut self) {
         for (vni, items) in self.announcements.take_due(take(&mut self.undistributed_changes), &self.networks)
         {
-            let (tasks, others): (Vec<_>, Vec<_>) =
+            let (mut tasks, others): (Vec<_>, Vec<_>) =
                 items.into_iter().partition(|item| matches!(item, NetworkItem::Task(_)));
+            // A successor must not arrive in a later message than the end of the task that it replaces.
+            tasks.sort_by_cached_key(|item| !is_announcement(*item, vni, &self.networks));
             let others: Option<Arc<[NetworkItem]>> = (!others.is_empty()).then(|| others.into());
             let parts: Vec<Arc<[NetworkItem]>> = tasks.chunks(TASKS_PER_MESSAGE).map(Arc::from).collect();
             for node in self.networks.members(vni).into_iter().flat_map(|members| &members.nodes) {

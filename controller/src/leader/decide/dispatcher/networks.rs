@@ -483,6 +483,13 @@ impl NetworkIndex {
         for audience in vnis.iter().filter_map(|vni| self.find_audience(*vni, task_node)) {
             notify(audience, NetworkItem::Task(id));
         }
+        // A canary may have lost its share. As a change of its service, this does not wait with the
+        // announcements of new tasks.
+        if previous.as_ref().is_some_and(|row| row.common.canary.is_some())
+            && let Some(task) = state.task(id)
+        {
+            self.notify_service(task.service, notify);
+        }
         if let Some(row) = current {
             self.endpoints.insert(id, row);
             return None;

@@ -95,11 +95,8 @@ impl TaskAnnouncements {
     }
 }
 
-/// Returns whether a changed item is a task that can be reached in a network. Canaries are excepted, because
-/// a change of their share can take requests away from them.
-fn is_announcement(item: NetworkItem, vni: u32, networks: &NetworkIndex) -> bool {
+/// Returns whether a changed item is a task that can be reached in a network.
+pub(super) fn is_announcement(item: NetworkItem, vni: u32, networks: &NetworkIndex) -> bool {
     let NetworkItem::Task(id) = item else { return false };
-    networks
-        .endpoint(id)
-        .is_some_and(|task| task.common.canary.is_none() && task.list_vnis().any(|own| own == vni))
+    networks.endpoint(id).is_some_and(|task| task.list_vnis().any(|own| own == vni))
 }

@@ -19,7 +19,7 @@ pub(super) fn start_cluster(nodes: usize) -> (TestCluster, Vec<NodeId>) {
 /// Applies a stack with one service, which has the alias `www` in the network `shop_back`.
 fn apply_stack(cluster: &mut TestCluster, network: NetworkSpec) {
     // Enough slots for the tasks that the tests create.
-    let mode = Mode::Replicated { replicas: 50 };
+    let mode = Mode::Replicated { replicas: 600 };
     let mut web = ServiceSpec { mode, ..ServiceSpec::default() };
     let aliases = NetworkUse { aliases: vec!["www".to_owned()], ..NetworkUse::default() };
     web.template.container.networks.insert("shop_back".to_owned(), aliases);
@@ -43,7 +43,7 @@ pub(super) fn start_task(cluster: &mut TestCluster, node: NodeId) -> TaskId {
 pub(super) fn report_state(cluster: &mut TestCluster, node: NodeId, task: TaskId, state: &str) {
     let network = cluster.state.network("shop_back").unwrap();
     // An address in the node's subnet that no other task has.
-    let offset = cluster.state.task_count() as u32;
+    let offset = cluster.state.task_count() as u32 % 200;
     let address = network.nodes[&node].gateway().to_bits() + offset;
     let address = std::net::Ipv4Addr::from_bits(address).to_string();
     let report = v1::TaskReport { addresses: [(network.vni, address)].into(), ..create_report(task, state) };
@@ -537,4 +537,21 @@ fn a_burst_of_new_tasks_is_announced_together_but_before_any_other_change() {
     assert_eq!(start_next(&mut cluster).1, 0);
     cluster.place(observer);
     assert_eq!(take_changes(&mut cluster), (1, 0));
+}
+
+#[test]
+fn the_first_part_of_many_changes_has_the_new_tasks() {
+    let (mut cluster, nodes) = start_cluster(4);
+    let old_tasks = Vec::from_iter(nodes.iter().cycle().take(500).map(|node| cluster.place(*node)));
+    cluster.take_messages(nodes[1]);
+    start_task(&mut cluster, nodes[0]);
+    let vni = cluster.state.network("shop_back").unwrap().vni;
+    cluster.dispatcher.change_networks(|_, notify| {
+        for task in old_tasks {
+            notify(network_changes::Audience::Network(vni), NetworkItem::Task(task));
+        }
+    });
+    let messages = cluster.take_messages(nodes[1]);
+    let update = find_network_update(&messages).unwrap();
+    assert_eq!((update.tasks.len(), update.gone_tasks.len()), (1, 499));
 }
