@@ -173,6 +173,9 @@ impl AsyncWrite for ClientStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A shutdown may have to wait for the client. If the connection counted as idle meanwhile, it would
+        // be taken from hyper, and stay open for another request.
+        self.client.has_unsent_bytes.store(true, Relaxed);
         if self.lingering.is_none() {
             // An error means that the client has disconnected. It is not returned, because hyper would report
             // it instead of the reason why it has refused a request.

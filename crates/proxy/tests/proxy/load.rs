@@ -7,9 +7,13 @@ use std::{
     time::Duration,
 };
 
-use wharf_routes::table::Scheme;
+use nix::sys::socket::{setsockopt, sockopt::SndBuf};
+use wharf_routes::{
+    control::{Entrance, Request},
+    table::Scheme,
+};
 
-use crate::bench::{Bench, echo_in_tunnel, read_head};
+use crate::bench::{Bench, echo_in_tunnel, listen, read_head};
 
 /// Opens a tunnel through a proxy whose task is [`echo_in_tunnel`].
 fn open_tunnel(bench: &Bench) -> TcpStream {
@@ -59,4 +63,24 @@ fn each_request_of_the_training_for_releases_succeeds() {
     training.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/scripts/train_proxy.py"));
     training.arg(env!("CARGO_BIN_EXE_wharf-proxy")).arg(directory.path()).arg("1");
     assert!(training.status().unwrap().success());
+}
+
+#[test]
+fn a_connection_closes_after_a_response_that_just_exceeds_the_buffers_of_the_kernel() {
+    let bench = Bench::start(Scheme::Http, |mut stream| {
+        let size = read_head(&mut stream).split([' ', '/']).nth(2).unwrap().parse().unwrap();
+        write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", "a".repeat(size)).unwrap();
+    });
+    // Accepted connections inherit the small buffer.
+    let (listener, port) = listen();
+    setsockopt(&listener, SndBuf, &4096).unwrap();
+    bench.call(&Request::Listen(vec![Entrance::Http]), &[&listener.into()]);
+    for size in (8000..400_000).step_by(8000) {
+        let mut stream = Bench::connect(port);
+        write!(stream, "GET /{size} HTTP/1.0\r\n\r\n").unwrap();
+        // This client is slow. No event shows that the proxy has filled the buffers.
+        std::thread::sleep(Duration::from_millis(50));
+        read_head(&mut stream);
+        assert_eq!(std::io::read_to_string(stream).unwrap().len(), size);
+    }
 }
