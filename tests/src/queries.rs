@@ -92,18 +92,13 @@ impl Cluster {
     /// Lists the running tasks of a service on ready nodes, sorted by name.
     #[must_use]
     pub fn running_tasks(&self, service: &str) -> Vec<TaskView> {
-        let mut tasks = self.tasks(service);
-        tasks.retain(|task| {
-            task.state == "running" && task.desired == "running" && task.node_state == "ready"
-        });
-        tasks.sort_by(|a, b| a.name.cmp(&b.name));
-        tasks
+        select_running(self.tasks(service))
     }
 
     /// Waits until a service has exactly `count` tasks and all run, and returns them.
     pub fn wait_for_running(&self, service: &str, count: usize, seconds: u64) -> Vec<TaskView> {
         let condition = format!("{service} has {count} running tasks and no others");
-        wait_until(
+        let tasks = wait_until(
             &condition,
             seconds,
             || self.tasks(service),
@@ -112,7 +107,7 @@ impl Cluster {
                     && tasks.len() == count
             },
         );
-        self.running_tasks(service)
+        select_running(tasks)
     }
 
     /// Waits until `node` is down and `count` tasks of a service run on other nodes.
@@ -133,4 +128,11 @@ impl Cluster {
             |tasks| tasks.len() == count && tasks.iter().all(|task| task.node != node),
         );
     }
+}
+
+/// Returns the tasks that run on ready nodes and should keep running, sorted by name.
+fn select_running(mut tasks: Vec<TaskView>) -> Vec<TaskView> {
+    tasks.retain(|task| task.state == "running" && task.desired == "running" && task.node_state == "ready");
+    tasks.sort_by(|a, b| a.name.cmp(&b.name));
+    tasks
 }
