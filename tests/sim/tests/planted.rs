@@ -61,14 +61,12 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,
-        Bug::MonitorIgnored => 6,
-        Bug::FailedVersionRestored => 10,
+        Bug::MonitorIgnored | Bug::FailedVersionRestored => 10,
         Bug::ReadUnconfirmed => 12,
         Bug::PlacementUnchecked | Bug::MovingVolumeUsed | Bug::LateRunsDropped => 19,
-        Bug::SentBeforeDurable => 24,
-        Bug::ReportsGoBack => 32,
+        Bug::SentBeforeDurable => 30,
         Bug::LostRunRepeated => 66,
-        Bug::VoteForgotten => 39,
+        Bug::VoteForgotten | Bug::ReportsGoBack => 39,
         Bug::NodeLossIgnored => 41,
         Bug::ArrivalUnmarked => 84,
         _ => 1,
