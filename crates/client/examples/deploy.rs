@@ -31,7 +31,6 @@ async fn deploy() -> Result<(), Box<dyn Error>> {
 
 fn print_step(step: Step<'_>) {
     match step {
-        Step::Warning(warning) => eprintln!("warning: {warning}"),
         Step::Unpinned(problem) => eprintln!("warning: {} is not pinned: {}", problem.image, problem.cause),
         Step::Planned(plan) => {
             plan.changes.iter().for_each(|change| println!("{} {}", change.action, change.service));

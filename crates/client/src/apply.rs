@@ -104,8 +104,6 @@ impl Stack {
 /// Step of [`Client::deploy`].
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
-    /// Decryption has a warning, for example about a file that stays encrypted. The deployment continues.
-    Warning(&'a str),
     /// The image of a service could not be pinned. The deployment continues.
     Unpinned(&'a ImageProblem),
     /// The cluster has made the plan, which is applied next.
@@ -130,9 +128,7 @@ impl Client {
     ) -> Result<(), ApplyError> {
         self.check_stack_level(&stack.spec).await?;
         let keys = crate::decryption::Keys::of_stack(&stack.spec.name);
-        for warning in self.decrypt_stack(&mut stack, &keys).await? {
-            report(Step::Warning(&warning));
-        }
+        self.decrypt_stack(&mut stack, &keys).await?;
         let (errors, warnings): (Vec<_>, Vec<_>) =
             self.pin_stack(&mut stack.spec).await?.into_iter().partition(|problem| problem.is_error);
         if !errors.is_empty() {

@@ -34,7 +34,6 @@ fn deploy(cluster: &Cluster, stack: Stack) -> Result<Vec<String>, ApplyError> {
     run(cluster, |client| async move {
         let mut steps = Vec::new();
         let record = |step: Step<'_>| match step {
-            Step::Warning(warning) => steps.push(warning.to_owned()),
             Step::Unpinned(problem) => steps.push(format!("unpinned {}", problem.image)),
             Step::Planned(plan) => steps.push(format!("planned {}", plan.version)),
             Step::Rollout(Progress::Status(service, ServiceStatus::Done)) => steps.push(service.name.clone()),
@@ -191,18 +190,4 @@ fn settings_that_older_controllers_would_ignore_are_refused() {
             assert_eq!(checked.is_ok(), level == needed, "level {level}: {checked:?}");
         }
     }
-}
-
-#[test]
-fn a_deployment_warns_of_a_file_that_stays_encrypted() {
-    let cluster = Cluster::start(1);
-    cluster.script.on_next_write(|objects| {
-        objects.send_replace(vec![service("shop/web", 1, 1), task("shop/web.1", "t1", "running", "")]);
-    });
-    let mut stack = parse("{web: {image: web, configs: [a]}}\nconfigs: {a: {content: plain}}");
-    let encrypted = "a: ENC[AES256_GCM,data:YQ==,iv:YQ==,tag:YQ==,type:str]\nsops:\n  version: 3.9.0\n  \
-                     mac: ENC[AES256_GCM,data:YQ==,iv:YQ==,tag:YQ==,type:str]\n";
-    stack.spec.configs.get_mut("shop_a").unwrap().data = Some(encrypted.into());
-    let warning = stack.describe_undecrypted_files().remove(0);
-    assert_eq!(deploy(&cluster, stack).unwrap()[0], warning);
 }
