@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use futures::StreamExt;
 use wharf_agent::network::address::Subnet;
 use wharf_agent::network::router::{Router, RouterOptions};
 use wharf_agent::network::{AttachOptions, Network};
@@ -276,5 +277,33 @@ fn a_change_that_could_not_be_saved_is_saved_by_the_next_attempt() {
         let loaded = router.attachments().remove(&task).unwrap();
         router.detach(task).await.unwrap();
         assert_eq!(loaded.allowed_sources, AllowedSources::default());
+    });
+}
+
+#[test]
+fn tasks_that_are_being_attached_are_not_taken_for_damage() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _subscriber = tracing::subscriber::set_default(subscriber);
+        let read_log = || std::fs::read_to_string(log.path()).unwrap();
+        let router = open(dir.path()).await;
+        let tasks = || futures::stream::iter((1..=60).map(TaskId));
+        let attach = async |task| drop(router.attach(task, AttachOptions::default()).await.unwrap());
+        let scenario = async {
+            tasks().for_each_concurrent(4, &attach).await;
+            assert!(!read_log().contains("repairing it"), "{}", read_log());
+            run("ip", &["link", "set", "wh1", "down"]);
+            wait_until("the repair of real damage", || read_log().contains("link wh1 is down")).await;
+        };
+        // Each new address causes a comparison, without the pauses of the maintenance.
+        let compare = async {
+            for host in [1, 2].into_iter().cycle() {
+                router.set_node_address(Ipv4Addr::new(127, 0, 0, host)).await;
+            }
+        };
+        tokio::select! { () = compare => unreachable!(), () = scenario => {} }
+        tasks().for_each_concurrent(4, async |task| router.detach(task).await.unwrap()).await;
     });
 }

@@ -107,6 +107,8 @@ impl Router {
     /// Repairs the networks after each change in the kernel. Never returns.
     pub(super) async fn follow_kernel(&self) {
         loop {
+            // A running reconciliation causes more notifications, which would need another comparison.
+            drop(self.configured_networks.lock().await);
             let start = Instant::now();
             // The following comparison covers every change that has been notified so far.
             self.kernel_watch.notifications.discard();
@@ -130,8 +132,8 @@ impl Router {
         if let Err(error) = self.update_mtus().await {
             tracing::warn!(%error, "cannot change the MTU of the node's networks");
         }
-        let kernel = self.kernel_watch.netlink.read_config().await?;
-        let findings = self.compare(&kernel, &*self.configured_networks.lock().await);
+        let networks = self.configured_networks.lock().await.clone();
+        let (_, findings) = self.compare_with_kernel(&networks).await?;
         if findings.differences.is_empty() {
             return Ok(findings);
         }
@@ -142,8 +144,7 @@ impl Router {
         let mut round = 0;
         let mut last_round: Result<(), NetworkError> = Ok(());
         loop {
-            let kernel = self.kernel_watch.netlink.read_config().await?;
-            let findings = self.compare(&kernel, &networks);
+            let (kernel, findings) = self.compare_with_kernel(&networks).await?;
             let Some(first_difference) = findings.differences.first() else { return Ok(findings) };
             if round == ROUNDS {
                 // Only the error of the last round counts, because a round can repair what an earlier one
@@ -181,9 +182,17 @@ impl Router {
         result
     }
 
-    /// Compares the kernel's configuration with the bridge, tunnels and containers that the agent has set up.
-    fn compare(&self, kernel: &KernelConfig, networks: &NetworkConfigs) -> Findings {
-        let mut comparison = Comparison::new(kernel, &self.bridge, self.forwards_ipv6());
+    /// Reads the kernel's configuration, and compares it with the bridge, tunnels and containers that the agent
+    /// has set up.
+    async fn compare_with_kernel(
+        &self,
+        networks: &NetworkConfigs,
+    ) -> Result<(KernelConfig, Findings), NetworkError> {
+        // No lock keeps tasks from being attached. A task that is attached while the kernel's tables are read
+        // may be missing in some of them, so only the earlier containers are expected.
+        let containers = self.list_container_ends();
+        let kernel = self.kernel_watch.netlink.read_config().await?;
+        let mut comparison = Comparison::new(&kernel, &self.bridge, self.forwards_ipv6());
         let node_address = self.underlay.lock().address;
         if let Some(address) = node_address {
             comparison.add_uplink(address.into());
@@ -194,20 +203,26 @@ impl Router {
         for (vni, network) in networks {
             comparison.add_network(*vni, network, |tunnel| self.choose_transport(tunnel));
         }
+        for container in &containers {
+            comparison.add_container(container);
+        }
+        let findings = comparison.finish(Sysctl::is_set);
+        Ok((kernel, findings))
+    }
+
+    fn list_container_ends(&self) -> Vec<ContainerEnd> {
         let (attachments, view) = {
             let state = self.state.lock();
             (state.attached().clone(), state.view().clone())
         };
-        for (task, attached) in &attachments {
-            comparison.add_container(&ContainerEnd {
-                task: *task,
-                name: format!("{LINK_PREFIX}{task}"),
-                addresses: attached.routes_with_source(&view).iter().map(|route| route.source).collect(),
-                mac_address: self.kernel_watch.find_mac_address(*task, attached),
-                accepts_connections: attached.accepts_connections(),
-            });
-        }
-        comparison.finish(Sysctl::is_set)
+        let ends = attachments.iter().map(|(task, attached)| ContainerEnd {
+            task: *task,
+            name: format!("{LINK_PREFIX}{task}"),
+            addresses: attached.routes_with_source(&view).iter().map(|route| route.source).collect(),
+            mac_address: self.kernel_watch.find_mac_address(*task, attached),
+            accepts_connections: attached.accepts_connections(),
+        });
+        ends.collect()
     }
 
     async fn repair_difference(
