@@ -10,8 +10,8 @@ use std::{
 };
 
 /// Crates of the installed programs.
-const PROGRAMS: [&str; 5] =
-    ["wharf-ctl", "wharf-controller", "wharf-agent", "wharf-runtime", "wharf-registry"];
+const PROGRAMS: [&str; 6] =
+    ["wharf-ctl", "wharf-controller", "wharf-agent", "wharf-runtime", "wharf-proxy", "wharf-registry"];
 
 /// Returns a list of the libraries with the names of their licences, followed by each licence text and the
 /// libraries that use it.
@@ -82,4 +82,16 @@ fn read_licence_texts(directory: &Path) -> Result<Vec<String>> {
         }
     }
     Ok(texts)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn all_packaged_programs_are_covered() {
+        let list = format!("program_packages=({})", super::PROGRAMS.join(" "));
+        assert!(
+            include_str!("../../../deploy/lib/common.sh").contains(&list),
+            "the packages have other programs"
+        );
+    }
 }
