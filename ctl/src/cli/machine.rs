@@ -7,7 +7,7 @@ use clap::{
 use std::{net::Ipv4Addr, path::PathBuf};
 
 /// URL of the release that has this program. Only the workflow that publishes the release knows it.
-const PUBLISHED_RELEASE: Option<&str> = option_env!("WHARF_BUILD_RELEASE");
+pub const PUBLISHED_RELEASE: Option<&str> = option_env!("WHARF_BUILD_RELEASE");
 
 #[derive(Debug, Subcommand)]
 pub enum MachineCommand {

@@ -26,7 +26,7 @@ use super::{
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
     members::{Members, SSH_LABEL, fetch_proxy, fetch_token},
     probe,
-    release::{Package, Release},
+    release::{Package, Release, check_default_release},
     run_all,
 };
 use crate::{
@@ -77,6 +77,11 @@ pub(super) async fn add<'a>(
     reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
     let release = args.from.as_deref().map(Release::new);
     run_all(additions.iter_mut().map(|addition| addition.choose_package(release.as_ref()))).await?;
+    if let (Some(from), Some(members)) = (&args.from, &members)
+        && additions.iter().any(|addition| addition.package.is_some())
+    {
+        check_default_release(from, members).map_err(refuse)?;
+    }
     let controllers_line = controllers::describe_plan(args, &additions, members.as_ref())?;
 
     // The firewalls of the existing machines must admit the new ones, so they are part of the plan.

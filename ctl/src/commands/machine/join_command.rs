@@ -4,7 +4,7 @@
 use super::{
     facts::AGENT,
     members::{Members, fetch_token},
-    release::is_url,
+    release::{check_default_release, is_url},
     shell::quote,
 };
 use crate::{
@@ -25,7 +25,9 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
             "the new machine reads the release itself; give --from a URL, or an absolute path on that machine",
         ));
     }
-    let controllers = Members::fetch(client).await?.list_addresses().join(",");
+    let members = Members::fetch(client).await?;
+    check_default_release(release, &members)?;
+    let controllers = members.list_addresses().join(",");
     let script = format!("{release}/install.sh");
     let (download, script) = if is_url(release) {
         (quote(&["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])? + " && ", DOWNLOADED_SCRIPT)

@@ -2,8 +2,9 @@
 //! with the packages and their checksums, as the script `deploy/package` writes them. `Shell::call` runs a
 //! function of `install.sh` or `actions.sh` on the machine.
 
-use super::shell::Shell;
+use super::{members::Members, shell::Shell};
 use crate::{
+    cli::PUBLISHED_RELEASE,
     failure::{Failure, Result},
     output::sanitize,
 };
@@ -31,6 +32,33 @@ pub(super) struct Package {
 
 pub(super) fn is_url(release: &str) -> bool {
     release.starts_with("https://") || release.starts_with("http://")
+}
+
+/// Fails if a new machine would get this client's own release, which is the default, in a cluster of another
+/// version. Nobody has then chosen to mix versions.
+pub(super) fn check_default_release(release: &str, members: &Members) -> Result<()> {
+    if PUBLISHED_RELEASE != Some(release) {
+        return Ok(());
+    }
+    check_version(release, members.controllers.iter().map(|controller| controller.version.as_str()))
+}
+
+/// Fails if no controller has the version of a published release, whose URL ends with `/vVERSION`.
+fn check_version<'a>(release: &str, controllers: impl IntoIterator<Item = &'a str>) -> Result<()> {
+    // The commit follows the version. An unreachable controller may have no version.
+    let running: Vec<&str> =
+        controllers.into_iter().filter_map(|text| text.split_whitespace().next()).collect();
+    match (release.rsplit_once("/v"), running.first()) {
+        (Some((_, version)), Some(other)) if !running.contains(&version) => {
+            let upgrade =
+                if compare_versions(version, other).is_gt() { ", or run wharf upgrade first" } else { "" };
+            Err(Failure::failed(format!(
+                "the cluster runs version {}, but this client installs {version}; name the cluster's release with --from{upgrade}",
+                sanitize(other)
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Release {
@@ -126,6 +154,21 @@ mod tests {
         for bad in ["", "install.sh", "wharf_/../../1_x.deb", "wharf_.deb"] {
             assert_eq!(read_version(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn a_published_release_needs_a_controller_of_its_version() {
+        let check = |controllers: &[&str]| {
+            let result = check_version(
+                "http://127.0.0.1/vera/wharf/releases/download/v0.3.0",
+                controllers.iter().copied(),
+            );
+            result.map_err(|failure| failure.message)
+        };
+        assert_eq!(check(&["0.2.0 (ab)", "0.3.0 (cd)"]), Ok(()));
+        assert_eq!(check(&[""]), Ok(()));
+        assert!(check(&["", "0.2.0 (ab)"]).unwrap_err().ends_with("or run wharf upgrade first"));
+        assert!(check(&["0.3.0+4 (ab)"]).unwrap_err().ends_with("with --from"));
     }
 
     #[test]
