@@ -170,9 +170,15 @@ copy_programs() (
 
 # install_client RELEASE DIRECTORY
 install_client() {
-    local system=linux
-    [ "$(uname -s)" != Darwin ] || system=macos
-    copy_programs "$1" "$2" "wharf-*-client-$(uname -m)-$system.tar.gz"
+    local platform
+    platform=$(uname -m)-linux
+    if [ "$(uname -s)" = Darwin ]; then
+        # In a shell under Rosetta, uname names the emulated processor.
+        [ "$(sysctl -n hw.optional.arm64 2>/dev/null)" = 1 ] ||
+            die "releases have no client for Macs with an Intel processor; use wharf on a machine of the cluster"
+        platform=arm64-macos
+    fi
+    copy_programs "$1" "$2" "wharf-*-client-$platform.tar.gz"
     "$2/wharf" --version || die "$2/wharf does not run on this computer; on Linux, it needs glibc 2.34 or newer"
     echo "installed $2/wharf"
     [[ :$user_path: == *":$2:"* ]] || echo "to use it, run: export PATH=$2:\$PATH"

@@ -2,7 +2,7 @@ name: Install wharf
 description: Installs the command wharf, on a runner with Linux or macOS.
 inputs:
   release:
-    description: URL or directory of the release. The default is the release of the tag after the @ in `uses`.
+    description: URL or directory of the release. The default has this action's version. Required inside another action.
     required: false
 runs:
   using: composite
@@ -10,10 +10,11 @@ runs:
     - shell: bash
       env:
         RELEASE: ${{ inputs.release }}
-        # In a composite action, only `env` can read these two.
+        # In a composite action, only `env` can read this.
         ACTION_REPOSITORY: ${{ github.action_repository }}
-        ACTION_TAG: ${{ github.action_ref }}
+      # The text after the @ in `uses` can also be a commit or a branch, so the version comes from the source.
       run: |
+        version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$GITHUB_ACTION_PATH/../../Cargo.toml")
         bash "$GITHUB_ACTION_PATH/../install.sh" --client --to "$RUNNER_TEMP/wharf" \
-          --from "${RELEASE:-$GITHUB_SERVER_URL/$ACTION_REPOSITORY/releases/download/$ACTION_TAG}"
+          --from "${RELEASE:-$GITHUB_SERVER_URL/$ACTION_REPOSITORY/releases/download/v$version}"
         echo "$RUNNER_TEMP/wharf" >>"$GITHUB_PATH"

@@ -50,14 +50,20 @@ build_programs() {
     (cd "$root_dir" && MALLOC_CONF=thp:always,metadata_thp:always cargo build --locked --profile "$1" --bins "${program_packages[@]/#/--package=}") || die "cannot build the programs; see the messages of cargo above"
 }
 
-# Prints the release whose programs a trial can use: WHARF_RELEASE, or the newest release of the repository on GitHub from which this
-# clone was made. A clone with changes of its own has none, because the trial is meant to run these changes.
+# Prints the release whose programs a trial can use: WHARF_RELEASE, or a release of the repository on GitHub from which this clone was
+# made. That is the release of the clone's tag, or the newest release. A clone with changes of its own has none, because the trial is
+# meant to run these changes.
 find_release() {
-    local git=(git -c "safe.directory=$root_dir" -C "$root_dir") origin
+    local git=(git -c "safe.directory=$root_dir" -C "$root_dir") origin releases tag
     [ -z "${WHARF_RELEASE:-}" ] || { echo "$WHARF_RELEASE" && return; }
-    origin=$("${git[@]}" remote get-url origin 2>/dev/null) && "${git[@]}" diff --quiet origin/HEAD 2>/dev/null || return
+    origin=$("${git[@]}" remote get-url origin 2>/dev/null) || return
     [[ ${origin%.git} =~ ^(https://github.com/|git@github.com:)([^/]+/[^/]+)$ ]] || return
-    echo "https://github.com/${BASH_REMATCH[2]}/releases/latest/download"
+    releases=https://github.com/${BASH_REMATCH[2]}/releases
+    if tag=$("${git[@]}" describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null); then
+        "${git[@]}" diff --quiet HEAD && echo "$releases/download/$tag"
+    else
+        "${git[@]}" diff --quiet origin/HEAD 2>/dev/null && echo "$releases/latest/download"
+    fi
 }
 
 # Puts programs for a trial in target/quick: those of a release, or else a build without optimisation, which is much faster.

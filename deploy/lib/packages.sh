@@ -107,7 +107,8 @@ write_debian_package() {
     install -D -m 755 -t "$tree/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     install -m 644 -t "$tree/DEBIAN" deploy/debian/templates
     libraries="libc6 (>= $(find_newest_version GLIBC "$tree"/usr/bin/*)), libgcc-s1, libseccomp2 (>= 2.5.0)"
-    sed "s/@VERSION@/$version/; s/@ARCHITECTURE@/$2/; s/@LIBRARIES@/$libraries/; s/@SIZE@/$(du -sk "$tree/usr" | cut -f1)/" \
+    # A tilde sorts 1.0.0~rc1 before 1.0.0.
+    sed "s/@VERSION@/${version//-/\~}/; s/@ARCHITECTURE@/$2/; s/@LIBRARIES@/$libraries/; s/@SIZE@/$(du -sk "$tree/usr" | cut -f1)/" \
         deploy/debian/control >"$tree/DEBIAN/control"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || compression=none
     dpkg-deb --root-owner-group "-Z$compression" --build "$tree" "$out/wharf_${version}_$2.deb" >/dev/null

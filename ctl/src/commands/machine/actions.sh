@@ -19,7 +19,7 @@ lock_machine() { exec 9>"$machine_lock" && flock 9; }
 find_version() {
     case $(find_installation) in
         # The files of a package that is not configured may be of two versions.
-        deb) dpkg-query -W -f '${db:Status-Status} ${Version}\n' wharf | sed -n 's/^installed //p' ;;
+        deb) dpkg-query -W -f '${db:Status-Status} ${Version}\n' wharf | sed -n 's/^installed //p' | tr '~' - ;;
         rpm) rpm --query --queryformat '%{VERSION}\n' wharf | tr '~' - ;;
         archive) cat /usr/local/share/wharf/version ;;
     esac 2>/dev/null || true
