@@ -8,6 +8,9 @@ programs=(wharf wharf-agent wharf-controller wharf-proxy wharf-registry wharf-sh
 out=$(realpath -m "${WHARF_PACKAGE_DIR:-target/package}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# Some commands, such as grep, fail without a message.
+set -o errtrace
+trap 'echo "error: ${BASH_SOURCE[0]}:$LINENO has failed; to see its command, run the script with bash -x" >&2' ERR
 mkdir -p "$out"
 
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
@@ -49,11 +52,11 @@ write_manual() {
     local program name about
     mkdir -p "$1"
     for program in wharf wharf-agent wharf-controller wharf-registry; do
-        about=$("$bin/$program" --help | head -n 1)
+        about=$("$bin/$program" --help | sed -n 1p)
         help2man --no-info --no-discard-stderr --name "${about%.}" --output "$1/$program.1" "$bin/$program"
     done
-    "$bin/wharf" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' | grep -vx help | while read -r name; do
-        about=$("$bin/wharf" "$name" --help | head -n 1)
+    "$bin/wharf" --help | sed -n '1,/^Options:/s/^  \([a-z][a-z-]*\) .*/\1/p' | while read -r name; do
+        about=$("$bin/wharf" "$name" --help | sed -n 1p)
         # help2man runs a program with --help and --version. This script stands for one command of `wharf`.
         printf '#!/bin/sh\n[ "$1" = --version ] && exec "%s" --version\nexec "%s" %s --help\n' "$bin/wharf" "$bin/wharf" "$name" >"$work/command"
         chmod +x "$work/command"
