@@ -114,7 +114,8 @@ write_debian_package() {
     sed "s/@VERSION@/${version//-/\~}/; s/@ARCHITECTURE@/$2/; s/@LIBRARIES@/$libraries/; s/@SIZE@/$(du -sk "$tree/usr" | cut -f1)/" \
         deploy/debian/control >"$tree/DEBIAN/control"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || compression=none
-    dpkg-deb --root-owner-group "-Z$compression" --build "$tree" "$out/wharf_${version}_$2.deb" >/dev/null
+    # Higher levels take minutes longer, and save a tenth.
+    dpkg-deb --root-owner-group "-Z$compression" -z1 --build "$tree" "$out/wharf_${version}_$2.deb" >/dev/null
 }
 
 # write_rpm ARCHITECTURE PROCESSOR: packs the files of the Debian package for this architecture.
