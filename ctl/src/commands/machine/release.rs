@@ -45,9 +45,8 @@ pub(super) fn check_default_release(release: &str, members: &Members) -> Result<
 
 /// Fails if no controller has the version of a published release, whose URL ends with `/vVERSION`.
 fn check_version<'a>(release: &str, controllers: impl IntoIterator<Item = &'a str>) -> Result<()> {
-    // The commit follows the version. An unreachable controller may have no version.
-    let running: Vec<&str> =
-        controllers.into_iter().filter_map(|text| text.split_whitespace().next()).collect();
+    // An unreachable controller may have no version.
+    let running: Vec<&str> = controllers.into_iter().filter(|version| !version.is_empty()).collect();
     match (release.rsplit_once("/v"), running.first()) {
         (Some((_, version)), Some(other)) if !running.contains(&version) => {
             let upgrade =
@@ -165,10 +164,10 @@ mod tests {
             );
             result.map_err(|failure| failure.message)
         };
-        assert_eq!(check(&["0.2.0 (ab)", "0.3.0 (cd)"]), Ok(()));
+        assert_eq!(check(&["0.2.0", "0.3.0"]), Ok(()));
         assert_eq!(check(&[""]), Ok(()));
-        assert!(check(&["", "0.2.0 (ab)"]).unwrap_err().ends_with("or run wharf upgrade first"));
-        assert!(check(&["0.3.0+4 (ab)"]).unwrap_err().ends_with("with --from"));
+        assert!(check(&["", "0.2.0"]).unwrap_err().ends_with("or run wharf upgrade first"));
+        assert!(check(&["0.4.0"]).unwrap_err().ends_with("with --from"));
     }
 
     #[test]
