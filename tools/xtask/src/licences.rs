@@ -34,7 +34,14 @@ pub fn list(metadata: &Metadata) -> Result<String> {
         };
         writeln!(list, "{name}: {licence_or_file}")?;
         let directory = package.manifest_path.parent().context("a manifest has no parent directory")?;
-        for licence_text in read_licence_texts(directory.as_std_path())? {
+        let texts = read_licence_texts(directory.as_std_path())?;
+        // Some crates are published without the licence files of their repository.
+        if texts.is_empty() {
+            for origin in package.authors.iter().chain(&package.repository) {
+                writeln!(list, "    {origin}")?;
+            }
+        }
+        for licence_text in texts {
             libraries_by_text.entry(licence_text).or_default().push(name.clone());
         }
     }
