@@ -47,23 +47,30 @@ find_newest_version() {
     readelf --version-info --wide "${@:2}" | sed -n "s/.*Name: $1_\([0-9.]*\) .*/\1/p" | sort -V | tail -n 1
 }
 
+# write_page FILE COMMAND...: writes the manual page of a command. The file's extension is the section.
+write_page() {
+    local name=${1##*/} about
+    name=${name%.*}
+    "${@:2}" --help >"$work/help"
+    about=$(head -n 1 "$work/help")
+    # help2man runs a program with --help, and names the page after that program.
+    printf '#!/bin/sh\nexec cat "%s"\n' "$work/help" >"$work/$name"
+    chmod +x "$work/$name"
+    # Without .nf, all examples would form one paragraph.
+    help2man --no-info --section "${1##*.}" --name "${about%.}" --version-string "$version" "$work/$name" |
+        sed '/^\.SH EXAMPLES/a .nf' | gzip -9n >"$1.gz"
+}
+
 # write_manual DIRECTORY: writes a page for each program and for each command of `wharf`.
 write_manual() {
-    local program name about
-    mkdir -p "$1"
-    for program in wharf wharf-agent wharf-controller wharf-registry; do
-        about=$("$bin/$program" --help | sed -n 1p)
-        help2man --no-info --no-discard-stderr --name "${about%.}" --output "$1/$program.1" "$bin/$program"
+    local name
+    mkdir -p "$1"/man{1,8}
+    # In section 1, two of these names belong to the commands `wharf controller` and `wharf registry`.
+    for name in wharf-{agent,controller,registry}; do write_page "$1/man8/$name.8" "$bin/$name"; done
+    write_page "$1/man1/wharf.1" "$bin/wharf"
+    for name in $("$bin/wharf" --help | sed -n '1,/^Options:/s/^  \([a-z][a-z-]*\) .*/\1/p'); do
+        write_page "$1/man1/wharf-$name.1" "$bin/wharf" "$name"
     done
-    "$bin/wharf" --help | sed -n '1,/^Options:/s/^  \([a-z][a-z-]*\) .*/\1/p' | while read -r name; do
-        about=$("$bin/wharf" "$name" --help | sed -n 1p)
-        # help2man runs a program with --help and --version. This script stands for one command of `wharf`.
-        printf '#!/bin/sh\n[ "$1" = --version ] && exec "%s" --version\nexec "%s" %s --help\n' "$bin/wharf" "$bin/wharf" "$name" >"$work/command"
-        chmod +x "$work/command"
-        help2man --no-info --no-discard-stderr --name "${about%.}" --output "$1/wharf-$name.1" "$work/command"
-        sed -i "s/^\.TH WHARF /.TH WHARF-${name^^} /; s/^wharf \\\\-/wharf-$name \\\\-/" "$1/wharf-$name.1"
-    done
-    gzip -9n "$1"/*.1
 }
 
 # Writes the files that are the same for all processors to $work/share. The programs of this machine print most of them.
@@ -77,7 +84,7 @@ write_documents() {
     install -m 644 README.md "$share/doc/wharf"
     gzip -9nc CHANGELOG.md >"$share/doc/wharf/changelog.gz"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || return 0
-    write_manual "$share/man/man1"
+    write_manual "$share/man"
     cargo xtask licences >"$share/doc/wharf/copyright"
 }
 
@@ -144,7 +151,7 @@ write_client_archive() {
     print_step "Building the client's archive for $2"
     install -D -m 755 -t "$work/$name/bin" "$1/wharf"
     cp -r "$work/share" "$work/$name"
-    rm -f "$work/$name"/share/man/man1/wharf-{agent,controller}.1.gz
+    rm -rf "$work/$name/share/man/man8"
     (cd "$work" && find "$name") | pack_files "$name"
 }
 
