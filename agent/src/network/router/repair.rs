@@ -182,8 +182,8 @@ impl Router {
         result
     }
 
-    /// Reads the kernel's configuration, and compares it with the bridge, tunnels and containers that the agent
-    /// has set up.
+    /// Reads the kernel's configuration, and compares it with the bridge, tunnels and containers that the
+    /// agent has set up.
     async fn compare_with_kernel(
         &self,
         networks: &NetworkConfigs,
