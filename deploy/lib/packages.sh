@@ -121,7 +121,7 @@ write_debian_package() {
     sed "s/@VERSION@/${version//-/\~}/; s/@ARCHITECTURE@/$2/; s/@LIBRARIES@/$libraries/; s/@SIZE@/$(du -sk "$tree/usr" | cut -f1)/" \
         deploy/debian/control >"$tree/DEBIAN/control"
     [ -z "${WHARF_PACKAGE_QUICK:-}" ] || compression=none
-    # Higher levels take minutes longer, and save a tenth.
+    # Higher levels take minutes longer, and save only a seventh.
     dpkg-deb --root-owner-group "-Z$compression" -z1 --build "$tree" "$out/wharf_${version}_$2.deb" >/dev/null
 }
 
