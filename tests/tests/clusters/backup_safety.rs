@@ -1,6 +1,10 @@
 //! Backups on bad days, with the real restic: a lost node, a missing or damaged repository, a silent server,
 //! and other users.
 
+use nix::{
+    mount::{MsFlags, mount},
+    sched::{CloneFlags, unshare},
+};
 use serde_json::Value;
 use std::{
     fs,
@@ -9,7 +13,7 @@ use std::{
     process::{Command, Stdio},
     thread,
 };
-use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Options, import_busybox, share_root_mount, wait_for, wait_until};
 
 fn read_json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&cluster.run_line(line)).expect("the output is JSON")
@@ -47,6 +51,8 @@ fn lose_node(cluster: &mut Cluster, agent: usize) {
 
 #[test]
 fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
+    // `check_unshared_directory` copies the mounts, which must not include those of other tests.
+    share_root_mount();
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     let repository = create_repository(&cluster);
@@ -62,6 +68,10 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     cluster.run_err(&["volume", "backup", "shop_data"]);
     let is_lost = |nodes: &String| !nodes.contains("ready");
     wait_until("the node is lost", 90, || cluster.run_line("get nodes a1"), is_lost);
+    // This only saves time, and the node may be down already.
+    let _ = cluster.run(&["node", "down", "a1", "--yes"]);
+    let read_problems = || String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+    wait_until("the advice names the data", 60, read_problems, |text| text.contains("data of 1 volume"));
     let removed = cluster.run(&["node", "rm", "a1", "--force", "--yes"]);
     let printed = String::from_utf8_lossy(&removed.stderr);
     assert!(printed.contains("The last backup of shop_data is") && !printed.contains("move"), "{removed:?}");
@@ -84,9 +94,12 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     // A restore that fails must not let the service start with an empty volume.
     cluster.expect_refusal("volume restore shop_data --backup none --node a2 --yes", "nothing was restored");
     assert_eq!(read_json(&cluster, "volume inspect shop_data")[0]["homes"][0]["state"], "gone");
-    cluster.run_line(&format!("{restore} --node a2"));
+    let restored = cluster.run(&Vec::from_iter(restore.split(' ').chain(["--node", "a2"])));
+    let printed = format!("{restored:?}");
+    assert!(restored.status.success() && !printed.contains("no suitable node"), "{printed}");
     assert_eq!(cluster.run_line("exec shop/db -- cat /data/orders"), "precious");
     wait_until("the restore ends the problems", 60, || read_status(&cluster), |text| !text.contains("shop"));
+    check_unshared_directory(&mut cluster, &repository);
 
     lose_node(&mut cluster, 1);
     cluster.run_line("volume use shop_data --node a3");
@@ -105,6 +118,37 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
         cluster.run_line("volume backups shop_data -o name").starts_with(&good),
         "a backup by hand stays for a day"
     );
+}
+
+/// Gives a3 its own directory at the path of the repository for a while. The volume is on a2.
+fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
+    let back_up = |cluster: &Cluster| {
+        let output = cluster.run(&["volume", "backup", "shop_data"]);
+        assert!(output.status.success(), "{output:?}");
+        format!("{output:?}")
+    };
+    let read_status =
+        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
+    cluster.kill_agent(2);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let none = None::<&str>;
+            unshare(CloneFlags::CLONE_NEWNS).expect("root may create a mount namespace");
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none).expect("the root is a mount");
+            mount(Some("tmpfs"), repository, Some("tmpfs"), MsFlags::empty(), none).expect("mount a tmpfs");
+            cluster.start_agent(2);
+        });
+    });
+    let warning = format!("{repository} on a2, but not on a3");
+    wait_until("the backup warns", 90, || back_up(cluster), |text| text.contains(&warning));
+    wait_until("the status warns", 60, || read_status(cluster), |text| text.contains(&warning));
+
+    cluster.kill_agent(2);
+    cluster.start_agent(2);
+    let list = || cluster.run(&["volume", "backups", "shop_data", "--node", "a3"]);
+    wait_until("a3 reads the repository", 90, list, |output| output.status.success());
+    assert!(!back_up(cluster).contains("not shared"));
+    wait_until("the warning ends", 60, || read_status(cluster), |text| !text.contains(&warning));
 }
 
 #[test]
