@@ -19,15 +19,20 @@ use super::{
     Job, JobVolume,
     capture::OpenVolume,
     csi,
+    job::wait_for_state,
     locks::Resource,
     repositories::{self, Access},
     standbys,
 };
-use wharf_cluster::{access::Action, backup::list_cluster_names, handlers::derive_events, level::Level};
+use wharf_cluster::{
+    access::Action, backup::list_cluster_names, handlers::derive_events, level::Level, state::State,
+};
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
 /// Word for the newest backup.
 const LATEST: &str = "latest";
+/// Time for the scheduler to place the tasks that have waited for a lost volume.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Data that is restored.
 #[derive(Clone, Copy)]
@@ -98,7 +103,23 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
             job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
         }
     }
-    standbys::wait_for_copies(job, volumes).await
+    standbys::wait_for_copies(job, volumes).await?;
+    if volumes.iter().any(|volume| volume.is_elsewhere) {
+        job.release().await;
+        wait_for_placement(job, volumes).await;
+    }
+    Ok(())
+}
+
+/// Waits until the tasks of the volumes have a node. Until then, their services keep the reason from before
+/// the restore, which the client would show. After the timeout, the client shows what else they wait for.
+async fn wait_for_placement(job: &Job, volumes: &[JobVolume]) {
+    let check = |state: &State| {
+        let mut needed = state.unplaced_tasks().flat_map(|task| state.volumes_of(task));
+        let is_waiting = needed.any(|name| volumes.iter().any(|volume| volume.name == name));
+        (!is_waiting).then_some(Ok(()))
+    };
+    let _ = tokio::time::timeout(PLACEMENT_TIMEOUT, wait_for_state(&job.core, check)).await;
 }
 
 /// Steps 1 and 2: loads the new data, and stops the tasks. `snapshot` is the name for the previous data.
