@@ -15,6 +15,7 @@
 //! Shared parts:
 //! * `job`, `job_volume`: the state of a job and of its volumes; `running`: lists and cancels jobs
 //! * `locks`: lets jobs wait for one another; `agent_job`: sends steps to one agent
+//! * `sharing`: tests whether other nodes see a repository in a directory
 //! * `transfer`: copies files between two agents; `rounds`: decides when to end the pre-copy
 
 mod agent_job;
@@ -34,6 +35,7 @@ mod restore;
 mod rounds;
 mod running;
 mod schedule;
+mod sharing;
 mod snapshots;
 mod standbys;
 pub(crate) mod state_api;

@@ -13,6 +13,24 @@ use crate::{
 
 /// Longest time between the scheduled start of a backup and its result.
 const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
+/// Start of the message of a good backup that other nodes do not find. It is stored, so it must not change.
+const UNSHARED: &str = "the directory is not shared: ";
+
+/// Returns the warning for a backup that `writer` has stored in a directory, and that `others` do not find.
+/// It becomes a problem if it is the first part of the backup's message.
+#[must_use]
+pub fn describe_unshared_repository(location: &str, writer: &str, others: &[String]) -> String {
+    format!(
+        "{UNSHARED}the backup is in {location} on {writer}, but not on {}, so it may be lost together with \
+         {writer}. Mount the same file system there on all nodes, or use S3 or SFTP",
+        others.join(", ")
+    )
+}
+
+/// Returns the warning of [`describe_unshared_repository`] in the message of a good backup.
+pub(crate) fn find_unshared_warning(message: &str) -> Option<&str> {
+    message.split("; ").next().filter(|part| part.starts_with(UNSHARED))
+}
 
 /// Returns the time from which the next scheduled backup of a volume is overdue. Returns `None` if the volume
 /// has no schedule or no data yet.
@@ -73,7 +91,10 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) ->
         let reason = "It has no result yet. It hangs, is slower than its schedule, or waits for other work on the stack's volumes.";
         create(Kind::BackupOverdue, format!("The backup of {name} is overdue"), reason, remedies, 0)
     } else {
-        None
+        let reason = find_unshared_warning(&volume.last_backup.as_ref()?.message)?;
+        let command = format!("wharf volume backup {name}");
+        let remedies = vec![advise("Move the repository to shared storage, then:", command)];
+        create(Kind::BackupFailing, format!("Other nodes cannot restore {name}"), reason, remedies, 0)
     }
 }
 

@@ -43,7 +43,8 @@ mod tracker;
 mod updates;
 
 pub use backups::{
-    NodeAbsence, StrandedVolume, explain_stranded_volume, find_backup_problem, find_overdue_time,
+    NodeAbsence, StrandedVolume, describe_unshared_repository, explain_stranded_volume, find_backup_problem,
+    find_overdue_time,
 };
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
@@ -58,7 +59,7 @@ pub use dns_records::find_record_problem;
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
-    find_node_problem,
+    find_node_problem, warn_about_volume_data,
 };
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};

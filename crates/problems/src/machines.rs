@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 
 use wharf_cluster::{
+    ids::NodeId,
     keywords::Keyword,
     model::{Availability, NodeState, TroubleCause},
+    state::State,
 };
 use wharf_proto::v1::{Controller, Node, NodeDescription, Problem};
 
@@ -98,6 +100,21 @@ pub fn find_node_problem(node: &Node) -> Option<Problem> {
     let is_shutdown = node.description.as_ref().is_some_and(|description| description.shutting_down);
     let planned = if is_shutdown { Work::Shutdown.name().to_owned() } else { String::new() };
     Some(Problem { node: node.name.clone(), planned, ..problem })
+}
+
+/// Adds to the advice to remove a node that it has the data of volumes. They are only counted, because users
+/// of all stacks see the problem.
+pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId) {
+    let removal = problem.remedies.iter_mut().find(|remedy| remedy.command.starts_with("wharf node rm "));
+    let Some(removal) = removal else { return };
+    let local = state.volumes().filter(|volume| !volume.is_shared() && !volume.removing);
+    let held = local.filter(|volume| volume.nodes.contains_key(&node) && !volume.unused_on.contains(&node));
+    let volumes = match held.count() {
+        0 => return,
+        1 => "1 volume".to_owned(),
+        count => format!("{count} volumes"),
+    };
+    removal.text = format!("It holds the data of {volumes} (see wharf volume ls). {}", removal.text);
 }
 
 fn describe_loss(node: &Node, state: NodeState) -> Problem {

@@ -5,11 +5,12 @@ use wharf_proto::v1::Problem;
 
 use crate::{
     Kind, Severity,
-    backups::{describe_last_backup, find_deadline},
+    backups::{describe_last_backup, find_deadline, find_unshared_warning},
     problem::{advise, create_problem},
 };
 
-/// Returns the problem if the last backup of the state has failed, or the next one is overdue.
+/// Returns the problem if the last backup of the state has failed or is on one node only, or the next one is
+/// overdue.
 #[must_use]
 pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp) -> Option<Problem> {
     let history = &repository.history;
@@ -23,7 +24,12 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
         let cause = "It has no result yet. It hangs, or is slower than its schedule";
         ("is overdue", cause, vec![advise("See what runs:", "wharf volume jobs")])
     } else {
-        return None;
+        let cause = find_unshared_warning(&history.last_good.as_ref()?.message)?;
+        let remedies = vec![
+            advise("Move the repository to shared storage, then:", "wharf backup --now"),
+            advise("Or choose another repository:", SET_REPOSITORY_COMMAND),
+        ];
+        ("is missing on other nodes", cause, remedies)
     };
     let title = format!("The backup of the cluster's state {verb}");
     let problem =

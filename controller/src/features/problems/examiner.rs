@@ -29,7 +29,7 @@ use wharf_problems::{
     Disk, Kind, ProblemList, ProblemTracker, Timing, announce_failovers, describe_proxy_failure,
     find_backup_problem, find_certificate_problems, find_clock_problem, find_controller_problems,
     find_disk_problem, find_node_problem, find_overdue_time, find_record_problem, find_source_problems,
-    find_target_problem, find_timing_problems,
+    find_target_problem, find_timing_problems, warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -247,6 +247,7 @@ impl Examiner {
                 let mut problem = find_node_problem(&convert_node(state, state.node(*id)?));
                 if let Some(problem) = &mut problem {
                     announce_failovers(problem, state, *id);
+                    warn_about_volume_data(problem, state, *id);
                 }
                 Vec::from_iter(problem).into()
             }

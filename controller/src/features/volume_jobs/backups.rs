@@ -16,6 +16,7 @@ use super::{
     capture::{OpenVolume, capture},
     csi::DriverSnapshots,
     repositories::{self, Access},
+    sharing::warn_if_unshared,
 };
 use wharf_cluster::{
     access::Subject,
@@ -201,11 +202,18 @@ async fn finish(
     warning: &str,
 ) -> Result<BackupResult> {
     let id = uploaded?;
+    let location = volume.locate_repository()?;
+    // A repository that the request has named says nothing about the volume's own repository.
+    let mut unshared = warn_if_unshared(job, &location, volume.node, &id).await;
+    if volume.is_policy_requested {
+        unshared.clear();
+    }
     let deleted = repositories::delete_expired(job, agent, volume).await;
     if !deleted.is_empty() {
         job.send_note(format!("{}: {deleted}", volume.name));
     }
-    let parts: Vec<&str> = [warning, &deleted].into_iter().filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> =
+        [unshared.as_str(), warning, deleted.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
     Ok(BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() })
 }
 

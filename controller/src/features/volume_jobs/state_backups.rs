@@ -17,6 +17,7 @@ use super::{
     locks::Resource,
     repositories::{self, Access},
     running::LIST,
+    sharing::warn_if_unshared,
 };
 use crate::{
     access::Call,
@@ -181,8 +182,10 @@ async fn store(
     if !deleted.is_empty() {
         job.send_note(deleted.clone());
     }
+    let unshared = warn_if_unshared(job, &location, node, &id).await;
+    let parts: Vec<String> = [unshared, deleted].into_iter().filter(|part| !part.is_empty()).collect();
     job.send_copies(copies);
-    Ok((BackupResult { at, id: Some(id.into()), message: deleted.into() }, node))
+    Ok((BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() }, node))
 }
 
 /// Returns the encrypted backup file of the latest state.

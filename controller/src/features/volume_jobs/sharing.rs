@@ -1,0 +1,67 @@
+//! Finds out whether a repository in a directory is shared between nodes: other nodes look for the backup
+//! that was just stored there. They only read file names, so they need neither restic nor the password.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::{Job, agent_job::AgentJob};
+use wharf_cluster::{
+    backup::{Repository, list_nodes_with_restic},
+    ids::NodeId,
+    trust::choose_trusted_nodes,
+};
+use wharf_problems::describe_unshared_repository;
+use wharf_proto::v1::{OpenRepository, OpenVolume, open_stream::What, volume_step::Step};
+
+/// Largest number of nodes that look for a backup.
+const MAX_NODES: usize = 3;
+/// Time for a node to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each job of an agent needs the name of a volume, although this job uses none.
+const PROBE_VOLUME: &str = "wharf-repository-probe";
+
+/// Warns the client if other nodes do not find the backup `id` that `writer` has stored. Returns the warning,
+/// or an empty text. A node that fails or does not answer proves nothing, and is ignored.
+pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, id: &str) -> String {
+    if Repository::parse(location) != Ok(Repository::Directory) {
+        return String::new();
+    }
+    let state = job.core.published.state();
+    // Nodes that make backups are the most likely to have the mount.
+    let with_restic = list_nodes_with_restic(&state);
+    let nodes = choose_trusted_nodes(&state, |node| {
+        (node.id != writer && job.sessions.is_responding(node.id)).then(|| with_restic.contains(&node.id))
+    });
+    let nodes: Vec<NodeId> = nodes.iter().take(MAX_NODES).map(|node| node.id).collect();
+    let probes: Vec<_> =
+        nodes.iter().map(|node| timeout(PROBE_TIMEOUT, has_backup(job, *node, location, id))).collect();
+    let answers = join_all(probes).await;
+    let mut others = Vec::new();
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        match answer {
+            Ok(Ok(true)) => return String::new(),
+            Ok(Ok(false)) => others.push(state.node_name(node)),
+            _ => {}
+        }
+    }
+    if others.is_empty() {
+        return String::new();
+    }
+    others.sort();
+    let warning = describe_unshared_repository(location, &state.node_name(writer), &others);
+    job.send_note(format!("warning: {warning}"));
+    warning
+}
+
+async fn has_backup(job: &Job, node: NodeId, location: &str, id: &str) -> Result<bool> {
+    let name = job.core.published.state().node_name(node);
+    let what = What::Volume(OpenVolume { name: PROBE_VOLUME.to_owned(), has_limit: false });
+    let mut agent = AgentJob::open_job(&job.sessions, node, &name, what).await?;
+    // In a repository that was opened without secrets, `ListBackups` takes an id. Older agents fail.
+    let request = OpenRepository { repository: location.to_owned(), ..OpenRepository::default() };
+    agent.run(Step::OpenRepository(request)).await?;
+    Ok(!agent.run(Step::ListBackups(id.to_owned())).await?.copies.is_empty())
+}
