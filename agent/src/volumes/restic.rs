@@ -9,7 +9,7 @@ mod process;
 mod supervision;
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -70,8 +70,6 @@ struct Snapshot {
 pub(crate) struct Restic {
     launcher: Launcher,
     progress: Arc<Progress>,
-    /// Directory of a repository that was opened without secrets. Only its file names can be read.
-    keyless_directory: Option<PathBuf>,
 }
 
 impl Restic {
@@ -84,12 +82,7 @@ impl Restic {
         cache: &Path,
         progress: Arc<Progress>,
     ) -> Result<Self> {
-        if request.secrets.is_empty() && !request.create && !request.must_exist {
-            let keyless_directory = Some(PathBuf::from(&request.repository));
-            return Ok(Restic { launcher: Launcher::default(), progress, keyless_directory });
-        }
-        let launcher = Launcher::new(request, cache, progress.clone()).await?;
-        let restic = Restic { launcher, progress, keyless_directory: None };
+        let restic = Restic { launcher: Launcher::new(request, cache, progress.clone()).await?, progress };
         if !request.create && !request.must_exist {
             return Ok(restic);
         }
@@ -204,13 +197,7 @@ impl Restic {
     }
 
     /// Returns the backups that any cluster has made of a volume, the oldest first.
-    ///
-    /// Without secrets, the volume of a backup is unreadable. The argument is then the id of the only backup
-    /// to list, with which the leader tests whether nodes share the directory.
     pub(crate) async fn list(&self, volume: &str) -> Result<Vec<SavedCopy>> {
-        if let Some(directory) = &self.keyless_directory {
-            return Ok(Vec::from_iter(find_backup_file(directory, volume).await?));
-        }
         let found: Option<Vec<Snapshot>> =
             self.query(&["snapshots", "--json", "--no-lock", "--tag", volume]).await?;
         let mut found = found.unwrap_or_default();
@@ -285,9 +272,10 @@ impl Restic {
     }
 }
 
-/// Looks for the file of the backup with this short id in the directory of a repository.
-async fn find_backup_file(directory: &Path, id: &str) -> Result<Option<SavedCopy>> {
-    let mut entries = match tokio::fs::read_dir(directory.join("snapshots")).await {
+/// Looks for the file of the backup with this short id in the directory of a repository. This needs neither
+/// restic nor the password.
+pub(crate) async fn find_backup_file(directory: &str, id: &str) -> Result<Option<SavedCopy>> {
+    let mut entries = match tokio::fs::read_dir(Path::new(directory).join("snapshots")).await {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         result => result?,
     };

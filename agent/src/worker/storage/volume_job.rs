@@ -34,7 +34,7 @@ use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
 use crate::volumes::mirror::extras::{self, Extras};
 use crate::volumes::progress::Progress;
-use crate::volumes::restic::Restic;
+use crate::volumes::restic::{Restic, find_backup_file};
 use crate::worker::Worker;
 use files::{JobFiles, Purpose};
 
@@ -199,6 +199,9 @@ impl Job {
             }
             Step::Upload(request) => reply = self.upload(&request).await?,
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
+            Step::FindBackup(wanted) => {
+                reply.copies.extend(find_backup_file(&wanted.directory, &wanted.id).await?);
+            }
             Step::RemoveBackups(request) => {
                 reply.warning = self.find_repository()?.remove(&request.ids).await?;
             }

@@ -14,7 +14,7 @@ use wharf_cluster::{
     trust::choose_trusted_nodes,
 };
 use wharf_problems::describe_unshared_repository;
-use wharf_proto::v1::{OpenRepository, OpenVolume, open_stream::What, volume_step::Step};
+use wharf_proto::v1::{FindBackup, OpenVolume, open_stream::What, volume_step::Step};
 
 /// Largest number of nodes that look for a backup.
 const MAX_NODES: usize = 3;
@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_VOLUME: &str = "wharf-repository-probe";
 
 /// Warns the client if other nodes do not find the backup `id` that `writer` has stored. Returns the warning,
-/// or an empty text. A node that fails or does not answer proves nothing, and is ignored.
+/// or an empty text. A node that fails, is too old or does not answer proves nothing, and is ignored.
 pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, id: &str) -> String {
     if Repository::parse(location) != Ok(Repository::Directory) {
         return String::new();
@@ -60,8 +60,6 @@ async fn has_backup(job: &Job, node: NodeId, location: &str, id: &str) -> Result
     let name = job.core.published.state().node_name(node);
     let what = What::Volume(OpenVolume { name: PROBE_VOLUME.to_owned(), has_limit: false });
     let mut agent = AgentJob::open_job(&job.sessions, node, &name, what).await?;
-    // In a repository that was opened without secrets, `ListBackups` takes an id. Older agents fail.
-    let request = OpenRepository { repository: location.to_owned(), ..OpenRepository::default() };
-    agent.run(Step::OpenRepository(request)).await?;
-    Ok(!agent.run(Step::ListBackups(id.to_owned())).await?.copies.is_empty())
+    let request = FindBackup { directory: location.to_owned(), id: id.to_owned() };
+    Ok(!agent.run(Step::FindBackup(request)).await?.copies.is_empty())
 }
