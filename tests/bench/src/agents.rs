@@ -3,7 +3,7 @@
 
 use crate::{
     report::Report,
-    usage::{TreeUsage, raise_priority},
+    usage::{TreeUsage, raise_priority, read_machine_times},
 };
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -55,12 +55,16 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     }
     let file =
         cluster.write_file("stack.yaml", &create_stack(&import_busybox(&cluster, "1"), args.no_network));
+    let (user_before, kernel_before) = read_machine_times()?;
     let start = Instant::now();
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let tasks = wait_for_tasks(&cluster, agents, "")?;
     let seconds = start.elapsed().as_secs_f64();
     println!("from apply until a task runs on each of {agents} nodes: {seconds:.1} s");
     report.add("from apply until all tasks run (s)", &seconds);
+    let (user, kernel) = read_machine_times()?;
+    let (user, kernel) = (user.saturating_sub(user_before), kernel.saturating_sub(kernel_before));
+    println!("processor time of the machine: {user:.1?} in programs, {kernel:.1?} in the kernel");
     if args.no_network {
         return Ok(());
     }

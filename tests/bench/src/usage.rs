@@ -22,6 +22,16 @@ pub fn tree_cpu_time(pid: u32) -> Duration {
     TreeUsage::read(&[pid]).cpu_time
 }
 
+/// Returns the CPU time of the whole machine: in programs, and in the kernel.
+pub fn read_machine_times() -> anyhow::Result<(Duration, Duration)> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let times: Vec<u64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
+    let [user, nice, system, _idle, _io_wait, interrupts, soft_interrupts, ..] = times[..] else {
+        anyhow::bail!("/proc/stat has too few times");
+    };
+    Ok((ticks(user + nice), ticks(system + interrupts + soft_interrupts)))
+}
+
 /// Usage of some processes and their descendants.
 pub struct TreeUsage {
     /// CPU time of all of them, including descendants that have ended.
