@@ -6,6 +6,7 @@
 //! * for members of the cluster: `agent`, `registry`, `raft`
 //! * `identity`: joining and logging in
 //! * `tunnel`: carries a connection through a gRPC call
+//! * `write_batches`: sends small responses together
 
 mod agent;
 mod certificates;
@@ -19,3 +20,4 @@ mod raft;
 mod registry;
 pub(crate) mod server;
 mod tunnel;
+mod write_batches;

@@ -1,6 +1,6 @@
 //! The handle of a running controller. Higher layers read the state and propose commands through it.
 //!
-//! * [`propose`]: writes; [`leader_clock`]: the time that their commands carry
+//! * [`propose`]: writes; [`leader_clock`]: the time that their commands carry; `read_batches`: reads
 //! * [`vault`]: the key that encrypts secrets; `authority`: the CA; `credentials`: own certificates
 //! * `extensions`: the state that higher layers attach to [`Core`]
 
@@ -9,6 +9,7 @@ pub(crate) mod credentials;
 mod extensions;
 pub mod leader_clock;
 pub mod propose;
+pub(crate) mod read_batches;
 pub mod vault;
 
 pub(crate) use extensions::{Extension, Extensions};
@@ -69,6 +70,7 @@ pub struct CoreFields {
     pub raft: Raft,
     /// Proposes commands to the replica.
     pub proposer: Proposer,
+    pub(crate) reads: read_batches::ReadBatches,
     /// Latest state of the replica.
     pub published: Arc<PublishedState>,
     /// Current leader.
@@ -122,7 +124,7 @@ impl Core {
             return Err(no_leader_error());
         }
         loop {
-            match self.raft.read_index().await {
+            match self.reads.read_index().await {
                 Ok(_) => {
                     let view = self.published.view();
                     // The state has no controllers until the first command has created the cluster, shortly

@@ -32,6 +32,7 @@ use crate::{
         metrics::{self, Collector, MetricsService},
         raft::RaftService,
         registry::RegistryService,
+        write_batches::BatchingStream,
     },
     core::Core,
     features,
@@ -94,6 +95,7 @@ pub(crate) async fn serve(
     // with the replica at the latest.
     let peers = peers.map(|stream| stream.and_then(ServerStream::move_to_current_runtime));
     core.raft.runtime.spawn(grpc_server().serve_with_incoming_shutdown(gate.clone(), peers, stopped()));
+    let grpc_clients = grpc_clients.map(|stream| stream.map(BatchingStream::new));
     let main_server = grpc_server().serve_with_incoming_shutdown(gate.clone(), grpc_clients, stopped());
     let anonymous_server = anonymous_grpc_server().serve_with_incoming_shutdown(gate, anonymous, stopped());
     let grpc = async { tokio::try_join!(main_server, anonymous_server).context("the server failed") };

@@ -23,6 +23,7 @@ use crate::{
         Core, CoreFields, Extensions,
         credentials::{OwnCertificate, get_controller_id},
         propose::Proposer,
+        read_batches::ReadBatches,
         vault::Vault,
     },
     features::{
@@ -370,11 +371,17 @@ async fn start_replica(
     peers.set_replica(raft.clone());
     let peer_statuses = Arc::new(PeerStatuses::default());
     let (leadership, leader_timeout) = leadership::watch_leadership(raft.status());
+    let replica = raft.clone();
+    let reads = ReadBatches::start(move || {
+        let replica = replica.clone();
+        async move { replica.read_index().await }
+    });
     let core = CoreFields {
         id,
         advertise: settings.advertise.clone(),
         max_feature_level: settings.max_feature_level,
         proposer: Proposer::new(raft.clone(), published.clone(), peer_statuses.clone()),
+        reads,
         leadership,
         leader_timeout,
         raft,

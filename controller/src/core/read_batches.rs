@@ -1,0 +1,94 @@
+//! Lets concurrent linearizable reads share one confirmation by a quorum.
+//!
+//! The replica also combines the reads that arrive during a round. But it has a thread of its own, so it
+//! starts round after round for a few reads each, while hundreds of calls queue on the main runtime. The
+//! batches here are formed on the main runtime: they grow with its queue, and a single read does not wait.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::raft::ReadError;
+
+/// Largest number of reads that wait for the next batch.
+const MAX_QUEUED: usize = 1 << 16;
+/// Longest time for which a batch holds back the next batch. So a read does not wait for two round trips
+/// between distant controllers, or for two timeouts without a quorum.
+const MAX_DELAY: Duration = Duration::from_millis(10);
+/// Number of yields between two batches. Each lets about 60 other tasks run, and ends at once if there are
+/// none.
+const YIELDS: usize = 3;
+
+type ReadResult = Result<u64, ReadError>;
+
+/// Queue of the reads for the next batch.
+pub(crate) struct ReadBatches(mpsc::Sender<oneshot::Sender<ReadResult>>);
+
+impl ReadBatches {
+    /// Starts a tokio task that calls `read_index` once for each batch, until the queue is dropped.
+    pub(crate) fn start<F>(read_index: impl Fn() -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = ReadResult> + Send + 'static,
+    {
+        let (sender, mut queue) = mpsc::channel::<oneshot::Sender<ReadResult>>(MAX_QUEUED);
+        tokio::spawn(async move {
+            let mut waiting = Vec::new();
+            while queue.recv_many(&mut waiting, MAX_QUEUED).await > 0 {
+                // The batch is closed before its confirmation starts. A later read must see later writes.
+                let batch = std::mem::take(&mut waiting);
+                let confirmation = read_index();
+                let replies = tokio::spawn(async move {
+                    let result = confirmation.await;
+                    for reply in batch {
+                        let _ = reply.send(result.clone());
+                    }
+                });
+                let _ = tokio::time::timeout(MAX_DELAY, replies).await;
+                // The calls that are ready to run join the next batch.
+                for _ in 0..YIELDS {
+                    tokio::task::yield_now().await;
+                }
+            }
+        });
+        ReadBatches(sender)
+    }
+
+    /// Like [`crate::raft::RaftHandle::read_index`].
+    pub(crate) async fn read_index(&self) -> ReadResult {
+        let (reply, response) = oneshot::channel();
+        match self.0.try_send(reply) {
+            Ok(()) => response.await.unwrap_or(Err(ReadError::Stopped)),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(ReadError::Overloaded),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(ReadError::Stopped),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_share_only_a_confirmation_that_starts_after_them() {
+        let (started, mut rounds) = mpsc::unbounded_channel();
+        let batches = ReadBatches::start(move || {
+            let (confirm, confirmed) = oneshot::channel();
+            started.send(confirm).unwrap();
+            async move { confirmed.await.unwrap() }
+        });
+        let early_reads = join_all((0..100).map(|_| batches.read_index()));
+        let late_read = async {
+            let first_round = rounds.recv().await.unwrap();
+            // The second round starts although the first round hangs.
+            let confirm = async { rounds.recv().await.unwrap().send(Ok(2)).unwrap() };
+            let (result, ()) = tokio::join!(batches.read_index(), confirm);
+            first_round.send(Ok(1)).unwrap();
+            result
+        };
+        let all = async { tokio::join!(early_reads, late_read) };
+        let results = tokio::time::timeout(Duration::from_secs(60), all).await;
+        assert_eq!(results, Ok((vec![Ok(1); 100], Ok(2))));
+    }
+}
