@@ -11,6 +11,7 @@
 mod forwarding;
 pub(super) mod ping;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -33,6 +34,9 @@ const RECHECKS_PER_ROUND: usize = 5;
 const ROUNDS_PER_CHECK: u64 = 2;
 /// Largest number of rounds by which the first checks of many new paths are postponed.
 const MAX_SETUP_ROUNDS: usize = 10;
+/// Factor by which these checks wait longer for a node without a running task. A task would show that the
+/// node has created its tunnels.
+const UNUSED_NODE_FACTOR: u64 = 3;
 /// Number of failed checks in a row after which a path is reported to users. These checks take longer than
 /// the controllers need to declare a node down, so a node that is simply down is not reported as a broken
 /// path.
@@ -177,6 +181,8 @@ pub(super) struct Schedule {
 struct Progress {
     /// First round in which the next check may begin.
     due: u64,
+    /// First round in which the path is checked even if its node has no running task.
+    end_of_setup: u64,
     is_running: bool,
     /// Number of failed checks in a row.
     failures: u8,
@@ -184,8 +190,12 @@ struct Progress {
 
 impl Schedule {
     /// Begins a round, and returns the paths to check in it: new paths first, then the paths that have waited
-    /// longest.
-    pub(super) fn begin_round(&mut self, paths: &BTreeSet<Path>) -> Vec<Path> {
+    /// longest. `task_nodes` has the node of each running task, and is read only while many paths are new.
+    pub(super) fn begin_round(
+        &mut self,
+        paths: &BTreeSet<Path>,
+        task_nodes: impl IntoIterator<Item = NodeId>,
+    ) -> Vec<Path> {
         self.round += 1;
         self.paths.retain(|path, _| paths.contains(path));
         // When many nodes join a network at once, they need time to create their tunnels. An earlier check
@@ -193,14 +203,21 @@ impl Schedule {
         let new_paths = paths.len() - self.paths.len();
         let delay = (new_paths / CHECKS_PER_ROUND).min(MAX_SETUP_ROUNDS) as u64;
         let first_due = if delay == 0 { 0 } else { self.round + delay };
+        let end_of_setup = self.round + delay * UNUSED_NODE_FACTOR;
         for path in paths {
-            self.paths.entry(*path).or_insert(Progress { due: first_due, ..Progress::default() });
+            self.paths.entry(*path).or_insert(Progress {
+                due: first_due,
+                end_of_setup,
+                ..Progress::default()
+            });
         }
         let round = self.round;
+        let used_nodes = LazyCell::new(|| BTreeSet::from_iter(task_nodes));
         let mut due: Vec<_> = self
             .paths
             .iter_mut()
             .filter(|(_, progress)| !progress.is_running && progress.due <= round)
+            .filter(|(path, progress)| progress.end_of_setup <= round || used_nodes.contains(&path.node))
             .collect();
         due.sort_by_key(|(_, progress)| progress.due);
         let (broken, working): (Vec<_>, Vec<_>) =
@@ -218,8 +235,13 @@ impl Schedule {
 
     /// Records the end of a check.
     pub(super) fn end_check(&mut self, path: Path, is_broken: bool) {
+        let rounds_for_all = (self.paths.len() / CHECKS_PER_ROUND) as u64;
         if let Some(progress) = self.paths.get_mut(&path) {
             progress.is_running = false;
+            // While most paths wait for their setup, the rest must not be checked more often than later.
+            if !is_broken {
+                progress.due += rounds_for_all.saturating_sub(ROUNDS_PER_CHECK);
+            }
             progress.failures = if is_broken { progress.failures.saturating_add(1) } else { 0 };
         }
     }
@@ -262,9 +284,25 @@ mod tests {
         let create_path = |node| Path { node: NodeId(node), encrypted: false };
         let mut paths: BTreeSet<Path> = (0..30).map(create_path).collect();
         let mut schedule = Schedule::default();
-        assert_eq!([(); 4].map(|()| schedule.begin_round(&paths).len()), [0, 0, 0, 10]);
+        assert_eq!([(); 4].map(|()| schedule.begin_round(&paths, (0..30).map(NodeId)).len()), [0, 0, 0, 10]);
         paths.insert(create_path(99));
-        assert_eq!(schedule.begin_round(&paths)[0], create_path(99));
+        assert_eq!(schedule.begin_round(&paths, [])[0], create_path(99));
+    }
+
+    #[test]
+    fn a_node_without_a_running_task_gets_more_time_for_its_setup() {
+        let paths: BTreeSet<Path> =
+            (0..100).map(|node| Path { node: NodeId(node), encrypted: false }).collect();
+        let mut schedule = Schedule::default();
+        let mut checks = Vec::new();
+        for round in 0..30 {
+            for path in schedule.begin_round(&paths, [NodeId(7)]) {
+                schedule.end_check(path, /* is_broken */ round == 20);
+                checks.push((round, path.node.0));
+            }
+        }
+        assert_eq!(checks, [(10, 7), (20, 7), (22, 7)]);
+        assert_eq!(schedule.begin_round(&paths, []).len(), 10);
     }
 
     #[test]
@@ -273,8 +311,8 @@ mod tests {
             (0..1000).map(|node| Path { node: NodeId(node), encrypted: false }).collect();
         let mut schedule = Schedule::default();
         let mut checked = BTreeSet::new();
-        for _ in 0..110 {
-            let round = schedule.begin_round(&paths);
+        for _ in 0..130 {
+            let round = schedule.begin_round(&paths, []);
             assert!(round.len() <= 15, "{round:?}");
             for path in round {
                 schedule.end_check(path, path.node == NodeId(7));

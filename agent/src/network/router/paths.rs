@@ -34,7 +34,9 @@ impl Router {
                 _ = rounds.tick() => {
                     let link_mtu = self.underlay.lock().mtu;
                     let targets = list_targets(self.state.lock().view(), link_mtu);
-                    for path in schedule.begin_round(&targets.keys().copied().collect()) {
+                    let tasks = self.state.lock().view().tasks.clone();
+                    let task_nodes = tasks.values().map(|task| task.node);
+                    for path in schedule.begin_round(&targets.keys().copied().collect(), task_nodes) {
                         let target = targets[&path];
                         checks.push(async move { (path, check_path(target).await) });
                     }
