@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::raft::ReadError;
 
-/// Largest number of reads that wait for the next batch.
-const MAX_QUEUED: usize = 1 << 16;
+/// Largest number of reads that wait for their result.
+const MAX_WAITING: usize = 1 << 16;
 /// Longest time for which a batch holds back the next batch. So a read does not wait for two round trips
 /// between distant controllers, or for two timeouts without a quorum.
 const MAX_DELAY: Duration = Duration::from_millis(10);
@@ -22,7 +22,11 @@ const YIELDS: usize = 3;
 type ReadResult = Result<u64, ReadError>;
 
 /// Queue of the reads for the next batch.
-pub(crate) struct ReadBatches(mpsc::Sender<oneshot::Sender<ReadResult>>);
+pub(crate) struct ReadBatches {
+    sender: mpsc::Sender<oneshot::Sender<ReadResult>>,
+    /// The limit of the replica counts only whole batches.
+    permits: Semaphore,
+}
 
 impl ReadBatches {
     /// Starts a tokio task that calls `read_index` once for each batch, until the queue is dropped.
@@ -30,10 +34,10 @@ impl ReadBatches {
     where
         F: Future<Output = ReadResult> + Send + 'static,
     {
-        let (sender, mut queue) = mpsc::channel::<oneshot::Sender<ReadResult>>(MAX_QUEUED);
+        let (sender, mut queue) = mpsc::channel::<oneshot::Sender<ReadResult>>(MAX_WAITING);
         tokio::spawn(async move {
             let mut waiting = Vec::new();
-            while queue.recv_many(&mut waiting, MAX_QUEUED).await > 0 {
+            while queue.recv_many(&mut waiting, MAX_WAITING).await > 0 {
                 // The batch is closed before its confirmation starts. A later read must see later writes.
                 let batch = std::mem::take(&mut waiting);
                 let confirmation = read_index();
@@ -50,17 +54,15 @@ impl ReadBatches {
                 }
             }
         });
-        ReadBatches(sender)
+        ReadBatches { sender, permits: Semaphore::new(MAX_WAITING) }
     }
 
     /// Like [`crate::raft::RaftHandle::read_index`].
     pub(crate) async fn read_index(&self) -> ReadResult {
+        let _permit = self.permits.try_acquire().map_err(|_| ReadError::Overloaded)?;
         let (reply, response) = oneshot::channel();
-        match self.0.try_send(reply) {
-            Ok(()) => response.await.unwrap_or(Err(ReadError::Stopped)),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(ReadError::Overloaded),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(ReadError::Stopped),
-        }
+        self.sender.send(reply).await.map_err(|_| ReadError::Stopped)?;
+        response.await.unwrap_or(Err(ReadError::Stopped))
     }
 }
 
