@@ -8,7 +8,6 @@ mod confinement;
 mod process;
 mod supervision;
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +16,8 @@ use anyhow::{Context, Result, bail};
 use backon::{BackoffBuilder, ExponentialBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+use wharf_files::if_exists;
 use wharf_proto::v1::{OpenRepository, SavedCopy, UploadBackup};
 
 use super::mirror::extras::{EXTRAS_FILE, Extras};
@@ -274,17 +275,20 @@ impl Restic {
 
 /// Looks for the file of the backup with this short id in the directory of a repository. This needs neither
 /// restic nor the password.
-pub(crate) async fn find_backup_file(directory: &str, id: &str) -> Result<Option<SavedCopy>> {
-    let mut entries = match tokio::fs::read_dir(Path::new(directory).join("snapshots")).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        result => result?,
-    };
-    while let Some(entry) = entries.next_entry().await? {
-        if shorten_id(&entry.file_name().to_string_lossy()) == id {
-            return Ok(Some(SavedCopy { id: id.to_owned(), ..SavedCopy::default() }));
+pub(crate) async fn find_backup_file(directory: String, id: String) -> Result<Option<SavedCopy>> {
+    // A mount whose server is gone blocks each search forever, and must not take all threads of the agent.
+    static SEARCHES: Semaphore = Semaphore::const_new(4);
+    let permit = SEARCHES.try_acquire().context("earlier searches for backups have not ended")?;
+    let search = move || {
+        let _permit = permit;
+        for entry in if_exists(Path::new(&directory).join("snapshots").read_dir())?.into_iter().flatten() {
+            if shorten_id(&entry?.file_name().to_string_lossy()) == id {
+                return Ok(Some(SavedCopy { id, ..SavedCopy::default() }));
+            }
         }
-    }
-    Ok(None)
+        Ok(None)
+    };
+    tokio::task::spawn_blocking(search).await?
 }
 
 /// Returns the host name of a cluster's backups. It stays the same when a volume moves.

@@ -28,7 +28,8 @@ pub fn describe_unshared_repository(location: &str, writer: &str, others: &[Stri
 }
 
 /// Returns the warning of [`describe_unshared_repository`] in the message of a good backup.
-pub(crate) fn find_unshared_warning(message: &str) -> Option<&str> {
+#[must_use]
+pub fn find_unshared_warning(message: &str) -> Option<&str> {
     message.split("; ").next().filter(|part| part.starts_with(UNSHARED))
 }
 

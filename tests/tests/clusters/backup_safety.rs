@@ -144,6 +144,9 @@ fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
     wait_until("the status warns", 60, || read_status(cluster), |text| text.contains(&warning));
 
     cluster.kill_agent(2);
+    back_up(cluster);
+    let volume = cluster.run_line("volume inspect shop_data");
+    assert!(volume.contains(&warning), "the warning stays while no node can tell: {volume}");
     cluster.start_agent(2);
     let list = || cluster.run(&["volume", "backups", "shop_data", "--node", "a3"]);
     wait_until("a3 reads the repository", 90, list, |output| output.status.success());

@@ -200,7 +200,7 @@ impl Job {
             Step::Upload(request) => reply = self.upload(&request).await?,
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
             Step::FindBackup(wanted) => {
-                reply.copies.extend(find_backup_file(&wanted.directory, &wanted.id).await?);
+                reply.copies.extend(find_backup_file(wanted.directory, wanted.id).await?);
             }
             Step::RemoveBackups(request) => {
                 reply.warning = self.find_repository()?.remove(&request.ids).await?;

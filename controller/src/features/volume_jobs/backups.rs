@@ -16,7 +16,7 @@ use super::{
     capture::{OpenVolume, capture},
     csi::DriverSnapshots,
     repositories::{self, Access},
-    sharing::warn_if_unshared,
+    sharing::{read_last_warning, warn_if_unshared},
 };
 use wharf_cluster::{
     access::Subject,
@@ -204,10 +204,11 @@ async fn finish(
     let id = uploaded?;
     let location = volume.locate_repository()?;
     // A repository that the request has named says nothing about the volume's own repository.
-    let mut unshared = warn_if_unshared(job, &location, volume.node, &id).await;
-    if volume.is_policy_requested {
-        unshared.clear();
-    }
+    let unshared = warn_if_unshared(job, &location, volume.node, &id)
+        .await
+        .filter(|_| !volume.is_policy_requested)
+        .or_else(|| Some(read_last_warning(&job.core.published.state().volume(&volume.name)?.backups)))
+        .unwrap_or_default();
     let deleted = repositories::delete_expired(job, agent, volume).await;
     if !deleted.is_empty() {
         job.send_note(format!("{}: {deleted}", volume.name));

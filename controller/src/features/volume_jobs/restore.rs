@@ -105,6 +105,7 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     }
     standbys::wait_for_copies(job, volumes).await?;
     if volumes.iter().any(|volume| volume.is_elsewhere) {
+        drop(agents);
         job.release().await;
         wait_for_placement(job, volumes).await;
     }

@@ -4,16 +4,17 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::join_all;
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 
 use super::{Job, agent_job::AgentJob};
 use wharf_cluster::{
     backup::{Repository, list_nodes_with_restic},
     ids::NodeId,
+    model::BackupHistory,
     trust::choose_trusted_nodes,
 };
-use wharf_problems::describe_unshared_repository;
+use wharf_problems::{describe_unshared_repository, find_unshared_warning};
 use wharf_proto::v1::{FindBackup, OpenVolume, open_stream::What, volume_step::Step};
 
 /// Largest number of nodes that look for a backup.
@@ -24,36 +25,44 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_VOLUME: &str = "wharf-repository-probe";
 
 /// Warns the client if other nodes do not find the backup `id` that `writer` has stored. Returns the warning,
-/// or an empty text. A node that fails, is too old or does not answer proves nothing, and is ignored.
-pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, id: &str) -> String {
-    if Repository::parse(location) != Ok(Repository::Directory) {
-        return String::new();
-    }
+/// which is empty if all is well. Returns `None` if no node can tell, because all fail or are too old.
+pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, id: &str) -> Option<String> {
     let state = job.core.published.state();
+    if Repository::parse(location) != Ok(Repository::Directory) || state.nodes().all(|node| node.id == writer)
+    {
+        return Some(String::new());
+    }
     // Nodes that make backups are the most likely to have the mount.
     let with_restic = list_nodes_with_restic(&state);
     let nodes = choose_trusted_nodes(&state, |node| {
         (node.id != writer && job.sessions.is_responding(node.id)).then(|| with_restic.contains(&node.id))
     });
-    let nodes: Vec<NodeId> = nodes.iter().take(MAX_NODES).map(|node| node.id).collect();
-    let probes: Vec<_> =
-        nodes.iter().map(|node| timeout(PROBE_TIMEOUT, has_backup(job, *node, location, id))).collect();
-    let answers = join_all(probes).await;
+    let mut probes = FuturesUnordered::new();
+    for node in nodes.iter().take(MAX_NODES) {
+        let node = node.id;
+        probes.push(async move { (node, timeout(PROBE_TIMEOUT, has_backup(job, node, location, id)).await) });
+    }
     let mut others = Vec::new();
-    for (node, answer) in nodes.into_iter().zip(answers) {
+    while let Some((node, answer)) = probes.next().await {
         match answer {
-            Ok(Ok(true)) => return String::new(),
+            Ok(Ok(true)) => return Some(String::new()),
             Ok(Ok(false)) => others.push(state.node_name(node)),
             _ => {}
         }
     }
     if others.is_empty() {
-        return String::new();
+        return None;
     }
     others.sort();
     let warning = describe_unshared_repository(location, &state.node_name(writer), &others);
     job.send_note(format!("warning: {warning}"));
-    warning
+    Some(warning)
+}
+
+/// Returns the warning of the last backup, which stays until a node has found a backup.
+pub(super) fn read_last_warning(history: &BackupHistory) -> String {
+    let warning = history.last_good.as_ref().and_then(|backup| find_unshared_warning(&backup.message));
+    warning.unwrap_or_default().to_owned()
 }
 
 async fn has_backup(job: &Job, node: NodeId, location: &str, id: &str) -> Result<bool> {

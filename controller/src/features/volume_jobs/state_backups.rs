@@ -17,7 +17,7 @@ use super::{
     locks::Resource,
     repositories::{self, Access},
     running::LIST,
-    sharing::warn_if_unshared,
+    sharing::{read_last_warning, warn_if_unshared},
 };
 use crate::{
     access::Call,
@@ -183,6 +183,7 @@ async fn store(
         job.send_note(deleted.clone());
     }
     let unshared = warn_if_unshared(job, &location, node, &id).await;
+    let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
     let parts: Vec<String> = [unshared, deleted].into_iter().filter(|part| !part.is_empty()).collect();
     job.send_copies(copies);
     Ok((BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() }, node))
