@@ -311,8 +311,8 @@ mod tests {
             (0..1000).map(|node| Path { node: NodeId(node), encrypted: false }).collect();
         let mut schedule = Schedule::default();
         let mut checked = BTreeSet::new();
-        for _ in 0..130 {
-            let round = schedule.begin_round(&paths, []);
+        for _ in 0..110 {
+            let round = schedule.begin_round(&paths, (0..1000).map(NodeId));
             assert!(round.len() <= 15, "{round:?}");
             for path in round {
                 schedule.end_check(path, path.node == NodeId(7));
