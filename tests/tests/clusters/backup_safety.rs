@@ -15,6 +15,10 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, import_busybox, share_root_mount, wait_for, wait_until};
 
+fn read_status(cluster: &Cluster) -> String {
+    String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned()
+}
+
 fn read_json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&cluster.run_line(line)).expect("the output is JSON")
 }
@@ -75,8 +79,6 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let removed = cluster.run(&["node", "rm", "a1", "--force", "--yes"]);
     let printed = String::from_utf8_lossy(&removed.stderr);
     assert!(printed.contains("The last backup of shop_data is") && !printed.contains("move"), "{removed:?}");
-    let read_status =
-        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
     let has_remedy =
         |text: &String| text.contains("wharf volume restore shop_data --backup latest --node a2");
     let status = wait_until("the problem names the restore", 60, || read_status(&cluster), has_remedy);
@@ -127,8 +129,6 @@ fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
         assert!(output.status.success(), "{output:?}");
         format!("{output:?}")
     };
-    let read_status =
-        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
     cluster.kill_agent(2);
     thread::scope(|scope| {
         scope.spawn(|| {
