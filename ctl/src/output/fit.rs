@@ -3,7 +3,7 @@
 //!
 //! 1. Remove empty columns.
 //! 2. Remove the registries from image names, and the years from times.
-//! 3. Remove columns that have the same text in all rows.
+//! 3. Remove columns that have the same text in all rows, except for measurements.
 //! 4. Shorten the texts of some columns with an ellipsis.
 //! 5. Remove other columns from the right, except the important ones.
 //!
@@ -24,6 +24,8 @@ const WRAPPED_COLUMNS: [&str; 4] = ["MESSAGE", "PROBLEM", "CHANGES", "EVENTS"];
 /// Columns that can be shortened, in this order. The end of an image name identifies it better than its
 /// start.
 const SHORTENED_COLUMNS: [&str; 7] = ["LABELS", "OPTIONS", "RUNTIMES", "ADDRESSES", "PORTS", "RULE", "IMAGE"];
+/// Columns with measurements. A steady value tells as much as a changing value.
+const MEASURED_COLUMNS: [&str; 4] = ["CPU", "MEMORY", "DISK", "REQUESTS"];
 /// Length that shortened texts keep at least.
 const MIN_SHORTENED_LENGTH: usize = 12;
 /// Smallest width of a column whose text is wrapped.
@@ -106,12 +108,16 @@ impl Grid {
 
     /// Makes the table as narrow as `width`, as far as possible, with the steps in the module's comment.
     pub fn fit(&mut self, width: usize) {
-        self.remove_columns(width, |texts| texts.iter().all(|text| text.is_empty()));
+        self.remove_columns(width, |_, texts| texts.iter().all(|text| text.is_empty()));
         self.shorten_images(width);
         self.shorten_times(width);
-        self.remove_columns(width, |texts| texts.len() > 1 && texts.iter().all(|text| *text == texts[0]));
+        self.remove_columns(width, |header, texts| {
+            !MEASURED_COLUMNS.contains(&header)
+                && texts.len() > 1
+                && texts.iter().all(|text| *text == texts[0])
+        });
         self.shorten_columns(width + self.find_wrappable_width());
-        self.remove_columns(width, |_| true);
+        self.remove_columns(width, |_, _| true);
     }
 
     /// Returns the width for the last column, if its text has to be wrapped.
@@ -136,9 +142,9 @@ impl Grid {
         words.map(|word| word.chars().count()).max().unwrap_or(0).min(MAX_WORD_LENGTH)
     }
 
-    /// Removes columns from the right while the table is too wide, if `is_removable` is true for their texts.
-    /// Important columns and those with sentences are only removed if they are empty.
-    fn remove_columns(&mut self, width: usize, is_removable: impl Fn(&[&str]) -> bool) {
+    /// Removes columns from the right while the table is too wide, if `is_removable` is true for their header
+    /// and texts. Important columns and columns with sentences are only removed if they are empty.
+    fn remove_columns(&mut self, width: usize, is_removable: impl Fn(&str, &[&str]) -> bool) {
         for column in (0..self.headers.len()).rev() {
             if self.fits_when_wrapped(width) {
                 return;
@@ -146,7 +152,7 @@ impl Grid {
             let texts: Vec<&str> = self.rows.iter().map(|row| row[column].as_str()).collect();
             let is_kept =
                 KEPT_COLUMNS.iter().chain(&WRAPPED_COLUMNS).any(|kept| *kept == self.headers[column]);
-            if is_removable(&texts) && (!is_kept || texts.concat().is_empty()) {
+            if is_removable(self.headers[column], &texts) && (!is_kept || texts.concat().is_empty()) {
                 self.headers.remove(column);
                 for row in &mut self.rows {
                     row.remove(column);
@@ -246,6 +252,14 @@ mod tests {
         assert_eq!(narrow.headers, ["NAME", "NODE", "STATE", "PID", "MESSAGE"]);
         assert_eq!(narrow.find_wrapped_width(56), Some(24));
         assert_eq!(fitted(200).find_wrapped_width(200), None);
+    }
+
+    #[test]
+    fn a_steady_measurement_keeps_its_column() {
+        let mut steps =
+            grid(&["NAME", "MEMORY", "SENT/S"], &[&["a", "1 MiB", "1 B"], &["a", "1 MiB", "2 B"]]);
+        steps.fit(12);
+        assert_eq!(steps.headers, ["NAME", "MEMORY"]);
     }
 
     #[test]
