@@ -103,6 +103,12 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     wait_until("the restore ends the problems", 60, || read_status(&cluster), |text| !text.contains("shop"));
     check_unshared_directory(&mut cluster, &repository);
 
+    // The last backup is lost together with its node.
+    let listed = cluster.run_line("volume backups shop_data -o name");
+    let last = listed.lines().last().expect("the volume has backups");
+    let files = fs::read_dir(format!("{repository}/snapshots")).expect("the repository exists");
+    let file = files.flatten().find(|file| file.file_name().to_string_lossy().starts_with(last));
+    fs::remove_file(file.expect("each backup has a file").path()).expect("delete a file");
     lose_node(&mut cluster, 1);
     cluster.run_line("volume use shop_data --node a3");
     wait_until(
@@ -113,7 +119,9 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     );
     cluster.expect_refusal("volume backup shop_data", "are paused");
     assert!(cluster.run_line("volume ls").contains("paused"));
-    cluster.run_line(restore);
+    let restored = cluster.run(&Vec::from_iter(restore.split(' ')));
+    let printed = format!("{restored:?}");
+    assert!(restored.status.success() && printed.contains("is not in this repository"), "{printed}");
     assert_eq!(fs::read_to_string(find_orders(&cluster, 2)).expect("the file was restored"), "precious");
     cluster.run_line("volume backup shop_data");
     assert!(

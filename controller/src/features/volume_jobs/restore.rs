@@ -245,7 +245,8 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
 /// Chooses a backup from each of `lists`, and returns the steps that download them. Tells the user if
 /// `latest` skips a newer backup.
 fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> Result<Vec<LoadStep>> {
-    let clusters = list_cluster_names(&job.core.published.state());
+    let state = job.core.published.state();
+    let clusters = list_cluster_names(&state);
     let mut steps = Vec::new();
     for SavedCopy { volume, id, created, .. } in choose_backups(lists, wanted, &clusters)? {
         let newest = lists.iter().filter(|(name, _)| *name == volume).find_map(|(_, backups)| backups.last());
@@ -256,6 +257,16 @@ fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> 
             job.send_note(format!(
                 "backup {} of {volume} is newer, but of another cluster or moment",
                 newest.id
+            ));
+        }
+        if wanted == LATEST
+            && let Some(last) = state.volume(&volume).and_then(|known| known.backups.last_good.as_ref())
+            && let Some(last_id) = last.id.as_deref()
+            && !lists.iter().flat_map(|(_, backups)| backups).any(|backup| backup.id == last_id)
+        {
+            job.send_note(format!(
+                "warning: the last backup of {volume}, {last_id} from {}, is not in this repository",
+                format_time(last.at.0)
             ));
         }
         steps.push(LoadStep {

@@ -20,6 +20,7 @@ use wharf_cluster::{
     model::{NodeState, RUN_STACK},
     trust::{TRUST_LABEL, is_labelled_trusted},
 };
+use wharf_problems::find_unshared_warning;
 use wharf_proto::v1::{
     DeclareNodesDownRequest, GetRequest, Kind, Node, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
     SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, Volume, object,
@@ -192,6 +193,11 @@ fn advise_on_only_copies(volumes: &[Volume]) -> String {
         return "To keep them, first use: wharf volume move NAME --to NODE".to_owned();
     }
     let advise = |Volume { name, last_backup, .. }: &Volume| match last_backup {
+        Some(backup) if find_unshared_warning(&backup.message).is_some() => format!(
+            "Other nodes did not find the last backup of {name}, so it may be lost with this machine. \
+             Copy its repository from the machine's disk, or look for an older backup: \
+             wharf volume backups {name} --node NODE"
+        ),
         Some(backup) => format!(
             "The last backup of {name} is {} old. To restore it afterwards: wharf volume restore {name} --backup latest --node NODE",
             format_age(backup.at)
@@ -405,6 +411,18 @@ mod tests {
         for values in [[None, None], [Some("true"), Some("true")], [Some("true"), Some("false")]] {
             assert!(!judge(values), "{values:?}");
         }
+    }
+
+    #[test]
+    fn a_backup_that_only_the_lost_node_has_is_not_offered() {
+        let advise = |message: String| {
+            let last_backup = Some(wharf_proto::v1::BackupResult { message, ..Default::default() });
+            advise_on_only_copies(&[Volume { last_backup, ..Volume::default() }])
+        };
+        assert!(advise(String::new()).contains("--backup latest"));
+        let advice =
+            advise(wharf_problems::describe_unshared_repository("/backups", "a1", &["a2".to_owned()]));
+        assert!(advice.contains("may be lost") && !advice.contains("--backup latest"), "{advice}");
     }
 
     #[test]
