@@ -29,8 +29,9 @@ pub(crate) struct ReadBatches {
 }
 
 impl ReadBatches {
-    /// Starts a tokio task that calls `read_index` once for each batch, until the queue is dropped.
-    pub(crate) fn start<F>(read_index: impl Fn() -> F + Send + 'static) -> Self
+    /// Starts a tokio task that calls `read_index` once for each batch, until the queue is dropped. A batch
+    /// fails after `timeout`, because the replica's own timeout does not run while its thread is blocked.
+    pub(crate) fn start<F>(timeout: Duration, read_index: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = ReadResult> + Send + 'static,
     {
@@ -42,7 +43,8 @@ impl ReadBatches {
                 let batch = std::mem::take(&mut waiting);
                 let confirmation = read_index();
                 let replies = tokio::spawn(async move {
-                    let result = confirmation.await;
+                    let result = tokio::time::timeout(timeout, confirmation).await;
+                    let result = result.unwrap_or(Err(ReadError::Overloaded));
                     for reply in batch {
                         let _ = reply.send(result.clone());
                     }
@@ -73,9 +75,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_read_fails_if_the_replica_is_blocked() {
+        let batches = ReadBatches::start(Duration::from_millis(1), std::future::pending);
+        let result = tokio::time::timeout(Duration::from_secs(60), batches.read_index()).await;
+        assert_eq!(result, Ok(Err(ReadError::Overloaded)));
+    }
+
+    #[tokio::test]
     async fn reads_share_only_a_confirmation_that_starts_after_them() {
         let (started, mut rounds) = mpsc::unbounded_channel();
-        let batches = ReadBatches::start(move || {
+        let batches = ReadBatches::start(Duration::from_secs(60), move || {
             let (confirm, confirmed) = oneshot::channel();
             started.send(confirm).unwrap();
             async move { confirmed.await.unwrap() }

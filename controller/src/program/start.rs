@@ -372,7 +372,7 @@ async fn start_replica(
     let peer_statuses = Arc::new(PeerStatuses::default());
     let (leadership, leader_timeout) = leadership::watch_leadership(raft.status());
     let replica = raft.clone();
-    let reads = ReadBatches::start(move || {
+    let reads = ReadBatches::start(leadership::LEADER_TIMEOUT, move || {
         let replica = replica.clone();
         async move { replica.read_index().await }
     });

@@ -9,7 +9,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::raft::{RaftStatus, Role};
 
 /// Longest time that a request waits for a leader. An election takes less.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Current leader as seen by this controller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
