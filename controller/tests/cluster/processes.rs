@@ -52,8 +52,12 @@ async fn an_interrupted_bootstrap_creates_one_cluster() {
     };
     let Object::Controller(only) = only else { panic!("{only:?}") };
     assert_eq!((only.name.as_str(), only.role.as_str()), ("c1", "leader"));
-    // The file exists only while the cluster is being created.
-    assert!(!data_dir.join("founding").exists());
+    // The file exists only while the cluster is being created. Reads succeed shortly before its removal.
+    let deadline = Instant::now() + TIMEOUT;
+    while data_dir.join("founding").exists() {
+        assert!(Instant::now() < deadline, "the creation of the cluster does not end");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
