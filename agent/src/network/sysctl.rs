@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::NetworkError;
 
@@ -66,11 +67,14 @@ impl fmt::Display for Sysctl {
 }
 
 /// Sets a kernel parameter below `net` unless it already has this value.
-pub(super) fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
+fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
+    if has_sysctl(name, value) { Ok(()) } else { write_sysctl(name, value) }
+}
+
+/// Sets a kernel parameter of a new link. Reading it first would double the cost, which grows with the number
+/// of network namespaces.
+pub(super) fn write_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
     let path = Path::new(DIRECTORY).join(name);
-    if has_value(&path, value) {
-        return Ok(());
-    }
     std::fs::write(&path, value).map_err(NetworkError::io("write to", &path))
 }
 
@@ -85,12 +89,17 @@ fn has_value(path: &Path, value: &str) -> bool {
 
 /// Returns whether the kernel supports IPv6.
 pub(super) fn supports_ipv6() -> bool {
-    Path::new(DIRECTORY).join("ipv6").exists()
+    // The kernel's module may be loaded later, but cannot be unloaded.
+    static IS_LOADED: AtomicBool = AtomicBool::new(false);
+    if !IS_LOADED.load(Ordering::Relaxed) && Path::new(DIRECTORY).join("ipv6").exists() {
+        IS_LOADED.store(true, Ordering::Relaxed);
+    }
+    IS_LOADED.load(Ordering::Relaxed)
 }
 
 /// Disables IPv6 on a link. A link whose MTU is below 1280 has no IPv6, and no parameters for it.
 pub(super) fn disable_ipv6(link: &str) -> Result<(), NetworkError> {
-    match set_sysctl(&format!("ipv6/conf/{link}/disable_ipv6"), "1") {
+    match write_sysctl(&format!("ipv6/conf/{link}/disable_ipv6"), "1") {
         Err(NetworkError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(()),
         result => result,
     }

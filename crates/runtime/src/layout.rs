@@ -18,6 +18,8 @@ pub(crate) const CONFIG: &str = "config.json";
 pub(crate) const SHIM_CONFIG: &str = "shim.json";
 /// Compiled system call filter for the embedded runtime.
 pub(crate) const SECCOMP: &str = "seccomp.bpf";
+/// Directory in which a container finds its cgroups.
+pub(crate) const CGROUP_TARGET: &str = "/sys/fs/cgroup";
 /// Socket for requests to the shim.
 pub(crate) const SOCKET: &str = "shim.sock";
 /// Socket on which an OCI runtime sends the host side of the terminal.
@@ -88,6 +90,9 @@ pub(crate) struct ShimConfig {
     /// Mount points of the container with a propagation that libcontainer does not set.
     #[serde(default)]
     pub(crate) propagations: Vec<(PathBuf, String)>,
+    /// Destinations and sources of the mounts of cgroups that the shim adds to the mounts of the spec.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cgroup_binds: Vec<(PathBuf, PathBuf)>,
     /// Files that the embedded runtime writes before it starts the command, with their content.
     pub(crate) limit_files: Vec<(PathBuf, String)>,
     /// Set if this shim supervises no container, but one command that runs in another shim's container. It is

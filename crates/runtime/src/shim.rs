@@ -19,6 +19,7 @@
 
 mod attach;
 mod capabilities;
+mod cgroup_binds;
 mod command;
 mod console;
 mod devices;

@@ -18,7 +18,7 @@ use super::routes::{build_gateway_route, link_route, with_preferred_source};
 use super::{Entry, Netlink, Route, derive_mac_address, failed, has_errno};
 use crate::network::address::{Cidr, DOCKER_DNS_ADDRESS, both_addresses, dual_stack_addresses};
 use crate::network::attachment::SourceRoute;
-use crate::network::sysctl::{disable_ipv6, enable_ipv6, set_sysctl, supports_ipv6};
+use crate::network::sysctl::{disable_ipv6, enable_ipv6, supports_ipv6, write_sysctl};
 use crate::network::{NetworkError, netns};
 
 /// Name of the interface inside a container, as container images expect it.
@@ -111,7 +111,7 @@ impl Netlink {
             if has_ipv6 {
                 enable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)?;
             }
-            set_sysctl(ROUTE_LOCALNET, "1").map_err(std::io::Error::other)
+            write_sysctl(ROUTE_LOCALNET, "1").map_err(std::io::Error::other)
         })?;
         // Each IPv4 address of the cluster has an IPv6 address that is derived from it. The container gets a
         // route and a permanent neighbour entry for the gateway's IPv4 address and, if it uses IPv6, for the

@@ -11,7 +11,7 @@ use libcontainer::oci_spec::runtime::{
 
 use crate::api::CreateError;
 use crate::host::{CgroupMode, HostFacts};
-use crate::layout::{DeviceCgroup, DeviceKind, DeviceRule};
+use crate::layout::{CGROUP_TARGET, DeviceCgroup, DeviceKind, DeviceRule};
 use crate::shim::parse_propagation;
 use crate::spec::{NestedTargets, new_mount};
 
@@ -30,6 +30,8 @@ pub(crate) struct ShimSettings {
     pub(crate) network_sysctls: Vec<(String, String)>,
     /// Mount points and their propagation.
     pub(crate) propagations: Vec<(PathBuf, String)>,
+    /// Destinations and sources of read-only mounts of cgroups.
+    pub(crate) cgroup_binds: Vec<(PathBuf, PathBuf)>,
     /// Cgroup files to write, with their content.
     pub(crate) limit_files: Vec<(PathBuf, String)>,
 }
@@ -41,7 +43,7 @@ pub(crate) struct ShimSettings {
 ///   also used for exec. Without `no_new_privileges`, the filter must be loaded before capabilities are
 ///   dropped, so the shim then sets the capabilities, too.
 /// - On cgroup v1, it would mount the container's cgroups writable, and the container could raise its limits.
-///   So they are replaced by bind mounts.
+///   So they are replaced by bind mounts, which the shim usually makes itself, because it is faster.
 /// - On cgroup v1, it sets no limits without a devices controller. Then the shim sets all limits.
 /// - On cgroup v2, it cannot restrict devices, because this build lacks libbpf. So the shim does.
 /// - It enters a new user namespace before all other namespaces, and then may no longer enter a network
@@ -50,8 +52,9 @@ pub(crate) struct ShimSettings {
 /// - It sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for `/sys`.
 ///   So the shim sets the network's parameters.
 pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettings, CreateError> {
-    let mut settings = ShimSettings::default();
-    let mut linux = spec.linux().clone().unwrap_or_default();
+    let mut settings = ShimSettings { propagations: list_propagations(spec), ..ShimSettings::default() };
+    let has_plain_mounts = has_plain_mounts(spec, &settings.propagations, host);
+    let mut linux = spec.linux_mut().take().unwrap_or_default();
     let cgroup_path = linux.cgroups_path().clone().unwrap_or_default();
     let resources = linux.resources().clone().unwrap_or_default();
     match host.cgroup_mode {
@@ -68,7 +71,7 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
             settings.limit_files = super::limits::list_ignored_limits(&resources, host, &cgroup_path);
         }
         CgroupMode::V1 | CgroupMode::Hybrid => {
-            bind_cgroups(spec, host, &cgroup_path);
+            settings.cgroup_binds = bind_cgroups(spec, host, &cgroup_path, has_plain_mounts);
             settings.limit_files = if host.has_controller("devices") {
                 super::limits::list_ignored_limits(&resources, host, &cgroup_path)
             } else {
@@ -100,7 +103,6 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
         }
     }
     spec.set_linux(Some(linux));
-    settings.propagations = list_propagations(spec);
     Ok(settings)
 }
 
@@ -211,9 +213,29 @@ fn convert_device_rules(resources: &LinuxResources) -> Option<Vec<DeviceRule>> {
     (!all.contains(&any_device)).then_some(all)
 }
 
-/// Replaces cgroup mounts by bind mounts of the container's own cgroups.
-fn bind_cgroups(spec: &mut Spec, host: &HostFacts, cgroup_path: &Path) {
-    let Some(mounts) = spec.mounts().clone() else { return };
+/// Returns whether the shim can add the cgroups after all other mounts, with the same result: no hook or
+/// mount of the user expects them, all mounts become private, and the shim's user may create mount points.
+fn has_plain_mounts(spec: &Spec, propagations: &[(PathBuf, String)], host: &HostFacts) -> bool {
+    let mut namespaces = spec.linux().iter().flat_map(|linux| linux.namespaces().iter().flatten());
+    let mut below_sys =
+        spec.mounts().iter().flatten().filter(|mount| mount.destination().starts_with("/sys"));
+    spec.hooks().is_none()
+        && below_sys.all(|mount| matches!(mount.typ().as_deref(), Some("sysfs" | "cgroup")))
+        && propagations.iter().all(|(_, option)| option == "rprivate")
+        && host.user_namespace.is_none()
+        && namespaces.all(|namespace| namespace.typ() != LinuxNamespaceType::User)
+}
+
+/// Replaces cgroup mounts by bind mounts of the container's own cgroups. Returns the destinations and sources
+/// of the mounts that are left to the shim.
+fn bind_cgroups(
+    spec: &mut Spec,
+    host: &HostFacts,
+    cgroup_path: &Path,
+    has_plain_mounts: bool,
+) -> Vec<(PathBuf, PathBuf)> {
+    let mounts = spec.mounts_mut().take().unwrap_or_default();
+    let mut for_shim = Vec::new();
     let mut adapted = Vec::with_capacity(mounts.len() + host.cgroup_mounts.len());
     for mount in mounts {
         if mount.typ().as_deref() != Some("cgroup") {
@@ -230,11 +252,16 @@ fn bind_cgroups(spec: &mut Spec, host: &HostFacts, cgroup_path: &Path) {
             let own_name = hierarchy.path.file_name().map(Path::new);
             let names = hierarchy.controllers.iter().map(Path::new).filter(|n| Some(*n) != own_name);
             for name in own_name.into_iter().chain(names) {
-                adapted.push(new_bind_mount(&source, &target.join(name), writable));
+                if has_plain_mounts && !writable && target == Path::new(CGROUP_TARGET) {
+                    for_shim.push((target.join(name), source.clone()));
+                } else {
+                    adapted.push(new_bind_mount(&source, &target.join(name), writable));
+                }
             }
         }
     }
     spec.set_mounts(Some(adapted));
+    for_shim
 }
 
 fn new_bind_mount(source: &Path, target: &Path, writable: bool) -> Mount {
@@ -269,6 +296,27 @@ mod tests {
         assert!(capabilities.contains(&"CAP_NET_RAW".to_owned()), "{capabilities:?}");
         let (oci, settings) = adapted(CgroupMode::V1, |spec| spec.no_new_privileges = true);
         assert!(oci.process().as_ref().unwrap().capabilities().is_some() && settings.capabilities.is_none());
+    }
+
+    #[test]
+    fn the_shim_mounts_the_cgroups_unless_they_are_writable_or_hidden() {
+        let find_memory_mount = |change: fn(&mut ContainerSpec)| {
+            let (oci, settings) = adapted(CgroupMode::V1, change);
+            let target = Path::new("/sys/fs/cgroup/memory");
+            let is_in_spec = oci.mounts().iter().flatten().any(|mount| mount.destination() == target);
+            (is_in_spec, settings.cgroup_binds.iter().any(|(destination, _)| destination == target))
+        };
+        assert_eq!(find_memory_mount(|_| {}), (false, true));
+        assert_eq!(find_memory_mount(|spec| spec.privileged = true), (true, false));
+        let bind_sys = |spec: &mut ContainerSpec| {
+            let kind = MountKind::Bind {
+                source: "/sys".into(),
+                propagation: Propagation::Rprivate,
+                submounts: Submounts::Included,
+            };
+            spec.mounts = vec![crate::spec::Mount { kind, target: "/sys".into(), read_only: true }];
+        };
+        assert_eq!(find_memory_mount(bind_sys), (true, false));
     }
 
     #[test]

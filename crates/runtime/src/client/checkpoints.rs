@@ -150,7 +150,7 @@ impl ContainerManager {
         let spec: Spec = serde_json::from_slice(&fs::read(bundle.join(CONFIG))?)?;
         let mut criu = Criu::new(program, &["dump"], directory);
         criu.set_container(&spec, started.pid, connections)?;
-        for (destination, _) in self.list_node_mounts(&spec, &config.cgroup_path) {
+        for (destination, _) in self.list_node_mounts(&spec, config) {
             criu.omit_mount(&destination, &resolve_in_container(started.pid, &destination)?);
         }
         // `--leave-running` leaves the processes in their previous state, which is frozen.
@@ -185,8 +185,9 @@ impl ContainerManager {
         &self,
         restore: &Restore,
         spec: &Spec,
-        cgroup_path: &Path,
+        config: &ShimConfig,
     ) -> Result<RestoreConfig, CreateError> {
+        let cgroup_path = &config.cgroup_path;
         let hierarchies = self.config.host.cgroup_mounts.iter();
         Ok(RestoreConfig {
             criu: self
@@ -195,18 +196,18 @@ impl ContainerManager {
             directory: restore.directory.clone(),
             moved: restore.moved.map(to_nanos),
             cgroups: hierarchies.map(|hierarchy| cgroup::cgroup_dir(hierarchy, cgroup_path)).collect(),
-            mounts: self.list_node_mounts(spec, cgroup_path),
+            mounts: self.list_node_mounts(spec, config),
         })
     }
 
     /// Returns the destination and the source of each mount whose content belongs to the node, and so is not
     /// saved: bind mounts, and the mount of the container's cgroup.
-    fn list_node_mounts(&self, spec: &Spec, cgroup_path: &Path) -> Vec<(PathBuf, PathBuf)> {
+    fn list_node_mounts(&self, spec: &Spec, config: &ShimConfig) -> Vec<(PathBuf, PathBuf)> {
         let unified = self.config.host.cgroup_mounts.iter().find(|hierarchy| hierarchy.v2);
-        criu::list_node_mounts(
-            spec,
-            unified.map(|hierarchy| cgroup::cgroup_dir(hierarchy, cgroup_path)).as_deref(),
-        )
+        let cgroup = unified.map(|hierarchy| cgroup::cgroup_dir(hierarchy, &config.cgroup_path));
+        let mut mounts = criu::list_node_mounts(spec, cgroup.as_deref());
+        mounts.extend_from_slice(&config.cgroup_binds);
+        mounts
     }
 }
 

@@ -81,8 +81,7 @@ impl ContainerManager {
         make_dir_in_root(&spec.rootfs, &spec.cwd, spec.users.map_or(0, |users| users.first))?;
 
         let mut config = self.build_shim_config(&spec, request, runtime, settings);
-        config.restore =
-            restore.map(|restore| self.plan_restore(restore, &oci, &config.cgroup_path)).transpose()?;
+        config.restore = restore.map(|restore| self.plan_restore(restore, &oci, &config)).transpose()?;
         let dir = self.config.run_dir.join(&spec.id);
         // libcontainer starts faster in a mount namespace that contains only the paths that it needs, instead
         // of all mounts of the node.
@@ -203,6 +202,7 @@ impl ContainerManager {
             netns: settings.netns,
             network_sysctls: settings.network_sysctls,
             propagations: settings.propagations,
+            cgroup_binds: settings.cgroup_binds,
             limit_files: settings.limit_files,
             command_in: None,
             restore: None,

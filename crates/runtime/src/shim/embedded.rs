@@ -19,12 +19,13 @@ use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::container::{Container, ContainerStatus};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, pipe2};
 use wharf_files::if_exists;
 
+use super::cgroup_binds::CgroupBinds;
 use super::executor::CommandExecutor;
 use super::process::{fork_child, install_stdio, kill_children, read_text, reset_signals, wait_for};
 use super::propagation;
@@ -32,6 +33,7 @@ use super::report::{Outcome, StatusReport};
 use super::seccomp::CompiledFilter;
 use super::{devices, loopback, mount_view, sysctls, user_namespace};
 use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
+use crate::namespace_thread::run_on_new_thread;
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as
 /// stdin, stdout and stderr. Returns its pid once it executes the command; it is then a child of this
@@ -113,7 +115,7 @@ fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Re
     if let Some(cgroup) = &config.device_cgroup {
         devices::restrict(cgroup).context("cannot restrict the container's devices")?;
     }
-    propagation::set(pid.as_raw(), &config.propagations)?;
+    finish_mounts(config, pid).context("cannot complete the container's mounts")?;
     sysctls::set_in_network(pid.as_raw(), &config.network_sysctls).context("cannot set a sysctl")?;
     if config.has_new_network {
         loopback::enable(pid.as_raw()).context("cannot enable the loopback interface")?;
@@ -125,6 +127,19 @@ fn start_created(config: &ShimConfig, container: &mut Container, pid: Pid) -> Re
         container.start()?;
     }
     Ok(())
+}
+
+/// Adds the mounts of the cgroups, and sets the propagation of all mounts.
+fn finish_mounts(config: &ShimConfig, pid: Pid) -> std::io::Result<()> {
+    let cgroups = CgroupBinds::open(&config.cgroup_binds)?;
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    run_on_new_thread(|| {
+        // A thread can only change its mount namespace if it has a root directory of its own.
+        unshare(CloneFlags::CLONE_FS)?;
+        setns(&namespace, CloneFlags::CLONE_NEWNS)?;
+        cgroups.attach()?;
+        propagation::set(&config.propagations)
+    })
 }
 
 /// Records a restored process in libcontainer's state as the running first process of a container that was

@@ -10,6 +10,7 @@ use super::device_edits;
 use super::error::SpecError;
 use super::{ContainerSpec, IpcMode, Mount, MountKind, Network, Submounts};
 use crate::host::{CgroupMode, HostFacts};
+use crate::layout::CGROUP_TARGET;
 
 /// Default size of `/dev/shm` in bytes, as in Docker.
 const DEFAULT_SHM_SIZE: u64 = 64 * 1024 * 1024;
@@ -85,7 +86,7 @@ fn build_default_mounts(spec: &ContainerSpec, host: &HostFacts) -> Vec<OciMount>
         new_mount("sysfs", "/sys", &["nosuid", "noexec", "nodev", sys_access])
     });
     if host.cgroup_mode != CgroupMode::None {
-        mounts.push(new_mount("cgroup", "/sys/fs/cgroup", &[sys_access, "nosuid", "noexec", "nodev"]));
+        mounts.push(new_mount("cgroup", CGROUP_TARGET, &[sys_access, "nosuid", "noexec", "nodev"]));
     }
     mounts.extend(build_ipc_mounts(spec));
     mounts
