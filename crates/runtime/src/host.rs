@@ -235,7 +235,8 @@ fn read_v2_controllers(path: &Path) -> Vec<String> {
 }
 
 fn parse_v1_controllers(options: &str) -> Vec<String> {
-    const KNOWN: [&str; 13] = [
+    // libcontainer creates cgroups only for these controllers. A container's mount of any other would fail.
+    const KNOWN: [&str; 12] = [
         "cpu",
         "cpuacct",
         "cpuset",
@@ -248,7 +249,6 @@ fn parse_v1_controllers(options: &str) -> Vec<String> {
         "net_cls",
         "net_prio",
         "perf_event",
-        "rdma",
     ];
     options.split(',').filter(|o| KNOWN.contains(o)).map(str::to_owned).collect()
 }
@@ -351,6 +351,12 @@ mod tests {
 28 24 0:24 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw
 29 24 0:22 /docker/1 /elsewhere/memory rw,relatime - cgroup cgroup rw,memory
 ";
+
+    #[test]
+    fn hierarchies_that_the_runtime_does_not_use_have_no_controllers() {
+        assert_eq!(parse_v1_controllers("rw,cpu,cpuacct"), ["cpu", "cpuacct"]);
+        assert!(parse_v1_controllers("rw,rdma").is_empty());
+    }
 
     #[test]
     fn a_hybrid_host_is_detected() {

@@ -5,6 +5,14 @@ use wharf_runtime::host::CgroupMode;
 use wharf_runtime::spec::{Mount, MountKind, Network, Propagation, Resources, Seccomp, Ulimit, User};
 
 #[tokio::test]
+async fn cgroups_are_mounted_with_all_restrictions() {
+    let node = Node::new(wharf_runtime::runtimes::EMBEDDED);
+    let mounts = node.run(&node.script("cgroups", "grep ' - cgroup' /proc/self/mountinfo")).await.stdout;
+    let is_restricted = |line: &str| line.contains(" ro,nosuid,nodev,noexec") && !line.contains("shared:");
+    assert!(!mounts.is_empty() && mounts.lines().all(is_restricted), "{mounts}");
+}
+
+#[tokio::test]
 async fn limits_are_enforced_and_cannot_be_raised() {
     for runtime in RUNTIMES {
         let node = Node::new(runtime);
