@@ -261,6 +261,7 @@ fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> 
         }
         if wanted == LATEST
             && let Some(last) = state.volume(&volume).and_then(|known| known.backups.last_good.as_ref())
+            && last.at.0 > created
             && let Some(last_id) = last.id.as_deref()
             && !lists.iter().flat_map(|(_, backups)| backups).any(|backup| backup.id == last_id)
         {
