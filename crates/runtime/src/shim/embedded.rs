@@ -27,7 +27,9 @@ use wharf_files::if_exists;
 
 use super::cgroup_binds::CgroupBinds;
 use super::executor::CommandExecutor;
-use super::process::{fork_child, install_stdio, kill_children, read_text, reset_signals, wait_for};
+use super::process::{
+    allow_reopening_stdio, fork_child, install_stdio, kill_children, read_text, reset_signals, wait_for,
+};
 use super::propagation;
 use super::report::{Outcome, StatusReport};
 use super::seccomp::CompiledFilter;
@@ -83,6 +85,7 @@ fn create(config: &ShimConfig, stdio: &[OwnedFd; 3], report: &StatusReport) -> R
     for (fd, target) in stdio.iter().zip(0..) {
         install_stdio(fd, target)?;
     }
+    allow_reopening_stdio().context("cannot change the mode of the standard streams")?;
     report.collect_errors();
     enter_network_namespace(config)?;
     if let Some(view) = &config.mount_view {
@@ -185,6 +188,7 @@ pub(crate) fn exec(
 ) -> Result<i32> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC).context("cannot create a pipe")?;
     let report = StatusReport::new(writer.as_raw_fd());
+    allow_reopening_stdio().context("cannot change the mode of the standard streams")?;
     report.collect_errors();
     let start_process = || -> Result<()> {
         if config.has_user_namespace {

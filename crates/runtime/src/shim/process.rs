@@ -2,15 +2,27 @@
 //! makes a fork without exec safe.
 
 use std::fs::File;
-use std::io::Read;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{Read, stderr, stdin, stdout};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask};
+use nix::sys::stat::{Mode, fchmod, fstat};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, fork};
 
 /// Longest error text read from a child, in bytes.
 const MAX_TEXT: u64 = 8 * 1024;
+
+/// Lets any user of a container open its standard streams by name, as servers do that log to `/dev/stdout`.
+/// A pipe has no other path than in `/proc`, where only the process's own user and root can follow it.
+pub(crate) fn allow_reopening_stdio() -> nix::Result<()> {
+    for stream in [stdin().as_fd(), stdout().as_fd(), stderr().as_fd()] {
+        if fstat(stream)?.st_mode & libc::S_IFMT == libc::S_IFIFO {
+            fchmod(stream, Mode::from_bits_truncate(0o666))?;
+        }
+    }
+    Ok(())
+}
 
 /// Forks and runs `child` in the child process, which exits with the returned code.
 pub(crate) fn fork_child(child: impl FnOnce() -> i32) -> nix::Result<Pid> {

@@ -172,3 +172,21 @@ async fn the_first_process_inherits_no_killed_child_of_a_check_that_times_out() 
         node.assert_clean().await;
     }
 }
+
+#[tokio::test]
+async fn users_other_than_root_can_open_their_standard_streams() {
+    for runtime in RUNTIMES {
+        let node = Node::new(runtime);
+        let script = "echo out >/dev/stdout; echo err >/dev/stderr";
+        let mut spec = node.script("streams", script);
+        spec.user = User::Name("web".into());
+        let done = node.run(&spec).await;
+        assert_eq!([done.stdout, done.stderr], ["out\n", "err\n"], "{runtime}");
+
+        node.start(&node.script("box", "sleep 1000")).await.unwrap();
+        let command = ExecSpec { user: Some(spec.user), ..shell(script) };
+        let done = with_timeout(node.shims.exec("box", command, EXEC_TIMEOUT)).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&done.output), "out\nerr\n", "{runtime}");
+        with_timeout(node.shims.delete("box")).await.unwrap();
+    }
+}
