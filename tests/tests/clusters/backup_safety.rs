@@ -54,6 +54,23 @@ fn lose_node(cluster: &mut Cluster, agent: usize) {
 }
 
 #[test]
+fn the_advised_restore_goes_to_a_node_that_meets_the_constraints() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    cluster.run_line("volume create shop_data --node a1");
+    apply(&cluster, "shop", &image, &format!("repository: {}", create_repository(&cluster)));
+    let stack = fs::read_to_string(cluster.path("stack.yaml")).expect("read a file");
+    cluster
+        .apply(&stack.replace("db: {", "db: {deploy: {placement: {constraints: [node.hostname != a2]}}, "));
+    fs::write(find_orders(&cluster, 0), "precious").expect("write a file");
+    cluster.run_line("volume backup shop_data");
+    lose_node(&mut cluster, 0);
+    let has_remedy = |text: &String| text.contains("--backup latest --node a");
+    let status = wait_until("the problem names the restore", 120, || read_status(&cluster), has_remedy);
+    assert!(status.contains("--backup latest --node a3"), "{status}");
+}
+
+#[test]
 fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     // `check_unshared_directory` copies the mounts, which must not include those of other tests.
     share_root_mount();

@@ -13,7 +13,7 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     image_updates::assess,
     model::{Availability, Node, NodeState, Service, StopReason, Task, TaskState},
-    state::State,
+    state::{Candidate, State, check_placement_rules},
 };
 use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_busy_volume,
@@ -159,8 +159,12 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
             Some(node) if node.availability == Availability::Drained => NodeAbsence::Drained,
             Some(_) => return None,
         };
+        let candidate =
+            Candidate { template: state.template_of(task)?, service: task.service, slot: task.slot };
         let is_usable = |node: &&Arc<Node>| {
-            node.status.state == NodeState::Ready && node.availability == Availability::Active
+            node.status.state == NodeState::Ready
+                && node.availability == Availability::Active
+                && check_placement_rules(candidate, node).is_ok()
         };
         // Suggest a node for the restore. The task needs all its volumes on one node, so prefer the nodes of
         // its other volumes.
