@@ -71,8 +71,12 @@ impl NodeResources {
                         .concat()
                 })
                 // `eth0` is the host's own LAN. The kernel adds and removes the other entries by itself for
-                // each link with IPv6.
-                .filter(|line| !["eth0", "fe80:", "ff00:", "ff02:"].iter().any(|part| line.contains(part)))
+                // each link with IPv6, and for the loopback interface.
+                .filter(|line| {
+                    !["eth0", "fe80:", "ff00:", "ff02:", "dev lo lladdr"]
+                        .iter()
+                        .any(|part| line.contains(part))
+                })
                 .collect(),
             filter: list_filter_elements(&run_on_host(cluster, agent, &["nft", "list", "ruleset"])),
             files,
