@@ -34,6 +34,14 @@ pub(crate) async fn run_decision<T: Send + 'static>(
     tokio::task::spawn_blocking(decision).await.ok()
 }
 
+/// Runs a preview on tokio's pool for blocking work. Returns `None` if it panicked. Even in a small cluster,
+/// it may simulate thousands of rounds, and one blocked worker can stall all calls and sessions.
+pub(crate) async fn run_preview<T: Send + 'static>(
+    preview: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    tokio::task::spawn_blocking(preview).await.ok()
+}
+
 /// Runs `work`, which may scan every task of `state`, on this thread. If there are many tasks, tokio first
 /// moves its other futures from this thread to another thread.
 pub(crate) fn run_in_place<T>(state: &State, work: impl FnOnce() -> T) -> T {

@@ -5,7 +5,7 @@ use tonic::Status;
 use crate::{
     access::{Call, write_request::find_node},
     core::propose::WriteError,
-    leader::offload::run_decision,
+    leader::offload::run_preview,
 };
 use wharf_cluster::{
     preview::{DrainedTask, Fate, PlannedMove, Sleeper, plan_drain},
@@ -18,8 +18,8 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let moves_volumes = request.volumes;
     let state = call.published.state();
     let state_for_decision = state.clone();
-    // For a large state, this runs on another thread. `None` means that the planning has panicked.
-    let plan = run_decision(&state, move || plan_drain(&state_for_decision, node, moves_volumes)).await;
+    // `None` means that the planning has panicked.
+    let plan = run_preview(move || plan_drain(&state_for_decision, node, moves_volumes)).await;
     let plan =
         plan.ok_or_else(|| Status::internal("cannot plan the drain; the leader's log has the cause"))?;
     let plan = plan.map_err(WriteError::Rejected)?;

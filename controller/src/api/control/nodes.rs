@@ -9,7 +9,7 @@ use crate::{
         Call,
         write_request::{Lookup, find_node, find_node_in, look_up, write},
     },
-    leader::offload::run_decision,
+    leader::offload::run_preview,
 };
 use wharf_cluster::{
     command::Command, ids::NodeId, model::Availability, preview::preview_drain, state::State,
@@ -49,9 +49,7 @@ pub(super) async fn set_availability(
 /// the result is empty, and the node is drained anyway.
 async fn find_stranded_services(state: &Arc<State>, node: NodeId) -> Vec<StrandedService> {
     let state_for_decision = state.clone();
-    // `run_decision` uses `state` only to choose the thread, and returns `None` if the preview panics.
-    let Some(Ok(services)) = run_decision(state, move || preview_drain(&state_for_decision, node)).await
-    else {
+    let Some(Ok(services)) = run_preview(move || preview_drain(&state_for_decision, node)).await else {
         return Vec::new();
     };
     let count = |tasks: usize| u32::try_from(tasks).unwrap_or(u32::MAX);

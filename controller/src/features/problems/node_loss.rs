@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::{core::Core, leader::offload::run_decision};
+use crate::{core::Core, leader::offload::run_preview};
 use wharf_cluster::{
     ids::NodeId,
     model::{Mode, NodeState},
@@ -52,9 +52,7 @@ pub(super) async fn watch(core: Arc<Core>, risks: LossRisks) {
         for node in nodes {
             let started = Instant::now();
             let state = core.published.state();
-            let copy = state.clone();
-            let problem = run_decision(&state, move || examine(&copy, node)).await.flatten();
-            drop(state);
+            let problem = run_preview(move || examine(&state, node)).await.flatten();
             if let Some(problem) = problem {
                 risks.lock().insert(node, problem);
             } else {

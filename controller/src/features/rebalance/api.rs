@@ -13,7 +13,10 @@ use crate::{
     access::{Call, write, write_request::find_node},
     core::propose::{WriteError, parse_request_id},
     features::history::Reported,
-    leader::{dispatcher::require_sessions, offload::run_decision},
+    leader::{
+        dispatcher::require_sessions,
+        offload::{run_decision, run_preview},
+    },
 };
 use wharf_cluster::{
     command::Command,
@@ -211,8 +214,7 @@ pub(crate) async fn plan_loss(
     let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
     let notes = describe_standby_losses(&state, &nodes);
     let copy = state.clone();
-    let loss =
-        run_decision(&state, move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
+    let loss = run_preview(move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
     let loss = loss.map_err(WriteError::Rejected)?;
     let preempted = loss.preempted.into_iter().map(|task| v1::TaskAfterLoss {
         name: task.task,

@@ -107,8 +107,12 @@ fn reconcile_without_job_runs(
     // A preview shows the final result, so nothing has to be spread over time.
     let limits = Limits { max_moves: usize::MAX, max_creations: usize::MAX, ..Limits::default() };
     let mut changes = reconcile(state, &Scope::Services(services.clone()), now, &limits);
+    // After a jump of the clock, a job that never starts would skip one of its due times in each round.
     changes.commands.retain(|command| {
-        !matches!(command, Command::StartExecution { .. } | Command::StartWaitingRuns { .. })
+        !matches!(
+            command,
+            Command::StartExecution { .. } | Command::SkipExecution { .. } | Command::StartWaitingRuns { .. }
+        )
     });
     let has_runs = |id| state.service(id).is_some_and(|service| service.spec.has_runs());
     changes.later_reconciliations.retain(|(id, _)| !has_runs(*id));

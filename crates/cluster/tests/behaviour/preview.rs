@@ -2,15 +2,15 @@
 
 use crate::world::{
     World,
-    spec::{global, host_port, modify, replicated, update_config},
+    spec::{global, host_port, job, modify, replicated, update_config},
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     ids::Millis,
     model::{
-        FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, ServiceName, ServiceSpec, StackSpec,
-        UpdateConfig, VolumeSpec,
+        FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, Schedule, ServiceName, ServiceSpec,
+        StackSpec, UpdateConfig, VolumeSpec,
     },
     preview::{Action, Difference, PlannedTask, Preview, Unplaced, preview},
     scheduler::explain_no_eligible_node,
@@ -158,6 +158,24 @@ fn a_large_rollout_is_previewed_in_few_batches() {
     // limited.
     let preview = preview(&world.state, &create_stack(&[("web", &web("web:2"))])).unwrap();
     assert_eq!(preview.placements.len(), 400);
+}
+
+#[test]
+fn a_frequent_job_does_not_use_up_the_rounds_of_a_preview() {
+    let mut world = World::at_newest_level(3);
+    let web = |image| {
+        modify(replicated(image, 3), |spec| {
+            let config = update_config(1, Order::StopFirst, FailureAction::Pause);
+            spec.update = UpdateConfig { delay: Millis::from_mins(60), ..config };
+        })
+    };
+    world.apply("shop", vec![("web", web("web:1"))]).unwrap();
+    world.run_until_idle();
+    let frequent = modify(job("job:1", 1, 1), |spec| {
+        spec.schedule = Some(Schedule { cron: "@every 1s".to_owned(), ..Schedule::default() });
+    });
+    let stack = create_stack(&[("web", &web("web:2")), ("job", &frequent)]);
+    assert_eq!(preview(&world.state, &stack).unwrap().placements.len(), 3);
 }
 
 #[test]

@@ -80,8 +80,6 @@ impl Operator {
 /// Runs a printed command, and confirms its question.
 pub(super) fn run_command(cluster: &Cluster, command: &str) -> Output {
     let mut words = Vec::from_iter(command.split(' ').skip(1).map(|word| word.trim_matches('\'')));
-    // This cluster has many failing tasks, and shares its processors with other tests.
-    words.insert(0, "--timeout=120s");
     let output = cluster.run(&words);
     if !String::from_utf8_lossy(&output.stderr).contains("--yes") || output.status.success() {
         return output;
