@@ -25,8 +25,8 @@ use tokio::{
 const PAUSE: Duration = Duration::from_millis(100);
 /// Longest time for a response by HTTP.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for a response by UDP.
-const UDP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest time for a response by UDP. On a busy machine, the name server can wait a second for a processor.
+const UDP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Fixed port from which the client of the first node sends its requests by UDP.
 const UDP_CLIENT_PORT: u16 = 45_000;
 

@@ -36,6 +36,13 @@ impl Outage {
         Outage { reason, from, until, kinds: Kind::ALL.to_vec(), node: None, fails_at_once: false }
     }
 
+    /// Narrows the outage to the first request that it explains. Returns `None` if no such request has failed.
+    #[must_use]
+    pub fn limit_to_first_failure(self, requests: &[Request]) -> Option<Self> {
+        let first = requests.iter().find(|request| request.error.is_some() && self.explains(request))?;
+        Some(Outage { from: first.start, until: first.start, ..self })
+    }
+
     fn explains(&self, request: &Request) -> bool {
         let overlaps = request.start <= self.until && request.start + request.duration >= self.from;
         overlaps
@@ -99,7 +106,8 @@ fn find_outage<'a>(scenarios: &'a [Scenario], request: &Request) -> Option<&'a O
 /// Returns the longest time in milliseconds that a client waited for its next successful request. Nodes that
 /// were off do not count.
 fn find_longest_pause(scenario: &Scenario, requests: &[&Request], kind: Kind) -> u64 {
-    let nodes_off: BTreeSet<usize> = scenario.outages.iter().filter_map(|outage| outage.node).collect();
+    let complete_outages = scenario.outages.iter().filter(|outage| outage.kinds == Kind::ALL);
+    let nodes_off: BTreeSet<usize> = complete_outages.filter_map(|outage| outage.node).collect();
     let mut last_success: BTreeMap<usize, u64> = BTreeMap::new();
     let mut longest = 0;
     for request in requests {
@@ -143,6 +151,20 @@ mod tests {
             assert!(!outage.explains(&other), "{other:?}");
         }
         assert!(Outage { fails_at_once: false, ..outage }.explains(&request(Kind::Order, 1, 15_000, 5_000)));
+    }
+
+    #[test]
+    fn a_limited_outage_explains_a_single_failure() {
+        let error = Some("timed out".to_owned());
+        let lost = Request { kind: Kind::Name, node: 0, start: 2_000, duration: 1_000, order: 0, error };
+        let requests = [
+            Request { start: 0, error: None, ..lost.clone() },
+            lost.clone(),
+            Request { start: 3_100, ..lost },
+        ];
+        let outage =
+            Outage::new("the task was replaced", 0, 9_000).limit_to_first_failure(&requests).unwrap();
+        assert_eq!(requests.map(|request| outage.explains(&request)), [false, true, false]);
     }
 
     #[test]

@@ -308,6 +308,8 @@ impl Trial {
         let requests = self.traffic.take().expect("the clients run").stop();
         let events = self.cluster.events();
         let log = self.cluster.database_log(self.find_database());
+        // The outages of any scenario count for all requests.
+        self.scenarios[0].outages.extend(find_moved_queries(&events, &requests));
         let unexplained = print_report(&self.scenarios, &requests);
 
         for message in ["immediate shutdown", "not properly shut down"] {
@@ -367,6 +369,20 @@ fn find_database_stops(log: &str, events: &[EventView], time: u64) -> Vec<Outage
         ..Outage::new("the database was stopped", stop - DRAIN, find_end(stop).unwrap_or(stop))
     };
     find_times(STOP_MESSAGE).into_iter().map(describe_stop).collect()
+}
+
+/// Returns the queries that a name server had not answered yet when their node moved the client to the next
+/// task. The kernel tracks one target for each UDP client, so each client may lose one answer for each stop.
+fn find_moved_queries(events: &[EventView], requests: &[Request]) -> Vec<Outage> {
+    let stops = events.iter().filter(|event| event.name == "shop/dns.1" && event.action == "shutdown");
+    let moves = stops.flat_map(|stop| {
+        (0..NODES).map(|node| Outage {
+            kinds: vec![Kind::Name],
+            node: Some(node),
+            ..Outage::new("unanswered when its task was withdrawn", stop.at - DRAIN, stop.at)
+        })
+    });
+    moves.filter_map(|outage| outage.limit_to_first_failure(requests)).collect()
 }
 
 /// Lists failed requests, and the cluster's events at these times.
