@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{
-    Hook, Linux, LinuxDeviceCgroup, LinuxDeviceType, LinuxNamespace, LinuxNamespaceType, LinuxResources,
-    LinuxSeccomp, Mount, Process, Spec,
+    Capability, Hook, Linux, LinuxDeviceCgroup, LinuxDeviceType, LinuxNamespace, LinuxNamespaceType,
+    LinuxResources, LinuxSeccomp, Mount, Process, Spec,
 };
 
 use crate::api::CreateError;
@@ -51,6 +51,7 @@ pub(crate) struct ShimSettings {
 /// - It ignores some limits and the propagation of mounts. So the shim sets these.
 /// - It sets kernel parameters through a detached procfs, which LXC's AppArmor profile mistakes for `/sys`.
 ///   So the shim sets the network's parameters.
+/// - It leaves a terminal to root. So the process takes it over, see `allow_owning_terminal`.
 pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettings, CreateError> {
     let mut settings = ShimSettings { propagations: list_propagations(spec), ..ShimSettings::default() };
     let has_plain_mounts = has_plain_mounts(spec, &settings.propagations, host);
@@ -102,8 +103,23 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
             process.set_capabilities(None);
         }
     }
+    if let Some(process) = spec.process_mut() {
+        allow_owning_terminal(process);
+    }
     spec.set_linux(Some(linux));
     Ok(settings)
+}
+
+/// Lends CAP_CHOWN to a process that has a terminal and is not root's. The shim's executor uses the capability
+/// and drops it, before any program of the image runs.
+pub(super) fn allow_owning_terminal(process: &mut Process) {
+    if process.terminal() == Some(true)
+        && process.user().uid() != 0
+        && let Some(mut sets) = process.capabilities().clone()
+    {
+        sets.set_effective(Some([Capability::Chown].into())).set_permitted(Some([Capability::Chown].into()));
+        process.set_capabilities(Some(sets));
+    }
 }
 
 /// If the container has a user namespace, removes the existing network namespace that it joins from the spec,

@@ -179,6 +179,14 @@ pub(super) fn build_process(
         process.capabilities().as_ref().map(|caps| build_capabilities_for_user(caps, uid))
     };
     process.set_capabilities(capabilities);
+    if terminal.is_some() {
+        let path = dir.join(layout::SHIM_CONFIG);
+        let config: Option<ShimConfig> =
+            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
+        if config.is_some_and(|config| config.runtime.is_none()) {
+            super::bundle::allow_owning_terminal(&mut process);
+        }
+    }
     Ok(process)
 }
 

@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use caps::errors::CapsError;
+use caps::{CapSet, Capability};
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
 use nix::errno::Errno;
@@ -60,6 +62,8 @@ impl CommandExecutor {
         let env = to_c_strings(process.env())?;
         reset_signals();
         set_window_size(process);
+        take_over_terminal(process)
+            .map_err(|e| ExecutorError::Other(format!("cannot drop CAP_CHOWN: {e}")))?;
         if let Some(filter) = &self.filter {
             filter
                 .load()
@@ -91,6 +95,19 @@ fn describe_exec_error(error: Errno) -> &'static str {
         }
         other => other.desc(),
     }
+}
+
+/// Gives a new terminal to the process's user, as runc does, who could otherwise not open `/dev/stdout`.
+fn take_over_terminal(process: &Process) -> Result<(), CapsError> {
+    let uid = process.user().uid();
+    if process.terminal() != Some(true) || uid == 0 {
+        return Ok(());
+    }
+    // If this fails, the open streams still work.
+    let _ = std::os::unix::fs::fchown(std::io::stdin(), Some(uid), None);
+    // Despite `no_new_privs`, a program with file capabilities could keep a permitted capability.
+    caps::drop(None, CapSet::Effective, Capability::CAP_CHOWN)?;
+    caps::drop(None, CapSet::Permitted, Capability::CAP_CHOWN)
 }
 
 /// Sets the size of a new terminal, which libcontainer does not do.

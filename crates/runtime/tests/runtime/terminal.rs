@@ -75,6 +75,31 @@ async fn a_terminal_has_its_size_from_the_start() {
     }
 }
 
+#[tokio::test]
+async fn a_terminal_belongs_to_its_user() {
+    let script = "grep CapPrm /proc/self/status >/dev/stdout";
+    let expected = "CapPrm:\t0000000000000000\r\n";
+    for runtime in RUNTIMES {
+        for no_new_privileges in [true, false] {
+            let node = Node::new(runtime);
+            let create_spec = |name, script| {
+                let mut spec = node.script(name, script);
+                spec.user = wharf_runtime::spec::User::Name("web".into());
+                spec.no_new_privileges = no_new_privileges;
+                spec.tty = true;
+                spec
+            };
+            assert_eq!(node.run(&create_spec("first", script)).await.stdout, expected, "{runtime}");
+
+            node.start(&create_spec("box", IDLE)).await.unwrap();
+            let stdio = Stdio::Terminal { input: true, size: None };
+            let opened = node.shims.exec_interactive("box", shell(script), stdio).await.unwrap();
+            assert_eq!(read_all(opened.output).await, expected, "{runtime}");
+            with_timeout(node.shims.delete("box")).await.unwrap();
+        }
+    }
+}
+
 /// Waits until its client has disconnected, then writes more than the buffer of any pipe or terminal.
 const OUTLIVES_CLIENT: &str = "trap 'echo hung up > /tmp/signal; exit' HUP PIPE; echo on; \
     while [ ! -e /tmp/gone ]; do sleep 0.05; done; yes | head -c 300000; echo $? > /tmp/done; sleep 4441";
