@@ -338,7 +338,10 @@ fn format_mount(
             text = format!("tmpfs:{target}");
         }
         for (key, value) in inner.iter().filter(|(key, _)| !matches!(key.as_str(), "name" | "source")) {
-            let value = format_value(value);
+            let value = match value.as_u64() {
+                Some(mode) if key == "mode" => format!("{mode:04o}"),
+                _ => format_value(value),
+            };
             // `create_host_path` only reflects whether the file uses the short or the long syntax, so it is
             // not shown.
             if !matches!(value.as_str(), "" | "false") && key != "create_host_path" {

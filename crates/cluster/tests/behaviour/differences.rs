@@ -53,6 +53,17 @@ fn changes_are_formatted_as_in_compose_files() {
     type Change<'a> = Box<dyn FnOnce(&mut ServiceSpec) + 'a>;
     let cases: Vec<(Change<'_>, &[&str])> = vec![
         (Box::new(|_| {}), &[]),
+        (
+            Box::new(|to| {
+                let kind = MountKind::Tmpfs { size: None, mode: Some(0o1777), options: Vec::new() };
+                to.template.container.mounts.push(Mount {
+                    kind,
+                    target: "/tmp".to_owned(),
+                    read_only: false,
+                });
+            }),
+            &["volumes: tmpfs:/tmp mode=1777 added"],
+        ),
         (Box::new(|to| to.template.container.ports[1].published = Some(18403)), &["ports: 18402 -> 18403"]),
         (Box::new(|to| to.template.container.ports.truncate(1)), &["ports: 18402:81 removed"]),
         (
