@@ -44,7 +44,7 @@ impl ReadBatches {
                 let confirmation = read_index();
                 let replies = tokio::spawn(async move {
                     let result = tokio::time::timeout(timeout, confirmation).await;
-                    let result = result.unwrap_or(Err(ReadError::Overloaded));
+                    let result = result.unwrap_or(Err(ReadError::Stalled));
                     for reply in batch {
                         let _ = reply.send(result.clone());
                     }
@@ -78,7 +78,7 @@ mod tests {
     async fn a_read_fails_if_the_replica_is_blocked() {
         let batches = ReadBatches::start(Duration::from_millis(1), std::future::pending);
         let result = tokio::time::timeout(Duration::from_secs(60), batches.read_index()).await;
-        assert_eq!(result, Ok(Err(ReadError::Overloaded)));
+        assert_eq!(result, Ok(Err(ReadError::Stalled)));
     }
 
     #[tokio::test]

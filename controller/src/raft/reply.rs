@@ -80,6 +80,11 @@ pub enum ReadError {
     /// Too many reads are pending.
     #[error("overloaded: too many reads are waiting; try again later")]
     Overloaded,
+    /// The replica's thread did not answer.
+    #[error(
+        "this controller does not process its log; check its disk and its load, or try another controller"
+    )]
+    Stalled,
     /// The replica has stopped.
     #[error("this controller is stopping; try another controller")]
     Stopped,
