@@ -56,7 +56,7 @@ impl Sysctl {
         if self.name == IPV6_FORWARDING && !self.is_set() {
             keep_router_advertisements()?;
         }
-        set_sysctl(&self.name, self.value)
+        if has_sysctl(&self.name, self.value) { Ok(()) } else { write_sysctl(&self.name, self.value) }
     }
 }
 
@@ -64,11 +64,6 @@ impl fmt::Display for Sysctl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "net.{}", self.name.replace('/', "."))
     }
-}
-
-/// Sets a kernel parameter below `net` unless it already has this value.
-fn set_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
-    if has_sysctl(name, value) { Ok(()) } else { write_sysctl(name, value) }
 }
 
 /// Sets a kernel parameter of a new link. Reading it first would double the cost, which grows with the number

@@ -66,7 +66,7 @@ pub(super) async fn plan_stack(
     // The next runs of jobs need the present time. The state only has the time of its last change.
     let now = call.proposer.now();
     let rights = call.rights().clone();
-    let planned = tokio::task::spawn_blocking(move || {
+    let planned = crate::leader::offload::run_preview(move || {
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_image_notes);
@@ -76,7 +76,7 @@ pub(super) async fn plan_stack(
         project.add_to_plan(&state, &mut response);
         Ok(response)
     });
-    planned.await.map_err(|error| Status::internal(format!("the plan failed: {error}")))?
+    planned.await.ok_or_else(|| Status::internal("the plan failed; see the log of the leading controller"))?
 }
 
 /// Returns the error for a stack that cannot be applied. If an external volume is missing, the error also
