@@ -2,7 +2,7 @@
 
 use crate::{Controllers, Error, Result, contexts::Contexts};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::{sync::Arc, time::UNIX_EPOCH};
 use tonic::{Request, Response, Status};
 use wharf_identity::{Credentials, CredentialsCell};
 use wharf_proto::display::format_error;
@@ -22,8 +22,14 @@ pub fn create_api(transport: Transport) -> Api {
 }
 
 /// Returns a new request id, for one write and all its retries.
+///
+/// It starts with the time, followed by 74 random bits. Controllers keep their responses in a tree that is
+/// sorted by id, and copy each page that they change. Concurrent writes thus share their pages.
 pub fn request_id() -> Bytes {
-    Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes())
+    let milliseconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let mut id = uuid::Uuid::new_v4().into_bytes();
+    id[..6].copy_from_slice(&milliseconds.to_be_bytes()[10..]);
+    Bytes::copy_from_slice(&id)
 }
 
 /// Client of one cluster. Its clones share the connection.
@@ -130,5 +136,19 @@ impl Client {
         if let Connection::Dialed(controllers) = &self.0 {
             controllers.deprioritize_current().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_differ_and_start_with_the_time() {
+        let read_clock = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+        let start = read_clock();
+        let ids = [request_id(), request_id()].map(|id| u128::from_be_bytes(id[..].try_into().unwrap()));
+        assert!(ids.iter().all(|id| (start..=read_clock()).contains(&(id >> 80))), "{ids:x?}");
+        assert_ne!(ids[0] << 48, ids[1] << 48);
     }
 }

@@ -4,6 +4,7 @@
 use crate::etcd::v3::{PutRequest, RangeRequest, kv_client::KvClient};
 use bytes::Bytes;
 use tonic::{Status, transport::Channel};
+use wharf_client::request_id;
 use wharf_proto::v1::{GetRequest, Kind, SetNodeLabelsRequest, control_api_client::ControlApiClient};
 
 /// Size of a written value in bytes, as in etcd's own benchmarks.
@@ -72,11 +73,6 @@ pub fn label_request(node: &str, value: String) -> SetNodeLabelsRequest {
         set: [("bench".to_owned(), value)].into(),
         remove: Vec::new(),
     }
-}
-
-/// Returns a new request id.
-pub fn request_id() -> Bytes {
-    Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes())
 }
 
 /// Returns the name of a client's node.

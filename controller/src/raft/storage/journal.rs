@@ -33,7 +33,7 @@ const FIRST_RECORD_OFFSET: u64 = 4 << 10;
 const MAGIC: &[u8; 8] = b"wharflog";
 /// Largest record in bytes. Writing a larger record to the journal and later to the database would cost more
 /// than the journal saves.
-const MAX_RECORD_BYTES: usize = 16 << 10;
+const MAX_RECORD_BYTES: usize = 64 << 10;
 /// Size of a record's header: checksum, payload length, epoch and sequence number.
 const HEADER_BYTES: usize = 4 + 4 + 8 + 8;
 /// Alignment of records in bytes.

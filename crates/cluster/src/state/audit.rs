@@ -81,10 +81,12 @@ impl AuditLog {
         }
         let mut reduction = Reduction { kept: self.records.iter().collect(), bytes: self.bytes };
         // Failures first, because anybody can cause them.
-        reduction.drop_oldest(|entry| {
-            let Some(caller) = sizes.get_mut(entry.user.as_str()) else { return false };
-            !entry.result.is_success() && take_excess(&mut caller.failures, FAILURE_SHARE, entry)
-        });
+        if sizes.values().any(|caller| caller.failures > FAILURE_SHARE) {
+            reduction.drop_oldest(|entry| {
+                let Some(caller) = sizes.get_mut(entry.user.as_str()) else { return false };
+                !entry.result.is_success() && take_excess(&mut caller.failures, FAILURE_SHARE, entry)
+            });
+        }
         reduction.drop_oldest(|entry| {
             let Some(caller) = sizes.get_mut(entry.user.as_str()) else { return false };
             entry.result.is_success() && take_excess(&mut caller.successes, SUCCESS_SHARE, entry)

@@ -40,20 +40,21 @@ pub struct Record {
 /// Latest records, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct History {
-    records: Vector<Record>,
+    /// Each new version of the state copies the chunks at both ends, which is cheaper with pointers.
+    records: Vector<Arc<Record>>,
     /// Sequence number of the next record.
     next: u64,
 }
 
 impl History {
-    pub(super) fn records(&self) -> &Vector<Record> {
+    pub(super) fn records(&self) -> &Vector<Arc<Record>> {
         &self.records
     }
 
     /// Restores a record from a snapshot. Older records must be restored first.
     pub(super) fn restore(&mut self, record: Record) {
         self.next = record.sequence + 1;
-        self.records.push_back(record);
+        self.records.push_back(Arc::new(record));
     }
 
     /// Adds a record.
@@ -64,7 +65,7 @@ impl History {
     /// Adds a record that replaces an earlier one with the same content, if there is one, and counts the
     /// repetitions.
     pub(super) fn push_repeatable(&mut self, at: Timestamp, content: Content) {
-        let has_same_content = |record: &Record| {
+        let has_same_content = |record: &Arc<Record>| {
             *record.name == *content.name
                 && *record.action == *content.action
                 && *record.message == *content.message
@@ -87,13 +88,13 @@ impl History {
             at,
             kind: kind.into(),
             name: name.into(),
-            action: action.into(),
-            message: message.into(),
+            action,
+            message,
             repeated,
             stack,
         };
         self.next += 1;
-        self.records.push_back(record);
+        self.records.push_back(Arc::new(record));
         if self.records.len() > MAX_RECORDS {
             self.records.pop_front();
         }
@@ -104,16 +105,14 @@ impl History {
 pub(crate) struct Content {
     kind: &'static str,
     pub(super) name: String,
-    action: String,
-    message: String,
+    action: Arc<str>,
+    message: Arc<str>,
     pub(super) stack: Option<Arc<str>>,
 }
 
 impl Content {
     pub(super) fn new(kind: &'static str, name: impl Display, action: &str, message: &str) -> Self {
         let name = name.to_string();
-        let action = action.to_owned();
-        let message = message.to_owned();
-        Content { kind, name, action, message, stack: None }
+        Content { kind, name, action: action.into(), message: message.into(), stack: None }
     }
 }

@@ -261,7 +261,7 @@ impl State {
 
     /// Returns the latest history records, oldest first.
     #[must_use]
-    pub fn history(&self) -> &Vector<Record> {
+    pub fn history(&self) -> &Vector<Arc<Record>> {
         self.history.records()
     }
 

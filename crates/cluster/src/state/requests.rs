@@ -103,10 +103,12 @@ impl StoredResponses {
         self.restore(request, now, outcome);
         let always_kept = if level >= Level::MINIMUM_KEPT_RESPONSES { ALWAYS_KEPT_RESPONSES } else { 0 };
         while let Some(oldest) = self.order.front() {
-            let is_old =
-                self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME);
-            let expired = is_old && self.order.len() > always_kept;
-            if self.order.len() <= MAX_RESPONSES && !expired {
+            let is_old = || {
+                self.responses.get(oldest).is_none_or(|(at, _)| now.duration_since(*at) > RESPONSE_LIFETIME)
+            };
+            let count = self.order.len();
+            let is_expired = count > MAX_RESPONSES || (count > always_kept && is_old());
+            if !is_expired {
                 break;
             }
             self.responses.remove(oldest);

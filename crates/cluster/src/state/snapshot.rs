@@ -283,7 +283,7 @@ impl State {
             .chain(console_sessions.values().cloned().map(SnapshotItem::ConsoleSession))
             .chain(holders.values().flat_map(OrdMap::values).cloned().map(SnapshotItem::Holder))
             .chain(proxy.list().map(SnapshotItem::Proxy))
-            .chain(history.records().iter().cloned().map(SnapshotItem::Record))
+            .chain(history.records().iter().map(|record| SnapshotItem::Record(Record::clone(record))))
             .chain(responses.iter().map(|(id, at, outcome)| SnapshotItem::Response(id, at, outcome.clone())))
     }
 

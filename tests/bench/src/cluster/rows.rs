@@ -16,9 +16,7 @@ use super::{
     node::Incident,
     nodes::{FIRST_ADDRESS, start_nodes},
 };
-use crate::{
-    connection::request_id, controllers::retry_until_ok, node::kib, report::Spread, usage::cpu_time,
-};
+use crate::{controllers::retry_until_ok, node::kib, report::Spread, usage::cpu_time};
 
 /// Number of times that each read is made.
 const READS: usize = 3;
@@ -194,7 +192,7 @@ impl Bench<'_> {
             let removals = (0..count).map(|number| {
                 let service = format!("short{round}/s{number}");
                 let request = RemoveServiceRequest {
-                    request_id: request_id(),
+                    request_id: wharf_client::request_id(),
                     service,
                     ..RemoveServiceRequest::default()
                 };
