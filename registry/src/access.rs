@@ -53,7 +53,7 @@ pub(crate) enum LoginError {
     #[error("{0}")]
     Rejected(Cow<'static, str>),
     /// The controllers have not said who the sender is.
-    #[error("cannot ask the cluster's controllers about this user: {0}")]
+    #[error("cannot ask the cluster's controllers about this client: {0}")]
     Unavailable(String),
     /// The accounts cannot be read.
     #[error(transparent)]
@@ -176,6 +176,12 @@ impl Access {
             Err(LoginError::Rejected(_)) if self.anonymous != AnonymousAccess::None => {
                 Ok(Sender::Anonymous { has_token: false })
             }
+            // A new machine needs no controllers for images that everyone may pull.
+            Err(LoginError::Unavailable(_))
+                if self.anonymous != AnonymousAccess::None && certificate.identity.role != Role::User =>
+            {
+                Ok(Sender::Anonymous { has_token: false })
+            }
             sender => sender,
         }
     }
@@ -195,7 +201,7 @@ impl Access {
         let pushes = self
             .members
             .find(identity.role, &identity.id, find_change(needed))
-            .await
+            .await?
             .ok_or(reject(reason))?;
         Ok(Sender::Member { identity: Arc::new(identity.clone()), pushes })
     }
@@ -213,7 +219,7 @@ impl Access {
         // The holder of an admin's certificate has no account to ask about. It has all rights, unless the
         // certificate was revoked.
         let rights = if user.has_admin_certificate {
-            self.members.find(Role::Admin, &user.id, /* wanted */ None).await.ok_or(reject(REVOKED))?;
+            self.members.find(Role::Admin, &user.id, /* wanted */ None).await?.ok_or(reject(REVOKED))?;
             Arc::new(RegistryRights { name: user.id.clone(), is_admin: true, ..RegistryRights::default() })
         } else {
             self.users

@@ -19,6 +19,7 @@ use wharf_identity::{Dialer, Role};
 use wharf_image::{Digest, ImageName, build_shared_name, build_shared_name_from_id, is_shared_repository};
 use wharf_proto::v1::{self, StoreAccess};
 
+use super::LoginError;
 use super::rules::Action;
 use crate::cluster::{ControllerError, fetch_members};
 
@@ -28,6 +29,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time for a response.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which an unknown machine waits for the controllers. It covers an election and the next update.
+const UNKNOWN_MEMBER_WAIT: Duration = Duration::from_secs(5);
 /// Time for which a node keeps its push rights after the last response of a controller.
 const PUSH_LIFETIME: Duration = Duration::from_secs(15);
 /// Dummy host for building or parsing an image name of which only the repository is needed.
@@ -198,13 +201,14 @@ impl Members {
     /// Returns the push rights of the member with this identity, or `None` if it was removed from the
     /// cluster. `wanted` is the change of a repository that it requests, if any.
     ///
-    /// If the cached answer would lead to a refusal, the controllers are asked again first.
+    /// If the cached answer would lead to a refusal, the controllers are asked again first. Only their
+    /// response tells a removed machine from a new machine, so without it, the result is an error.
     pub(super) async fn find(
         &self,
         role: Role,
         id: &str,
         wanted: Option<(Action, &str)>,
-    ) -> Option<Arc<PushRights>> {
+    ) -> Result<Option<Arc<PushRights>>, LoginError> {
         let requested = Instant::now();
         // A newer response can only add a node's rights to push and to delete tags. For everything else, the
         // cached rights are as good as new ones.
@@ -221,25 +225,38 @@ impl Members {
                 && let Some(rights) = known.find(role, id)
                 && is_sufficient(&rights)
             {
-                return Some(rights);
+                return Ok(Some(rights));
             }
         }
         // The machine may have joined, or the leader may have requested the push, since the last update.
-        self.update(requested).await;
-        self.known.read().find(role, id)
+        loop {
+            let is_current = self.update(requested).await;
+            let rights = self.known.read().find(role, id);
+            // Other roles are refused only after a revocation.
+            if is_current || rights.is_some() || !matches!(role, Role::Agent | Role::Controller) {
+                return Ok(rights);
+            }
+            if requested.elapsed() >= UNKNOWN_MEMBER_WAIT {
+                return Err(LoginError::Unavailable(
+                    "no leader responds; check `wharf status`, and try again".to_owned(),
+                ));
+            }
+            sleep(MIN_UPDATE_INTERVAL).await;
+        }
     }
 
-    /// Requests the members from the controllers. Does nothing if another request has started at or after
-    /// `needed_since`, or if the last request has failed recently.
-    async fn update(&self, needed_since: Instant) {
-        let Some(dialer) = &self.dialer else { return };
+    /// Requests the members from the controllers. Does nothing if a successful request has started since
+    /// `needed_since`, or if the last request has failed recently. Returns whether the members are current.
+    async fn update(&self, needed_since: Instant) -> bool {
+        let Some(dialer) = &self.dialer else { return false };
         let mut attempts = self.attempts.lock().await;
-        let is_up_to_date = attempts.last.is_some_and(|last| last >= needed_since);
+        let is_up_to_date =
+            attempts.retry_at.is_none() && attempts.last.is_some_and(|last| last >= needed_since);
         // Without the pause after a failure, each waiting client would add another timeout for those behind
         // it.
         let is_backing_off = attempts.retry_at.is_some_and(|at| Instant::now() < at);
         if is_up_to_date || is_backing_off {
-            return;
+            return is_up_to_date;
         }
         if let Some(last) = attempts.last {
             sleep_until(last + MIN_UPDATE_INTERVAL).await;
@@ -274,6 +291,7 @@ impl Members {
                 }
             }
         }
+        retry_at.is_none()
     }
 
     fn replace(&self, new: Membership) {

@@ -189,7 +189,13 @@ async fn the_controllers_decide_who_is_a_member_and_what_nodes_push() {
     *current.lock() = None;
     assert_eq!(pull(&second, &registry).await, StatusCode::OK);
     assert_eq!(push(&second, &registry.url).await.status(), StatusCode::UNAUTHORIZED);
-    assert_eq!(pull(&first, &registry).await, StatusCode::UNAUTHORIZED);
+    // An unknown node may have just joined. It is not called removed, and it outlasts an election.
+    let third = client(Role::Agent, "n3");
+    assert_eq!(pull(&third, &registry).await, StatusCode::SERVICE_UNAVAILABLE);
+    *current.lock() = members(&[node("n2", &[]), node("n3", &[])]);
+    assert_eq!(pull(&third, &registry).await, StatusCode::OK);
+
+    *current.lock() = None;
     let dir = registry.stop().await;
     let registry = Registry::start_with(dir, settings).await;
     assert_eq!(pull(&second, &registry).await, StatusCode::OK);
