@@ -27,6 +27,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time for a response by UDP. On a busy machine, the name server can wait a second for a processor.
 const UDP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which a second query tells a lost answer from an outage.
+const UDP_REPEAT_DELAY: Duration = Duration::from_secs(1);
+/// Error of a query without an answer, if the second query got an answer.
+const LOST_ANSWER: &str = "only its repetition was answered";
 /// Fixed port from which the client of the first node sends its requests by UDP.
 const UDP_CLIENT_PORT: u16 = 45_000;
 
@@ -199,12 +203,28 @@ async fn resolve_name(socket: &UdpSocket, address: &str, number: u64) -> io::Res
     query.extend_from_slice(b"\x04shop\x04test\x00\x00\x01\x00\x01");
     socket.send_to(&query, (address, 5353)).await?;
     let mut response = [0; 512];
-    let receive = async {
-        // Responses to earlier queries may arrive late.
-        while socket.recv_from(&mut response).await?.0 < 12 || response[..2] != id[..] {}
-        Ok::<_, io::Error>(())
+    // Another id tells the two answers apart.
+    query[0] ^= 0x80;
+    let repeat = async {
+        sleep(UDP_REPEAT_DELAY).await;
+        socket.send_to(&query, (address, 5353)).await?;
+        sleep(UDP_TIMEOUT.saturating_sub(UDP_REPEAT_DELAY)).await;
+        Err(io::ErrorKind::TimedOut.into())
     };
-    timeout(UDP_TIMEOUT, receive).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let receive = async {
+        // Responses to earlier queries may arrive late. A server answers in the order of the queries.
+        while socket.recv_from(&mut response).await?.0 < 12 || response[..2] != id[..] {
+            if response[..2] == query[..2] {
+                return Err(io::Error::other(LOST_ANSWER));
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        result = receive => result?,
+        result = repeat => return result,
+    }
     // The last four bits of the flags are the result, and the next number is the count of the answers.
     if response[3] & 15 == 0 && response[7] == 1 { Ok(()) } else { Err(io::Error::other("wrong answer")) }
 }

@@ -1,6 +1,6 @@
 //! Finds the reason of each failed request, and prints the figures of each scenario.
 
-use super::{Kind, Request};
+use super::{Kind, LOST_ANSWER, Request};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -36,10 +36,12 @@ impl Outage {
         Outage { reason, from, until, kinds: Kind::ALL.to_vec(), node: None, fails_at_once: false }
     }
 
-    /// Narrows the outage to the first request that it explains. Returns `None` if no such request has failed.
+    /// Narrows the outage to the first lost answer that it explains. Returns `None` if there is none.
     #[must_use]
-    pub fn limit_to_first_failure(self, requests: &[Request]) -> Option<Self> {
-        let first = requests.iter().find(|request| request.error.is_some() && self.explains(request))?;
+    pub fn limit_to_first_lost_answer(self, requests: &[Request]) -> Option<Self> {
+        let first = requests
+            .iter()
+            .find(|request| request.error.as_deref() == Some(LOST_ANSWER) && self.explains(request))?;
         Some(Outage { from: first.start, until: first.start, ..self })
     }
 
@@ -155,15 +157,15 @@ mod tests {
 
     #[test]
     fn a_limited_outage_explains_a_single_failure() {
-        let error = Some("timed out".to_owned());
+        let error = Some(LOST_ANSWER.to_owned());
         let lost = Request { kind: Kind::Name, node: 0, start: 2_000, duration: 1_000, order: 0, error };
         let requests = [
-            Request { start: 0, error: None, ..lost.clone() },
+            Request { start: 0, error: Some("timed out".to_owned()), ..lost.clone() },
             lost.clone(),
             Request { start: 3_100, ..lost },
         ];
         let outage =
-            Outage::new("the task was replaced", 0, 9_000).limit_to_first_failure(&requests).unwrap();
+            Outage::new("the task was replaced", 0, 9_000).limit_to_first_lost_answer(&requests).unwrap();
         assert_eq!(requests.map(|request| outage.explains(&request)), [false, true, false]);
     }
 

@@ -382,7 +382,7 @@ fn find_moved_queries(events: &[EventView], requests: &[Request]) -> Vec<Outage>
             ..Outage::new("unanswered when its task was withdrawn", stop.at - DRAIN, stop.at)
         })
     });
-    moves.filter_map(|outage| outage.limit_to_first_failure(requests)).collect()
+    moves.filter_map(|outage| outage.limit_to_first_lost_answer(requests)).collect()
 }
 
 /// Lists failed requests, and the cluster's events at these times.
