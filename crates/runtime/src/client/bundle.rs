@@ -103,15 +103,19 @@ pub(crate) fn adapt_spec(spec: &mut Spec, host: &HostFacts) -> Result<ShimSettin
             process.set_capabilities(None);
         }
     }
-    if let Some(process) = spec.process_mut() {
+    // These hooks run programs of the image before the executor.
+    let start_hooks = spec.hooks().as_ref().and_then(|hooks| hooks.start_container().as_ref());
+    if start_hooks.is_none_or(Vec::is_empty)
+        && let Some(process) = spec.process_mut()
+    {
         allow_owning_terminal(process);
     }
     spec.set_linux(Some(linux));
     Ok(settings)
 }
 
-/// Lends CAP_CHOWN to a process that has a terminal and is not root's. The shim's executor uses the capability
-/// and drops it, before any program of the image runs.
+/// Lends CAP_CHOWN to a process that has a terminal and is not root's. The shim's executor uses the
+/// capability and drops it, before any program of the image runs.
 pub(super) fn allow_owning_terminal(process: &mut Process) {
     if process.terminal() == Some(true)
         && process.user().uid() != 0
