@@ -228,7 +228,7 @@ impl Proposer {
 /// When the id is not 16 bytes long.
 pub fn parse_request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     let bytes: [u8; 16] = bytes.try_into().map_err(|_| {
-        Status::invalid_argument("request_id: must be 16 random bytes, the same for every retry of a request")
+        Status::invalid_argument("request_id: must be 16 unique bytes, the same for every retry of a request")
     })?;
     Ok(RequestId(u128::from_be_bytes(bytes)))
 }

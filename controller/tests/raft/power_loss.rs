@@ -205,7 +205,7 @@ impl LogTest {
         // The next leader replaces the last entries.
         self.persist(&[(4, 10, create_entries(15..=16, 4, 300))])?;
         self.persist(&[(5, 10, vec![])])?;
-        self.persist(&[(5, 12, create_entries(17..=30, 5, 1500))])?;
+        self.persist(&[(5, 12, create_entries(17..=30, 5, 5_000))])?;
         self.snapshot(position(12, 1), position(10, 1), 10_000)?;
         self.persist(&[(5, 30, create_entries(31..=33, 5, 30_000))])?;
         // This snapshot is aborted before a batch refers to it.

@@ -76,7 +76,7 @@ pub(super) async fn plan_stack(
         project.add_to_plan(&state, &mut response);
         Ok(response)
     });
-    planned.await.ok_or_else(|| Status::internal("the plan failed; see the log of the leading controller"))?
+    planned.await.ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?
 }
 
 /// Returns the error for a stack that cannot be applied. If an external volume is missing, the error also

@@ -62,7 +62,7 @@ const NOUNS: &[&str] = &[
 ];
 
 /// Returns a name such as `brave_otter`, or `brave_otter2` if that is taken. The words are derived from the
-/// random request id, so that a retry gets the same name.
+/// request id, so that a retry gets the same name.
 pub(super) fn generate(request: RequestId, is_taken: impl Fn(&str) -> bool) -> String {
     let choose = |words: &'static [&'static str], seed: u128| {
         let index = usize::try_from(seed % words.len() as u128).unwrap_or_default();
