@@ -189,6 +189,7 @@ async fn the_controllers_decide_who_is_a_member_and_what_nodes_push() {
     *current.lock() = None;
     assert_eq!(pull(&second, &registry).await, StatusCode::OK);
     assert_eq!(push(&second, &registry.url).await.status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(pull(&first, &registry).await, StatusCode::SERVICE_UNAVAILABLE);
     // An unknown node may have just joined. It is not called removed, and it outlasts an election.
     let third = client(Role::Agent, "n3");
     assert_eq!(pull(&third, &registry).await, StatusCode::SERVICE_UNAVAILABLE);
