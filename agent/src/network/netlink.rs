@@ -145,8 +145,18 @@ impl Netlink {
 
     /// Opens a netlink connection to another namespace.
     fn open_in(namespace: &Path) -> Result<Self, NetworkError> {
+        Self::configure_and_open_in(namespace, || Ok(()))
+    }
+
+    /// Runs `configure` in another namespace, and opens a connection there. Both share a thread, which costs
+    /// more than either.
+    fn configure_and_open_in(
+        namespace: &Path,
+        configure: impl FnOnce() -> Result<(), NetworkError> + Send,
+    ) -> Result<Self, NetworkError> {
         let runtime = tokio::runtime::Handle::current();
         netns::run_in_namespace(namespace, move || {
+            configure().map_err(std::io::Error::other)?;
             let _entered = runtime.enter();
             Netlink::open()
         })

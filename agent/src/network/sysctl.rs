@@ -47,16 +47,19 @@ impl Sysctl {
     }
 
     pub(super) fn is_set(&self) -> bool {
-        has_sysctl(&self.name, self.value)
+        has_value(&Path::new(DIRECTORY).join(&self.name), self.value)
     }
 
     /// Sets the parameter. Before it turns on IPv6 forwarding, it makes sure that the machine keeps its own
     /// IPv6 routes.
     pub(super) fn set(&self) -> Result<(), NetworkError> {
-        if self.name == IPV6_FORWARDING && !self.is_set() {
+        if self.is_set() {
+            return Ok(());
+        }
+        if self.name == IPV6_FORWARDING {
             keep_router_advertisements()?;
         }
-        if has_sysctl(&self.name, self.value) { Ok(()) } else { write_sysctl(&self.name, self.value) }
+        write_sysctl(&self.name, self.value)
     }
 }
 
@@ -71,11 +74,6 @@ impl fmt::Display for Sysctl {
 pub(super) fn write_sysctl(name: &str, value: &str) -> Result<(), NetworkError> {
     let path = Path::new(DIRECTORY).join(name);
     std::fs::write(&path, value).map_err(NetworkError::io("write to", &path))
-}
-
-/// Returns whether a kernel parameter below `net` has this value.
-fn has_sysctl(name: &str, value: &str) -> bool {
-    has_value(&Path::new(DIRECTORY).join(name), value)
 }
 
 fn has_value(path: &Path, value: &str) -> bool {

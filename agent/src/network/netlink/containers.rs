@@ -80,17 +80,30 @@ impl Netlink {
             created = self.handle.link().add(message).execute().await;
         }
         created.map_err(failed(format!("create link {}", link.name)))?;
-        let container = Self::open_in(link.namespace)?;
+        // Without IPv6, the kernel generates no addresses when the container's end is set up, and sends no
+        // packets to check and announce them. `update_container` turns it on for a later network with IPv6.
+        let ipv6 = if needs_ipv6(routes) { Some(true) } else { supports_ipv6().then_some(false) };
+        let container = Self::set_parameters_and_open(link, ipv6)?;
         container.enable_link(LOOPBACK_INDEX, "lo").await?;
         let interface = container.link_index(CONTAINER_INTERFACE).await?;
-        // This comes before the container's end is set up, which is when the kernel would generate IPv6
-        // addresses.
-        if !routes.iter().any(|route| route.source.is_ipv6()) {
-            disable_ipv6_on_both_ends(link)?;
-        }
         // The kernel sets an end up only after the other end exists.
         container.enable_link(interface, CONTAINER_INTERFACE).await?;
         self.add_container_routes(link, &container, interface, routes).await
+    }
+
+    /// Sets the kernel parameters of both ends of a link, and opens a connection to the container's
+    /// namespace. `ipv6` turns IPv6 on or off; `None` leaves it.
+    fn set_parameters_and_open(link: &ContainerLink<'_>, ipv6: Option<bool>) -> Result<Self, NetworkError> {
+        let set_ipv6 = |name| match ipv6 {
+            Some(true) => enable_ipv6(name),
+            Some(false) => disable_ipv6(name),
+            None => Ok(()),
+        };
+        set_ipv6(link.name)?;
+        Self::configure_and_open_in(link.namespace, || {
+            set_ipv6(CONTAINER_INTERFACE)?;
+            write_sysctl(ROUTE_LOCALNET, "1")
+        })
     }
 
     /// Adds a container's addresses, and the routes on both ends of its link. `interface` is the index of the
@@ -103,20 +116,10 @@ impl Netlink {
         routes: &[SourceRoute],
     ) -> Result<(), NetworkError> {
         let node_end = self.link_index(link.name).await?;
-        let has_ipv6 = routes.iter().any(|route| route.source.is_ipv6());
-        if has_ipv6 {
-            enable_ipv6(link.name)?;
-        }
-        netns::run_in_namespace(link.namespace, || {
-            if has_ipv6 {
-                enable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)?;
-            }
-            write_sysctl(ROUTE_LOCALNET, "1").map_err(std::io::Error::other)
-        })?;
         // Each IPv4 address of the cluster has an IPv6 address that is derived from it. The container gets a
         // route and a permanent neighbour entry for the gateway's IPv4 address and, if it uses IPv6, for the
         // derived address. With permanent entries, no ARP request is needed, and no reply can be forged.
-        for gateway in dual_stack_addresses(link.gateway, has_ipv6) {
+        for gateway in dual_stack_addresses(link.gateway, needs_ipv6(routes)) {
             let mac_address = derive_mac_address(link.gateway);
             container.add_entry(Entry::Neighbour { link: interface, address: gateway, mac_address }).await?;
             let route = link_route(Cidr::host(gateway), interface);
@@ -205,11 +208,11 @@ impl Netlink {
         routes: &[SourceRoute],
         removed: &[IpAddr],
     ) -> Result<(), NetworkError> {
-        let container = Self::open_in(link.namespace)?;
-        let interface = container.link_index(CONTAINER_INTERFACE).await?;
         // The MTU depends on the container's networks: the tunnels between nodes need space for their
         // headers.
         self.set_container_mtu(link.name, link.namespace, link.mtu).await?;
+        let container = Self::set_parameters_and_open(link, needs_ipv6(routes).then_some(true))?;
+        let interface = container.link_index(CONTAINER_INTERFACE).await?;
         self.add_container_routes(link, &container, interface, routes).await?;
         for address in removed {
             container.remove_address(interface, *address).await?;
@@ -230,17 +233,8 @@ fn build_dns_route(gateway: Ipv4Addr, interface: u32, source: IpAddr) -> RouteMe
     route
 }
 
-/// Turns IPv6 off on a new link, so that the kernel does not generate IPv6 addresses for it, and sends no
-/// packets to check and announce them. If the container later joins a network with IPv6,
-/// `add_container_routes` turns IPv6 on again.
-fn disable_ipv6_on_both_ends(link: &ContainerLink<'_>) -> Result<(), NetworkError> {
-    if !supports_ipv6() {
-        return Ok(());
-    }
-    disable_ipv6(link.name)?;
-    netns::run_in_namespace(link.namespace, || {
-        disable_ipv6(CONTAINER_INTERFACE).map_err(std::io::Error::other)
-    })
+fn needs_ipv6(routes: &[SourceRoute]) -> bool {
+    routes.iter().any(|route| route.source.is_ipv6())
 }
 
 /// Returns the node's entries for an address of the container behind `link`. The neighbour entry is
