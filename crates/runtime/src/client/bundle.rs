@@ -319,6 +319,21 @@ mod tests {
     }
 
     #[test]
+    fn no_capability_is_lent_for_a_terminal_if_a_hook_runs_in_the_container() {
+        for hooks in [vec![], vec![Hook::default()]] {
+            let mut spec = ContainerSpec::new("c", "/r", vec!["true".to_owned()]);
+            spec.user = crate::spec::User::Ids { uid: 1000, gid: 1000, additional_gids: Vec::new() };
+            (spec.tty, spec.no_new_privileges) = (true, true);
+            let host = HostFacts::for_test(CgroupMode::V2);
+            let mut oci = build_oci_spec(&spec, &host, None).unwrap();
+            oci.hooks_mut().get_or_insert_default().set_start_container(Some(hooks.clone()));
+            adapt_spec(&mut oci, &host).unwrap();
+            let sets = oci.process().as_ref().unwrap().capabilities().as_ref().unwrap();
+            assert_eq!(sets.permitted().as_ref().unwrap().contains(&Capability::Chown), hooks.is_empty());
+        }
+    }
+
+    #[test]
     fn the_shim_mounts_the_cgroups_unless_they_are_writable_or_hidden() {
         let find_memory_mount = |change: fn(&mut ContainerSpec)| {
             let (oci, settings) = adapted(CgroupMode::V1, change);

@@ -2,12 +2,18 @@
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::{ContainerManager, create, io_error};
 use crate::api::RuntimeError;
 use crate::layout::{self, ERROR, SHIM_CONFIG, STARTED, ShimConfig, StartedRecord};
 use crate::spec::is_valid_id;
+
+/// Reads the settings of the shim from a container's directory.
+pub(super) fn read_shim_config(dir: &Path) -> Result<Option<ShimConfig>, RuntimeError> {
+    let path = dir.join(SHIM_CONFIG);
+    layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))
+}
 
 impl ContainerManager {
     /// Returns the container's directory, if the container exists.
@@ -31,9 +37,7 @@ impl ContainerManager {
 
     /// Returns the settings of the container's shim, which also describe the container to the agent.
     pub(super) fn shim_config(&self, id: &str) -> Result<ShimConfig, RuntimeError> {
-        let path = self.dir(id)?.join(SHIM_CONFIG);
-        let config = layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
-        config.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
+        read_shim_config(&self.dir(id)?)?.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))
     }
 
     /// Returns the pid and the start time of the container's first process, or `None` if it has not started.

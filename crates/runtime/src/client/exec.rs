@@ -17,6 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 
 use super::child_processes::kill_descendants;
+use super::container_files::read_shim_config;
 use super::exec_timeout::{ExecTimeout, IntervalResult};
 use super::{ContainerManager, io_error, processes};
 use crate::api::{EXEC_OUTPUT_LIMIT, ExecOutput, ExecSpec, RuntimeError};
@@ -179,13 +180,8 @@ pub(super) fn build_process(
         process.capabilities().as_ref().map(|caps| build_capabilities_for_user(caps, uid))
     };
     process.set_capabilities(capabilities);
-    if terminal.is_some() {
-        let path = dir.join(layout::SHIM_CONFIG);
-        let config: Option<ShimConfig> =
-            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
-        if config.is_some_and(|config| config.runtime.is_none()) {
-            super::bundle::allow_owning_terminal(&mut process);
-        }
+    if terminal.is_some() && read_shim_config(dir)?.is_some_and(|config| config.runtime.is_none()) {
+        super::bundle::allow_owning_terminal(&mut process);
     }
     Ok(process)
 }

@@ -93,6 +93,8 @@ fn select_paths<'a>(
     paths.sort();
     paths.dedup();
     let has_nested_paths = paths.windows(2).any(|pair| pair[1].starts_with(&pair[0]));
+    // With cgroup v1, libcontainer parses the mount table up to each hierarchy, 14 times.
+    paths.sort_by_key(|path| path != Path::new("/sys"));
     if has_nested_paths { None } else { Some(paths) }
 }
 
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn each_path_is_mounted_once_beside_those_of_the_kernel() {
-        let expected = ["/dev", "/proc", "/srv/a", "/srv/a-b", "/sys"].map(PathBuf::from);
+        let expected = ["/sys", "/dev", "/proc", "/srv/a", "/srv/a-b"].map(PathBuf::from);
         assert_eq!(select(&["/srv/a-b", "/srv/a", "/sys/fs/cgroup/new", "/srv/a/"]).unwrap(), expected);
     }
 
