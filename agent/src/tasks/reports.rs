@@ -12,13 +12,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::TaskState;
 use wharf_proto::v1::TaskReport;
 
 use crate::tasks::task::Status;
+
+/// Number of tasks that wait for their start, from which the node collects their statuses. The node's last
+/// starts are reported at once, so a deployment ends no later.
+const MANY_STARTS: usize = 8;
+/// Shortest time between two batches while statuses are collected. Each batch costs a write on all
+/// controllers, a round of the orchestrator, and an update for each watcher and for each node in its network.
+const COLLECTION_TIME: Duration = Duration::from_millis(250);
 
 /// Latest status of each task, and the set of tasks whose status must still be sent. Intermediate states need
 /// not be sent: states only move forward, and a controller accepts a state that skips others.
@@ -45,6 +55,20 @@ struct ReportState {
     held_back: BTreeSet<TaskId>,
     /// Set while there is a session with a controller.
     is_connected: bool,
+    /// Tasks whose current status came from [`Reports::collect`].
+    collected: BTreeSet<TaskId>,
+    /// Time of the session's last batch.
+    last_taken: Option<Instant>,
+}
+
+impl ReportState {
+    /// Returns until when the unsent statuses wait for further statuses, or `None` if they are due.
+    fn find_end_of_collection(&self, now: Instant) -> Option<Instant> {
+        let end = self.last_taken.map(|last| last + COLLECTION_TIME).filter(|end| *end > now)?;
+        let statuses = self.collected.iter().rev().filter_map(|task| self.statuses.get(task));
+        let mut waiting = statuses.filter(|status| status.state < TaskState::Starting);
+        (self.unsent.is_subset(&self.collected) && waiting.nth(MANY_STARTS - 1).is_some()).then_some(end)
+    }
 }
 
 impl Reports {
@@ -69,7 +93,21 @@ impl Reports {
 
     /// Sets a task's status, and marks it to be sent.
     pub fn set(&self, task: TaskId, status: Status) {
+        self.insert(task, status, /* may_wait */ false);
+    }
+
+    /// Sets a status on the way to a task's start. While many tasks are on that way, it waits for theirs.
+    pub(crate) fn collect(&self, task: TaskId, status: Status) {
+        self.insert(task, status, /* may_wait */ true);
+    }
+
+    fn insert(&self, task: TaskId, status: Status, may_wait: bool) {
         let mut state = self.state.lock();
+        if may_wait {
+            state.collected.insert(task);
+        } else {
+            state.collected.remove(&task);
+        }
         state.statuses.insert(task, status);
         state.unsent.insert(task);
         state.sent.remove(&task);
@@ -106,6 +144,7 @@ impl Reports {
     pub fn remove(&self, task: TaskId) {
         let mut state = self.state.lock();
         state.statuses.remove(&task);
+        state.collected.remove(&task);
         state.unsent.remove(&task);
         state.unacknowledged.remove(&task);
         state.sent.remove(&task);
@@ -120,6 +159,7 @@ impl Reports {
         let mut state = self.state.lock();
         state.unsent = state.statuses.keys().copied().collect();
         state.unacknowledged.clear();
+        state.last_taken = None;
         drop(state);
         self.has_unsent.notify_one();
     }
@@ -167,11 +207,18 @@ impl Reports {
         }
     }
 
-    /// Waits until there are statuses to send, and takes up to `limit` of them.
+    /// Waits until statuses are due, and takes up to `limit` of them.
     pub async fn take(&self, limit: usize) -> Vec<TaskReport> {
         loop {
+            let end_of_collection = self.state.lock().find_end_of_collection(Instant::now());
+            if let Some(end) = end_of_collection {
+                // A new status may end the collection early.
+                let _ = timeout_at(end, self.has_unsent.notified()).await;
+                continue;
+            }
             let reports = self.try_take(limit);
             if !reports.is_empty() {
+                self.state.lock().last_taken = Some(Instant::now());
                 return reports;
             }
             self.has_unsent.notified().await;
@@ -198,7 +245,7 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::TaskState;
+    use futures::FutureExt;
 
     #[tokio::test]
     async fn only_the_latest_status_is_sent_and_all_are_sent_again_on_request() {
@@ -214,6 +261,38 @@ mod tests {
         reports.remove(TaskId(2));
         reports.mark_all_unsent();
         assert_eq!(reports.take(10).await.len(), 1);
+    }
+
+    /// Returns the outbox of a node that has reported the tasks 1 to `count` as preparing.
+    async fn create_busy_outbox(count: u64) -> Reports {
+        let reports = Reports::default();
+        (1..=count).for_each(|id| reports.collect(TaskId(id), Status::new(TaskState::Preparing, "")));
+        reports.take(100).await;
+        reports
+    }
+
+    #[tokio::test]
+    async fn starts_are_collected_for_a_limited_time_while_many_tasks_wait() {
+        let start = Instant::now();
+        let reports = create_busy_outbox(20).await;
+        reports.collect(TaskId(1), Status::new(TaskState::Running, ""));
+        assert_eq!(reports.take(100).await.len(), 1);
+        assert!(start.elapsed() >= COLLECTION_TIME);
+    }
+
+    #[tokio::test]
+    async fn an_urgent_status_or_the_last_starts_end_the_collection() {
+        let running = Status::new(TaskState::Running, "");
+        for (tasks, may_wait) in [(20, false), (9, true)] {
+            let reports = create_busy_outbox(tasks).await;
+            // The collection does not end by itself, however slow the machine is.
+            reports.state.lock().last_taken = Some(Instant::now() + Duration::from_secs(3600));
+            reports.collect(TaskId(1), running.clone());
+            let mut batch = pin!(reports.take(100));
+            assert!(batch.as_mut().now_or_never().is_none());
+            reports.insert(TaskId(2), running.clone(), may_wait);
+            assert_eq!(batch.now_or_never().map(|batch| batch.len()), Some(2));
+        }
     }
 
     #[tokio::test]
@@ -245,7 +324,7 @@ mod tests {
         // Without a controller, nobody waits.
         reports.wait_until_stored(TaskId(1)).await;
         reports.set_connected(true);
-        let is_stored = || futures::FutureExt::now_or_never(reports.wait_until_stored(TaskId(1))).is_some();
+        let is_stored = || reports.wait_until_stored(TaskId(1)).now_or_never().is_some();
         assert!(!is_stored());
         assert_eq!(reports.take(10).await.len(), 1);
         assert!(!is_stored());

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_cluster::model::{
     AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
-    NetworkMode, PublishedPort, Resources, RestartPolicy, TaskState,
+    NetworkMode, PublishedPort, Resources, RestartCondition, RestartPolicy, TaskState,
 };
 use wharf_proto::{Invalid, convert, v1};
 
@@ -124,6 +124,13 @@ pub struct PluginVolume {
 }
 
 impl TaskAssignment {
+    /// Returns whether the task's start may be reported together with later starts. That suits servers for
+    /// which no request or move waits. The end of a short job would replace the report with its start time.
+    pub(crate) fn allows_late_start_report(&self) -> bool {
+        let is_server = self.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::Any);
+        is_server && self.desired == DesiredState::Running && !self.is_awaited && self.moving.is_none()
+    }
+
     /// Returns the addresses that the task keeps, by VNI, if it is being moved to this node.
     pub fn arriving_addresses(&self) -> Option<&BTreeMap<u32, Ipv4Addr>> {
         self.moving.as_ref()?.arriving.as_ref()
@@ -137,9 +144,7 @@ impl TaskAssignment {
     /// Returns whether the task's program must never start a second time, as for a run of a job without a
     /// restart policy.
     pub fn starts_once(&self) -> bool {
-        self.restart
-            .as_ref()
-            .is_some_and(|policy| policy.condition == wharf_cluster::model::RestartCondition::None)
+        self.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None)
     }
 }
 

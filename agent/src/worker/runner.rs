@@ -239,6 +239,9 @@ impl Runner {
         // first start.
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
         status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
+        let may_wait = self.observed.state < Some(status.state)
+            && !status.state.is_final()
+            && self.assignment.borrow().task.as_ref().is_some_and(|task| task.allows_late_start_report());
         self.observed.state = Some(status.state);
         // During a restart without controllers, the task keeps its final status until the program runs again.
         if self.is_restarting && status.state < TaskState::Starting {
@@ -257,7 +260,11 @@ impl Runner {
         }
         let is_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected);
         let failure = is_failed.then(|| StartFailure::new(&status.message));
-        self.worker.components.reports.set(self.id, status);
+        if may_wait {
+            self.worker.components.reports.collect(self.id, status);
+        } else {
+            self.worker.components.reports.set(self.id, status);
+        }
         self.worker.task_changed.notify_waiters();
         // The program of a container that could not be created never starts.
         if let Some(failure) = failure {

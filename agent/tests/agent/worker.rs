@@ -1,8 +1,9 @@
 //! Tests of the worker with fakes of the runtime, the images and the network.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use wharf_cluster::model::TaskState;
 use wharf_proto::v1::{
     AssignedTask, BindMount, ContainerSpec, HealthCheck, Hook, Hooks, Mount, Port, RestartPolicy, StringList,
@@ -455,6 +456,37 @@ async fn a_restarted_agent_does_not_repeat_hooks_that_have_ended() {
 /// second.
 fn restarted_task(id: u64) -> AssignedTask {
     AssignedTask { restart: Some(RestartPolicy::default()), ..web_task(id) }
+}
+
+#[tokio::test]
+async fn a_node_with_many_starts_collects_only_the_progress_of_servers() {
+    let node = Node::new().await;
+    node.images.pulls_allowed.send_replace(false);
+    let mut tasks: Vec<AssignedTask> = Vec::new();
+    let mut assign = async |task: AssignedTask, id, state| {
+        tasks.retain(|known| known.id != task.id);
+        tasks.push(task);
+        node.assign(&tasks).await;
+        node.wait_for_state(id, state).await;
+    };
+    for id in 1..=10 {
+        assign(restarted_task(id), id, TaskState::Preparing).await;
+    }
+    let start = Instant::now();
+    node.reports.take(100).await;
+    assign(restarted_task(11), 11, TaskState::Preparing).await;
+    node.reports.take(100).await;
+    assert!(start.elapsed() >= Duration::from_millis(250));
+
+    for (task, id, state) in [
+        (web_task(12), 12, TaskState::Preparing),
+        (AssignedTask { is_awaited: true, ..restarted_task(13) }, 13, TaskState::Preparing),
+        (with_desired_state(&restarted_task(14), "ready"), 14, TaskState::Preparing),
+        (with_desired_state(&restarted_task(1), "shutdown"), 1, TaskState::Shutdown),
+    ] {
+        assign(task, id, state).await;
+        assert!(node.reports.take(100).now_or_never().is_some(), "task {id}");
+    }
 }
 
 #[tokio::test]
