@@ -30,6 +30,7 @@ mod lost;
 mod mount_view;
 mod node_stats;
 mod owned_commands;
+mod process_group;
 mod process_info;
 mod processes;
 mod shim_processes;

@@ -19,6 +19,7 @@ use tokio::process::{Child, Command};
 use super::child_processes::kill_descendants;
 use super::container_files::read_shim_config;
 use super::exec_timeout::{ExecTimeout, IntervalResult};
+use super::process_group::ProcessGroup;
 use super::{ContainerManager, io_error, processes};
 use crate::api::{EXEC_OUTPUT_LIMIT, ExecOutput, ExecSpec, RuntimeError};
 use crate::apparmor;
@@ -52,7 +53,7 @@ pub(crate) async fn exec(
     let files = ExecFiles::write(&dir, command, terminal, &inner.config.host)?;
     let (reader, writer) =
         pipe2(OFlag::O_CLOEXEC).map_err(|e| io_error("cannot create a pipe for", &dir, e.into()))?;
-    let mut child = spawn_exec(inner, &dir, &files, writer)?;
+    let mut group = spawn_exec(inner, &dir, &files, writer)?;
     let mut output = Output { pipe: create_pipe_receiver(reader, &dir)?, bytes: Vec::new() };
     // The timeout is divided into short intervals. `ExecTimeout` counts only those in which the command ran
     // and the agent was not delayed.
@@ -60,7 +61,7 @@ pub(crate) async fn exec(
     let code = loop {
         let interval_start = Instant::now();
         if let Ok(ended) =
-            tokio::time::timeout(exec_timeout.interval(), output.read_until_exit(&mut child)).await
+            tokio::time::timeout(exec_timeout.interval(), output.read_until_exit(&mut group.leader)).await
         {
             break Some(to_exit_code(ended.map_err(|e| io_error("cannot wait for an exec in", &dir, e))?));
         }
@@ -69,12 +70,12 @@ pub(crate) async fn exec(
         match exec_timeout.add_interval(elapsed, is_command_running) {
             IntervalResult::Continue => {}
             IntervalResult::TimedOut => {
-                kill_exec(inner, &config, command, &files, &mut child).await;
+                kill_exec(inner, &config, command, &files, &mut group.leader).await;
                 break None;
             }
             // The agent or the machine was delayed, so it is unknown whether the command is too slow.
             IntervalResult::Overloaded => {
-                kill_exec(inner, &config, command, &files, &mut child).await;
+                kill_exec(inner, &config, command, &files, &mut group.leader).await;
                 return Err(RuntimeError::NodeOverloaded);
             }
         }
@@ -205,13 +206,15 @@ fn spawn_exec(
     dir: &Path,
     files: &ExecFiles,
     output: OwnedFd,
-) -> Result<Child, RuntimeError> {
+) -> Result<ProcessGroup, RuntimeError> {
     let program = &inner.config.shim;
     let mut command = Command::from(inner.shim.create_command());
     command.arg("exec").arg(dir).arg(&files.process).arg(&files.pid);
     let error_output = output.try_clone().map_err(|e| io_error("cannot create a pipe for", dir, e))?;
-    command.stdin(Stdio::null()).stdout(output).stderr(error_output).kill_on_drop(true);
-    command.spawn().map_err(|e| io_error("cannot run", program, e))
+    command.stdin(Stdio::null()).stdout(output).stderr(error_output);
+    // A health check is cancelled when its container stops. A surviving process of the OCI runtime would
+    // create the container's cgroup again after its removal.
+    ProcessGroup::spawn(&mut command).map_err(|e| io_error("cannot run", program, e))
 }
 
 fn create_pipe_receiver(reader: OwnedFd, dir: &Path) -> Result<pipe::Receiver, RuntimeError> {
