@@ -6,9 +6,10 @@
 //! closes its side and waits until the controller has closed the other side, so that no data is lost.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -26,6 +27,9 @@ use crate::{images, interact, logs, usage};
 
 /// Maximum number of streams with bulk data that are open at the same time.
 const MAX_STREAMS: usize = 64;
+/// Longest wait of a log for the end of another stream. The wait must end, because a client that merges long
+/// logs reads none of them to its end before all have begun.
+const MAX_LOG_WAIT: Duration = Duration::from_secs(5);
 /// Number of messages that can wait to be sent in a stream.
 const MAX_QUEUED_MESSAGES: usize = 8;
 /// Number of time series in one message of a usage history. Each series can have 20 kB.
@@ -95,10 +99,10 @@ impl Streams {
     ) {
         // Requests without bulk data do not count towards `MAX_STREAMS`: many clients may wait for the exit
         // of a container, and users must be able to stop a container while many others read logs.
-        let _permit = if is_lightweight(request.as_ref()) {
+        let permit = if is_lightweight(request.as_ref()) {
             None
         } else {
-            let Ok(permit) = self.open_streams.try_acquire() else {
+            let Some(permit) = self.acquire_permit(request.as_ref()).await else {
                 let message = format!("the agent already has {MAX_STREAMS} open streams; try again later");
                 return send_error(message, sender, stream).await;
             };
@@ -209,8 +213,19 @@ impl Streams {
                 return send_error(message.to_owned(), sender, stream).await;
             }
         }
-        drop(sender);
+        drop((sender, permit));
         wait_until_closed(&mut stream).await;
+    }
+
+    /// Returns a permit for a stream with bulk data. Logs that are not followed wait for it, because one
+    /// command requests the logs of all tasks at once, and most of them end in a moment.
+    async fn acquire_permit(&self, request: Option<&What>) -> Option<SemaphorePermit<'_>> {
+        match request {
+            Some(What::Logs(logs)) if logs.options.as_ref().is_none_or(|options| !options.follow) => {
+                tokio::time::timeout(MAX_LOG_WAIT, self.open_streams.acquire()).await.ok()?.ok()
+            }
+            _ => self.open_streams.try_acquire().ok(),
+        }
     }
 
     /// Returns the node's resource usage, with the proxy's counters as JSON. With `only_proxy`, the other

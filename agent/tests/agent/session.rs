@@ -346,6 +346,21 @@ async fn a_stream_ends_when_its_reader_closes_it() {
 }
 
 #[tokio::test]
+async fn a_hundred_short_logs_can_be_requested_at_once() {
+    let (controller, agent, session) = start_web().await;
+    write_log(&agent.node, "1", 0..1);
+    let mut answers = Vec::new();
+    for _ in 0..100 {
+        session.send(open_stream(What::Logs(TaskLogs { task: "1".into(), options: None }))).await;
+        answers.push(controller.next_stream().await);
+    }
+    for answer in &mut answers {
+        answer.inbound.message().await.unwrap();
+        assert_eq!(lines(answer, 1).await, ["shop/web.1 line 0"]);
+    }
+}
+
+#[tokio::test]
 async fn tasks_can_be_controlled_while_many_clients_read_logs() {
     let (controller, agent, session) = start_web().await;
     write_log(&agent.node, "1", 0..1);
