@@ -248,7 +248,7 @@ pub struct Worker {
     // Limits of concurrent work.
     /// Limits the number of tasks that are prepared and started at the same time, because both need
     /// processors and kernel locks.
-    start_permits: Arc<Semaphore>,
+    start_queue: ordering::start_queue::StartQueue,
     /// Limits the number of clean-ups separately, so that they never delay the start of tasks.
     cleanup_permits: Semaphore,
 
@@ -304,7 +304,7 @@ impl Worker {
             ended_logs: EndedLogs::default(),
             released: Mutex::default(),
             task_changed: Notify::new(),
-            start_permits: Arc::new(Semaphore::new(STARTS_PER_CPU * cpus)),
+            start_queue: ordering::start_queue::StartQueue::new(STARTS_PER_CPU * cpus),
             cleanup_permits: Semaphore::new(CLEANUPS_PER_CPU * cpus),
             stop_later: watch::Sender::default(),
             session: watch::Sender::new(SessionStatus::new()),

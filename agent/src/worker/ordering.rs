@@ -1,7 +1,8 @@
 //! Rules that make the tasks of a node wait for each other.
 //!
 //! * `slot`: only one task of a slot writes to volumes at a time
-//! * `permit`: limits the number of tasks that start or are cleaned up at the same time
+//! * `start_queue`: limits the number of tasks that start at the same time
+//! * `permit`: a slow start or clean-up gives its place to other tasks
 //! * `shared_namespaces`: a container waits for the container whose namespaces it joins
 //! * `links`: `docker run --link`
 //! * `shutdown`: the order in which containers stop when the machine shuts down
@@ -11,3 +12,4 @@ pub(super) mod permit;
 pub(super) mod shared_namespaces;
 pub(super) mod shutdown;
 pub(super) mod slot;
+pub(super) mod start_queue;

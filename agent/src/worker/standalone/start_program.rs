@@ -35,9 +35,8 @@ impl Runner {
         if !self.wait_for_restart().await {
             return;
         }
-        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
-        // semaphore is closed, which never happens.
-        let mut permit = self.worker.start_permits.clone().acquire_owned().await.ok();
+        // The permit limits how many tasks start at the same time.
+        let mut permit = self.worker.start_queue.acquire(&task.service).await;
         self.block_during_shutdown(Step::Start).await;
         // The runtime can start slow kernel work in advance.
         self.worker.components.runtime.prepare_create();

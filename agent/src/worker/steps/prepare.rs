@@ -88,9 +88,8 @@ impl Runner {
             return;
         }
 
-        // The permit limits how many tasks start at the same time. `acquire_owned` fails only if the
-        // semaphore is closed, which never happens.
-        self.permit = self.worker.start_permits.clone().acquire_owned().await.ok();
+        // The permit limits how many tasks start at the same time.
+        self.permit = self.worker.start_queue.acquire(&task.service).await;
         // If the task has to stop by now, even a failed pull is not reported.
         if !self.should_run() {
             return;

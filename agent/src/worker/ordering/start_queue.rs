@@ -1,0 +1,48 @@
+//! Limits how many tasks are prepared and started at the same time. Services take turns, so that a woken
+//! service or a replacement does not wait for all replicas of a large deployment.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+pub(in crate::worker) struct StartQueue {
+    permits: Arc<Semaphore>,
+    /// Locks by service. Only the task that holds its service's lock waits for a permit.
+    turns: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+}
+
+impl StartQueue {
+    pub(in crate::worker) fn new(limit: usize) -> Self {
+        StartQueue { permits: Arc::new(Semaphore::new(limit)), turns: parking_lot::Mutex::default() }
+    }
+
+    /// Waits for a permit. The result is never `None`, because the semaphore is never closed.
+    pub(in crate::worker) async fn acquire(&self, service: &str) -> Option<OwnedSemaphorePermit> {
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            turns.entry(service.to_owned()).or_default().clone()
+        };
+        let _turn = turn.lock().await;
+        self.permits.clone().acquire_owned().await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_waits_for_only_one_task_of_each_other_service() {
+        let queue = StartQueue::new(1);
+        let order = parking_lot::Mutex::new(Vec::new());
+        let start = async |service| {
+            let _permit = queue.acquire(service).await;
+            order.lock().push(service);
+            tokio::task::yield_now().await;
+        };
+        futures::future::join_all(["web", "web", "web", "web", "db"].map(&start)).await;
+        assert_eq!(*order.lock(), ["web", "web", "db", "web", "web"]);
+    }
+}
