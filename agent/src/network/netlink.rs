@@ -148,8 +148,8 @@ impl Netlink {
         Self::configure_and_open_in(namespace, || Ok(()))
     }
 
-    /// Runs `configure` in another namespace, and opens a connection there. Both share a thread, which costs
-    /// more than either.
+    /// Runs `configure` in another namespace, and opens a connection there. Both share a thread, because
+    /// starting a thread is costly.
     fn configure_and_open_in(
         namespace: &Path,
         configure: impl FnOnce() -> Result<(), NetworkError> + Send,

@@ -55,7 +55,7 @@ struct ReportState {
     held_back: BTreeSet<TaskId>,
     /// Set while there is a session with a controller.
     is_connected: bool,
-    /// Tasks whose current status came from [`Reports::collect`].
+    /// Tasks whose current status may wait for further statuses.
     collected: BTreeSet<TaskId>,
     /// Time of the session's last batch.
     last_taken: Option<Instant>,
@@ -96,12 +96,8 @@ impl Reports {
         self.insert(task, status, /* may_wait */ false);
     }
 
-    /// Sets a status on the way to a task's start. While many tasks are on that way, it waits for theirs.
-    pub(crate) fn collect(&self, task: TaskId, status: Status) {
-        self.insert(task, status, /* may_wait */ true);
-    }
-
-    fn insert(&self, task: TaskId, status: Status, may_wait: bool) {
+    /// Sets a task's status. With `may_wait`, it is collected with other statuses while many tasks start.
+    pub(crate) fn insert(&self, task: TaskId, status: Status, may_wait: bool) {
         let mut state = self.state.lock();
         if may_wait {
             state.collected.insert(task);
@@ -266,7 +262,7 @@ mod tests {
     /// Returns the outbox of a node that has reported the tasks 1 to `count` as preparing.
     async fn create_busy_outbox(count: u64) -> Reports {
         let reports = Reports::default();
-        (1..=count).for_each(|id| reports.collect(TaskId(id), Status::new(TaskState::Preparing, "")));
+        (1..=count).for_each(|id| reports.insert(TaskId(id), Status::new(TaskState::Preparing, ""), true));
         reports.take(100).await;
         reports
     }
@@ -275,7 +271,7 @@ mod tests {
     async fn starts_are_collected_for_a_limited_time_while_many_tasks_wait() {
         let start = Instant::now();
         let reports = create_busy_outbox(20).await;
-        reports.collect(TaskId(1), Status::new(TaskState::Running, ""));
+        reports.insert(TaskId(1), Status::new(TaskState::Running, ""), true);
         assert_eq!(reports.take(100).await.len(), 1);
         assert!(start.elapsed() >= COLLECTION_TIME);
     }
@@ -287,7 +283,7 @@ mod tests {
             let reports = create_busy_outbox(tasks).await;
             // The collection does not end by itself, however slow the machine is.
             reports.state.lock().last_taken = Some(Instant::now() + Duration::from_secs(3600));
-            reports.collect(TaskId(1), running.clone());
+            reports.insert(TaskId(1), running.clone(), true);
             let mut batch = pin!(reports.take(100));
             assert!(batch.as_mut().now_or_never().is_none());
             reports.insert(TaskId(2), running.clone(), may_wait);

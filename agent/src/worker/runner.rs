@@ -260,11 +260,7 @@ impl Runner {
         }
         let is_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected);
         let failure = is_failed.then(|| StartFailure::new(&status.message));
-        if may_wait {
-            self.worker.components.reports.collect(self.id, status);
-        } else {
-            self.worker.components.reports.set(self.id, status);
-        }
+        self.worker.components.reports.insert(self.id, status, may_wait);
         self.worker.task_changed.notify_waiters();
         // The program of a container that could not be created never starts.
         if let Some(failure) = failure {

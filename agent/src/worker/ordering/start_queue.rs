@@ -1,30 +1,25 @@
 //! Limits how many tasks are prepared and started at the same time. Services take turns, so that a woken
 //! service or a replacement does not wait for all replicas of a large deployment.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use wharf_image::KeyedLocks;
 
 pub(in crate::worker) struct StartQueue {
     permits: Arc<Semaphore>,
     /// Locks by service. Only the task that holds its service's lock waits for a permit.
-    turns: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    turns: KeyedLocks<String>,
 }
 
 impl StartQueue {
     pub(in crate::worker) fn new(limit: usize) -> Self {
-        StartQueue { permits: Arc::new(Semaphore::new(limit)), turns: parking_lot::Mutex::default() }
+        StartQueue { permits: Arc::new(Semaphore::new(limit)), turns: KeyedLocks::default() }
     }
 
     /// Waits for a permit. The result is never `None`, because the semaphore is never closed.
     pub(in crate::worker) async fn acquire(&self, service: &str) -> Option<OwnedSemaphorePermit> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            turns.entry(service.to_owned()).or_default().clone()
-        };
-        let _turn = turn.lock().await;
+        let _turn = self.turns.lock(service.to_owned()).await;
         self.permits.clone().acquire_owned().await.ok()
     }
 }

@@ -7,9 +7,10 @@ use std::time::SystemTime;
 
 use wharf_files::{Durability, if_exists};
 
+use super::container_files::read_shim_config;
 use super::{ContainerManager, cgroup, freezer, io_error, processes, shim_processes};
 use crate::api::{RuntimeError, Status};
-use crate::layout::{self, EXIT, ExitRecord, SHIM_CONFIG, ShimConfig, to_nanos};
+use crate::layout::{self, EXIT, ExitRecord, ShimConfig, to_nanos};
 
 /// Reported if a container's real exit code is unknown. The same code as if the container had been killed.
 const LOST_EXIT_CODE: i32 = 128 + libc::SIGKILL;
@@ -23,9 +24,7 @@ impl ContainerManager {
             return Ok(Status::Failed(error));
         }
         let dir = self.dir(id)?;
-        let path = dir.join(SHIM_CONFIG);
-        let config: Option<ShimConfig> =
-            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
+        let config = read_shim_config(&dir)?;
         let Some(config) = config else {
             return Ok(Status::Failed("the agent was stopped before the container was created".into()));
         };
@@ -81,9 +80,7 @@ impl ContainerManager {
     /// processes that are left.
     pub(crate) fn remove(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.dir(id)?;
-        let path = dir.join(SHIM_CONFIG);
-        let config: Option<ShimConfig> =
-            layout::read_json(&path).map_err(|e| io_error("cannot read", &path, e))?;
+        let config = read_shim_config(&dir)?;
         if let Some(config) = config {
             // Without a recorded exit, the container never started, and processes of its shim may be left.
             if !dir.join(EXIT).exists() {
