@@ -5,6 +5,7 @@ mod agents;
 mod cleanup;
 mod client;
 mod controllers;
+mod programs;
 mod reader;
 mod registry;
 
@@ -117,13 +118,22 @@ impl Cluster {
     /// If it does not become ready in time.
     #[must_use]
     pub fn start_with(options: Options) -> Self {
+        Cluster::start_with_programs(program_directory(), options)
+    }
+
+    /// Like [`Cluster::start_with`], with the programs in the directory `bin`.
+    ///
+    /// # Panics
+    /// If the cluster does not become ready in time.
+    #[must_use]
+    pub fn start_with_programs(bin: PathBuf, options: Options) -> Self {
         let switch = Switch::new();
         let member =
             |name: String, last: u8| Member { host: switch.add_host(&name, last), name, process: None };
         let mut cluster = Cluster {
             directory: tempfile::tempdir().expect("a directory can be created"),
             run: RunDirectory::create(),
-            bin: program_directory(),
+            bin,
             client: switch.add_host("client", 2),
             controllers: (1..=options.controllers).map(|n| member(format!("c{n}"), 10 + n)).collect(),
             registry: member("registry".to_owned(), 20),
