@@ -1,8 +1,13 @@
-# Releases for the tests on machines. Each is a directory in $work, which has the name of its version.
+# Releases for the tests of upgrades. On machines, each is a directory in $work, which has the name of its version.
 # shellcheck shell=bash disable=SC2154 # cloud.sh and the test set the variables.
 
-# The feature level of the last released version. A test starts at this level, and its upgrade raises it.
-released_level=6
+# The last released version, and its feature level. test-previous builds its programs.
+# shellcheck disable=SC2034
+released_commit=734aa59e0
+released_level=7
+# A test on machines starts at this level, and its upgrade raises it. So it is the released level only if the source has a newer one.
+start_level=$released_level
+grep -q "Level = Level($((released_level + 1)));" "$root_dir/crates/cluster/src/level.rs" || start_level=$((released_level - 1))
 
 # build_release VERSION deb|all: builds a release from optimised programs, or from those in WHARF_BIN_DIR.
 build_release() { WHARF_PACKAGE_DIR=$work/$1 WHARF_PACKAGE_VERSION=$1 WHARF_PACKAGE_QUICK=$2 "$root_dir/deploy/package" >/dev/null; }
@@ -27,7 +32,7 @@ derive_release() {
 write_checksums() { (cd "$work/$1" && sha256sum wharf[_-]* >SHA256SUMS); }
 
 # A command for derive_release.
-lower_level() { sed -i "/^ExecStart=/i Environment=WHARF_MAX_LEVEL=$released_level" usr/lib/systemd/system/wharf-controller.service; }
+lower_level() { sed -i "/^ExecStart=/i Environment=WHARF_MAX_LEVEL=$start_level" usr/lib/systemd/system/wharf-controller.service; }
 
 # Below the newest level, the column LEVEL has a text such as "5 of 6".
 has_newest_level() { wharf get controllers >"$work/output" && ! grep '[0-9] of [0-9]' "$work/output"; }

@@ -1,0 +1,10 @@
+//! Tests with the real programs of the previous release: the upgrade from them, and their client and agent in
+//! a cluster of the present programs. `tools/scripts/test-previous` builds them, and runs these tests.
+
+mod agents;
+mod client;
+mod output;
+mod programs;
+mod requests;
+mod shop;
+mod upgrade;
