@@ -2,5 +2,6 @@
 //! agent, unlike the tests on clusters.
 
 mod agent_store;
+mod level7;
 mod one_directory;
 mod stored_data;

@@ -1,4 +1,4 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 6: a
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 7: a
 //! log, an agent's database and a client's contexts.
 
 use std::{
@@ -8,7 +8,7 @@ use std::{
 };
 use wharf_agent::store::Store;
 use wharf_cluster::{level::Level, model::TaskState, state::State};
-use wharf_codec::{backup::Backup, decode_command, encode_command};
+use wharf_codec::{backup::Backup, decode_command, decode_snapshot, encode_command};
 use wharf_controller::raft::{LogItem, LogStore, OfflineLog, StoreError};
 use wharf_tests::{Cluster, Options, program_directory};
 
@@ -22,7 +22,7 @@ struct StoredData {
     controller: &'static str,
 }
 
-const RELEASED: [StoredData; 4] = [
+const RELEASED: [StoredData; 5] = [
     StoredData {
         level: Level::THIRD,
         tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
@@ -47,11 +47,23 @@ const RELEASED: [StoredData; 4] = [
         running: 3,
         controller: "10.88.0.11:7400",
     },
+    StoredData {
+        level: Level::SEVENTH,
+        tasks: &["shop/db.1", "shop/orders.1", "shop/web.1"],
+        running: 4,
+        controller: "10.88.0.11:7400",
+    },
 ];
 
 impl StoredData {
     fn fixtures(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/level{}", self.level))
+    }
+
+    fn open_backup(&self) -> Backup<fs::File> {
+        let backup = format!("../../crates/codec/tests/fixtures/level{}/backup", self.level);
+        let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(backup);
+        Backup::open(fs::File::open(backup).expect("open the backup")).expect("the file is a valid backup")
     }
 
     /// Copies the files to a temporary directory, because programs change the files that they open.
@@ -67,10 +79,7 @@ impl StoredData {
 #[test]
 fn the_logs_of_released_versions_give_the_same_state() {
     for data in RELEASED {
-        let backup = format!("../../crates/codec/tests/fixtures/level{}/backup", data.level);
-        let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(backup);
-        let mut backup = Backup::open(fs::File::open(backup).expect("open the backup"))
-            .expect("the file is a valid backup");
+        let mut backup = data.open_backup();
         let directory = data.copy();
         let store = LogStore::open(directory.path().join("raft.redb")).expect("open the log");
         let log = OfflineLog::open(&store).expect("the log is complete");
@@ -93,6 +102,28 @@ fn the_logs_of_released_versions_give_the_same_state() {
             "the log gives another state"
         );
     }
+}
+
+#[test]
+fn the_snapshot_in_a_log_of_level_7_has_the_objects_of_the_backup() {
+    let data = &RELEASED[4];
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("raft.redb");
+    fs::copy(data.fixtures().join("recovered.redb"), &path).unwrap();
+    let store = LogStore::open(path).expect("open the log");
+    let mut state = State::default();
+    let log = OfflineLog::open(&store).expect("the log is complete");
+    log.read(|item| {
+        if let LogItem::Snapshot(snapshot) = item {
+            state = decode_snapshot(snapshot, data.level).expect("decode the snapshot");
+        }
+        Ok::<(), StoreError>(())
+    })
+    .expect("read the log");
+    let expected = data.open_backup().state().expect("read the state in the backup");
+    assert!(state.services().eq(expected.services()) && state.registries().eq(expected.registries()));
+    assert!(state.volumes().map(|volume| &volume.spec).eq(expected.volumes().map(|volume| &volume.spec)));
+    assert!(state.cluster_repository() == expected.cluster_repository());
 }
 
 #[test]

@@ -1,0 +1,116 @@
+//! Checks that the programs find the data that is new in feature level 7: the stores of a volume with a
+//! standby, the cluster's repository, and the replicas of the registry. `fixtures/level7/README.md` describes
+//! the files.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+use wharf_tests::{Cluster, Options, wait_for, wait_until};
+
+/// Seconds for any step, on a busy machine.
+const TIMEOUT: u64 = 120;
+
+fn start_cluster(agents: u8) -> Cluster {
+    Cluster::start_with(Options { controllers: 1, agents, ..Options::default() })
+}
+
+fn unpack(archive: &str, target: &Path) {
+    fs::create_dir_all(target).expect("create a directory");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/level7").join(archive);
+    let status = Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(target).status();
+    assert!(status.expect("run tar").success());
+}
+
+/// Unpacks the cluster's repository, and returns the options that name it and its password.
+fn unpack_repository(cluster: &Cluster) -> String {
+    unpack("repository.tar.gz", Path::new(&cluster.path("")));
+    let password = cluster.write_file("password", "the fixture of level 7");
+    format!("--repository {} --password-file {password}", cluster.path("repository"))
+}
+
+fn wait_for_file(path: &Path, expected: &str) {
+    let read = || fs::read_to_string(path).ok();
+    wait_until(&format!("{} has its data", path.display()), TIMEOUT, read, |text| {
+        text.as_deref() == Some(expected)
+    });
+}
+
+#[test]
+fn the_stores_of_a_writer_and_its_standby_give_their_data() {
+    let mut cluster = start_cluster(2);
+    cluster.kill_controller(0);
+    let [writer, standby]: [PathBuf; 2] = [0, 1].map(|index| cluster.agent_dirs(index).1.join("volumes"));
+    for (index, archive, volumes) in [(0, "writer.tar.gz", &writer), (1, "standby.tar.gz", &standby)] {
+        cluster.kill_agent(index);
+        unpack(archive, volumes);
+        cluster.start_agent(index);
+    }
+
+    // Without a leader, the writer has only its record, by which it moves the joining volume into the store.
+    wait_for_file(&writer.join("shop_orders/_data/file"), "orders\n");
+    wait_for("the volume joins", TIMEOUT, || writer.join("shop_index/standby-unit").exists().then_some(()));
+    wait_for_file(&writer.join("shop_index/_data/file"), "index\n");
+
+    // This leader knows no other node with the volume, so the standby keeps its copy as a snapshot.
+    cluster.kill_agent(0);
+    cluster.start_controller(0);
+    let find_snapshot = || {
+        fs::read_dir(standby.join("shop_orders/snapshots"))
+            .ok()?
+            .flatten()
+            .find(|entry| entry.file_name().to_string_lossy().starts_with("before-failover"))
+    };
+    wait_for_file(
+        &wait_for("the copy is a snapshot", TIMEOUT, find_snapshot).path().join("_data/file"),
+        "orders\n",
+    );
+}
+
+#[test]
+fn a_volume_returns_from_the_clusters_repository() {
+    let cluster = start_cluster(1);
+    cluster.run_line(&format!("backup {}", unpack_repository(&cluster)));
+    cluster.run_line("volume create shop_data --node a1");
+    cluster.run_line("volume restore shop_data --backup latest --yes");
+    let file = cluster.agent_dirs(0).1.join("volumes/shop_data/_data/file");
+    assert_eq!(fs::read_to_string(file).unwrap(), "saved\n");
+}
+
+#[test]
+fn the_state_returns_from_the_repository_and_the_registrys_replicas_keep_their_roles() {
+    let mut cluster = start_cluster(0);
+    cluster.kill_registry();
+    cluster.kill_controller(0);
+    cluster.delete_controller_data(0);
+    let admin = cluster.path("admin.json");
+    fs::remove_file(&admin).unwrap();
+    cluster.start_controller_with_args(0, &["--bootstrap"]);
+    wait_for("the context of the new cluster", TIMEOUT, || Path::new(&admin).exists().then_some(()));
+    cluster.run_line(&format!("context add {admin} --name new --use"));
+    cluster.run_line(&format!("restore {} --yes", unpack_repository(&cluster)));
+    assert!(cluster.run_line("get services").contains("shop/web"));
+
+    // The replicas join again, because stored certificates would expire.
+    fs::remove_dir_all(cluster.path("registry")).unwrap();
+    unpack("registries.tar.gz", Path::new(&cluster.path("")));
+    let read_store_ids = |cluster: &Cluster| {
+        ["registry", "standby"].map(|name| {
+            let record = fs::read_to_string(cluster.path(&format!("{name}/store/_replica"))).unwrap();
+            record.split('"').skip_while(|word| *word != "store").nth(2).unwrap().to_owned()
+        })
+    };
+    let store_ids = read_store_ids(&cluster);
+    cluster.run_line(&format!("context set new --registry {}", cluster.registry_address()));
+    let host = cluster.add_host("standby", 21);
+    let _standby = cluster.start_standby_registry(&host, "standby");
+    cluster.restart_registry();
+    // This reads and verifies each blob.
+    cluster.run_line(&format!("image save idle:1 -o {}", cluster.path("idle.tar")));
+    assert!(cluster.run_line("registry user ls").contains("builder"));
+    // A write ends only when the standby has it, or has lost its role.
+    cluster.run_line("image tag idle:1 idle:2");
+    assert!(Path::new(&cluster.path("standby/store/repos/idle/_tags/2")).exists());
+    assert_eq!(read_store_ids(&cluster), store_ids);
+}
