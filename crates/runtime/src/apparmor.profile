@@ -14,13 +14,21 @@ profile wharf-default flags=(attach_disconnected,mediate_deleted) {
   unix,
   umount,
 
+  # The system call filter denies these families too, but it cannot read the arguments of x86's `socketcall`.
+  deny network alg,
+  deny network vsock,
+
   # The sender's profile decides who may signal or inspect a container. The runtime can have a profile of its own.
   signal (receive),
   ptrace (readby,tracedby),
   # With no_new_privs, crun stacks its own profile on this one, and a peer must match with both names.
   signal (send) peer={wharf-default,crun},
-  signal (send) set=(exists),
   ptrace (read,trace) peer={wharf-default,crun},
+  # With kernel.apparmor_restrict_unprivileged_unconfined, which Ubuntu sets, the kernel adds `unconfined` to the stack. These
+  # rules name the whole stack, in the kernel's alphabetical order, because `unconfined` alone would admit the machine's processes.
+  signal (send) peer="{,crun//&}unconfined//&wharf-default",
+  ptrace (read,trace) peer="{,crun//&}unconfined//&wharf-default",
+  signal (send) set=(exists),
 
   # The kernel logs these attempts, because programs that need FUSE or NFS only report "Permission denied".
   audit deny mount,

@@ -19,6 +19,8 @@ pub const DEFAULT_PROFILE: &str = include_str!("apparmor.profile");
 const PARSER: &str = "apparmor_parser";
 /// File that lists the loaded profiles as `NAME (MODE)`.
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
+/// Separates the names of the profiles if a process has several.
+const STACK_SEPARATOR: &str = "//&";
 /// Files that show that this machine is itself a container, such as one of LXC.
 const CONTAINER_MARKS: [&str; 3] = ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"];
 
@@ -38,7 +40,10 @@ pub(crate) fn is_usable() -> bool {
 #[must_use]
 pub fn read_profile(process: &str) -> Option<String> {
     let label = fs::read_to_string(PathBuf::from_iter(["/proc", process, "attr/apparmor/current"])).ok()?;
-    Some(remove_mode(label.trim_end()).to_owned())
+    // The kernel can stack `unconfined` with a container's profile, which adds no restriction.
+    let stack = remove_mode(label.trim_end()).split(STACK_SEPARATOR);
+    let names: Vec<&str> = stack.filter(|name| *name != APPARMOR_UNCONFINED).collect();
+    Some(if names.is_empty() { APPARMOR_UNCONFINED.to_owned() } else { names.join(STACK_SEPARATOR) })
 }
 
 /// Returns whether a profile is loaded into the kernel. `unconfined` is always available.
