@@ -53,7 +53,13 @@ pub static ROOT: Shape = Shape {
         key("version", Value, Replace),
         key("volumes", Named(&VOLUME), Deep),
     ],
-    unsupported: &[ignored("models", "Wharf does not run AI models: run them separately")],
+    unsupported: &[
+        unsupported_with_hint(
+            "jobs",
+            "move each job to services, with deploy.x-wharf-schedule for fixed times, or deploy.x-wharf-parameters for runs on request",
+        ),
+        ignored("models", "Wharf does not run AI models: run them separately"),
+    ],
 };
 
 static INCLUDE: Shape = Shape {

@@ -448,6 +448,10 @@ fn errors_contain_line_cause_and_next_step() {
             &["compose.yaml:1:1:", "\"web\" is at the top level", "write services: before the services"],
         ),
         (
+            "jobs:\n  dump:\n    image: a\n    triggers: {schedule: [{cron: '0 3 * * *'}]}\nservices: {app: {image: a}}\n",
+            &["compose.yaml:1:1:", "the key \"jobs\" is not supported", "deploy.x-wharf-schedule"],
+        ),
+        (
             "services:\n  app:\n    image: a\n    labels:\n      - users=me:$apr1$x$y\n",
             &["compose.yaml:5:", "a password hash", "write $$ for each dollar sign"],
         ),
