@@ -108,7 +108,9 @@ class DnsApi(Handler):
                 found = [record for record in records.values() if record["name"] == name]
             self.answer(200, {"success": True, "result": found})
         else:
-            self.answer(200, {"success": True, "result": [{"id": "zone"}] if self.path == "/zones?name=cloud.test" else []})
+            # The token also sees the zone in the account from which the domain has moved.
+            zones = [{"id": "former", "status": "moved"}, {"id": "zone", "status": "active"}]
+            self.answer(200, {"success": True, "result": zones if self.path == "/zones?name=cloud.test" else []})
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))

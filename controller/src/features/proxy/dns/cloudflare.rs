@@ -36,7 +36,10 @@ impl DnsClient {
         let mut domain = name;
         while let Some((_, parent)) = domain.split_once('.') {
             let zones = call(self.create_request(Method::GET, "zones").query(&[("name", domain)])).await?;
-            if let Some(zone) = zones[0]["id"].as_str() {
+            // Several accounts can have a zone with this name, but resolvers only ask the active one. A zone
+            // that is still pending is used if there is no other, so that its records can be prepared.
+            let active = zones.as_array().into_iter().flatten().find(|zone| zone["status"] == "active");
+            if let Some(zone) = active.unwrap_or(&zones[0])["id"].as_str() {
                 let path = format!("zones/{zone}/dns_records");
                 self.zones.lock().insert(name.to_owned(), path.clone());
                 return Ok(path);
