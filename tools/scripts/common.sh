@@ -259,10 +259,10 @@ install_ssh_server() {
 # Name server and forward proxy for the tests of ACME.
 acme_tools=$root_dir/target/acme-tools
 
-# Unpacks Knot DNS and Tinyproxy, with their own C library. Installing them would start them on this machine.
+# Unpacks Knot DNS, BIND and Tinyproxy, with their own C library. Installing them would start them on this machine.
 install_acme_tools() {
-    [ ! -e "$acme_tools/complete" ] || return 0
-    print_step "Unpacking Knot DNS and Tinyproxy in $acme_tools"
+    [ ! -e "$acme_tools/complete" ] || [ ! -e "$acme_tools/named" ] || return 0
+    print_step "Unpacking Knot DNS, BIND and Tinyproxy in $acme_tools"
     rm -rf "$acme_tools"
     unpack_packages trixie "$acme_tools/root" install --download-only --no-install-recommends knot tinyproxy-bin || exit
     local program libraries
@@ -272,6 +272,11 @@ install_acme_tools() {
             "$acme_tools/root/usr/$program" >"$acme_tools/${program#*/}"
         chmod +x "$acme_tools/${program#*/}"
     done
+    unpack_packages bookworm "$acme_tools/bind" install --download-only --no-install-recommends bind9 || exit
+    libraries=lib/$(gcc -print-multiarch)
+    printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$acme_tools/bind/$libraries"/ld-linux-*.so.* \
+        "$acme_tools/bind/$libraries:$acme_tools/bind/usr/$libraries" "$acme_tools/bind/usr/sbin/named" >"$acme_tools/named"
+    chmod +x "$acme_tools/named"
     touch "$acme_tools/complete"
 }
 

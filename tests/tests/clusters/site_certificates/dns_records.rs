@@ -1,4 +1,5 @@
-//! The A and AAAA records of routes follow the nodes: at Knot DNS, and at the stand-in for Cloudflare's API.
+//! The A and AAAA records of routes follow the nodes: at Knot DNS, at BIND, and at the stand-in for
+//! Cloudflare's API.
 
 use super::{
     P256,
@@ -204,4 +205,57 @@ fn check_cloudflare(cluster: &Cluster) {
     wait_for_end(cluster, "dns-failing");
     wait_for_cloudflare(cluster, "old.cloud.test", "203.0.113.2*");
     wait_for_addresses(cluster, "shop.test", "10.88.0.31 10.88.0.32");
+}
+
+/// Starts BIND with two views of a zone. It shows the public one to the key and to its own machine.
+fn start_name_server_with_views(cluster: &Cluster) -> Process {
+    let directory = cluster.path("");
+    let public = cluster.write_file("public.zone", ZONE);
+    let internal = cluster.write_file("internal.zone", ZONE);
+    let settings = format!(
+        r#"options {{
+            directory "{directory}"; pid-file none; session-keyfile none;
+            listen-on port 8053 {{ any; }}; listen-on-v6 {{ none; }};
+            recursion no; dnssec-validation no; notify no;
+        }};
+        controls {{ }};
+        key wharf {{ algorithm hmac-sha256; secret "{UPDATE_KEY}"; }};
+        view public {{
+            match-clients {{ key wharf; 127.0.0.1; }};
+            zone shop.test {{ type primary; file "{public}"; allow-update {{ key wharf; }}; }};
+        }};
+        view internal {{ zone shop.test {{ type primary; file "{internal}"; }}; }};
+        "#
+    );
+    let settings = cluster.write_file("named.conf", &settings);
+    start_tool(cluster, "named", &["-g", "-n", "1", "-c", &settings], " running\n")
+}
+
+#[test]
+fn records_are_read_from_the_view_that_the_key_changes() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let _name_server = start_name_server_with_views(&cluster);
+    let image = import_busybox(&cluster, "1");
+    let service = format!("image: {image}, command: [httpd, -f, -h, /etc], stop_signal: SIGKILL");
+    cluster.apply(&format!("name: site\nservices:\n  web: {{{service}, x-wharf-route: [shop.test]}}"));
+    let set_key = |key: &str| set_provider(&cluster, "rfc2136", "dns://10.88.0.2:8053", key, "shop.test");
+    let wait_for_public_address = |expected: &str| {
+        let read = || {
+            let mut lookup = cluster.client_host().command("busybox");
+            lookup.args(["nslookup", "-type=a", "shop.test", "127.0.0.1:8053"]);
+            let output = String::from_utf8(lookup.output().unwrap().stdout).unwrap();
+            let addresses = output.lines().filter_map(|line| line.strip_prefix("Address: "));
+            (Vec::from_iter(addresses).join(" "), cluster.run_line("proxy show"))
+        };
+        wait_until(&format!("shop.test has {expected}"), 90, read, |(found, _)| found == expected);
+    };
+
+    cluster.run_line("node label a1 wharf.public-address=10.88.0.31");
+    set_key("wharf:d3Jvbmc=");
+    wait_for_problem(&cluster, "dns-failing:shop.test", "check the key wharf.");
+    set_key(&format!("wharf:{UPDATE_KEY}"));
+    wait_for_public_address("10.88.0.31");
+    // From now on the views differ, so an update fails if its prerequisites come from the internal one.
+    cluster.run_line("node label a1 wharf.public-address=10.88.0.41");
+    wait_for_public_address("10.88.0.41");
 }

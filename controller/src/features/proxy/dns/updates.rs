@@ -1,25 +1,19 @@
-//! Changes records at a name server with dynamic updates (RFC 2136), which are signed with TSIG (RFC 8945).
+//! Changes records at a name server with dynamic updates (RFC 2136).
 
 mod addresses;
+mod key;
 
 pub(super) use addresses::change_addresses;
+pub(in crate::features::proxy) use key::UpdateKey;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, Error, Result, anyhow, bail};
-use base64::{Engine, engine::general_purpose::STANDARD};
+use anyhow::{Error, Result, anyhow};
 use hickory_resolver::proto::{
     op::{Message, Query, ResponseCode, update_message},
-    rr::{
-        Name, RData, Record, RecordSet, RecordType,
-        rdata::{
-            TXT,
-            tsig::{TSIG, TsigAlgorithm, make_tsig_record, message_tbs},
-        },
-    },
+    rr::{Name, RData, Record, RecordSet, RecordType, rdata::TXT},
 };
 use reqwest::Url;
-use ring::hmac;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -29,40 +23,6 @@ use tokio::{
 use super::{DNS_PORT, RECORD_TTL};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Allowed difference of the clocks in seconds. RFC 8945 recommends it.
-const CLOCK_TOLERANCE: u16 = 300;
-
-/// Key that signs updates.
-#[derive(Clone)]
-pub(in crate::features::proxy) struct UpdateKey {
-    name: Name,
-    algorithm: TsigAlgorithm,
-    secret: hmac::Key,
-}
-
-impl std::str::FromStr for UpdateKey {
-    type Err = Error;
-
-    /// Parses the form of `nsupdate -y`.
-    fn from_str(text: &str) -> Result<Self> {
-        let (algorithm, name, secret) = match text.split(':').collect::<Vec<_>>()[..] {
-            [name, secret] => ("hmac-sha256", name, secret),
-            [algorithm, name, secret] => (algorithm, name, secret),
-            _ => bail!("rfc2136 needs --dns-credentials-file with ALGORITHM:NAME:SECRET"),
-        };
-        let (algorithm, hash) = match algorithm.to_ascii_lowercase().as_str() {
-            "hmac-sha256" => (TsigAlgorithm::HmacSha256, hmac::HMAC_SHA256),
-            "hmac-sha384" => (TsigAlgorithm::HmacSha384, hmac::HMAC_SHA384),
-            "hmac-sha512" => (TsigAlgorithm::HmacSha512, hmac::HMAC_SHA512),
-            _ => bail!("the key's algorithm must be hmac-sha256, hmac-sha384 or hmac-sha512"),
-        };
-        let name = Name::from_ascii(format!("{}.", name.trim_end_matches('.')));
-        let name = name.ok().filter(|name| !name.is_root()).context("the key's name is no domain name")?;
-        let secret = STANDARD.decode(secret).ok().filter(|secret| !secret.is_empty());
-        let secret = hmac::Key::new(hash, &secret.context("the key's secret is not in Base64")?);
-        Ok(UpdateKey { name: name.to_lowercase(), algorithm, secret })
-    }
-}
 
 /// Zone at its primary server.
 struct Zone {
@@ -112,7 +72,7 @@ impl Zone {
         let server = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(DNS_PORT));
         let mut zone = name.clone();
         while !zone.is_root() {
-            let answer = ask(&server, &zone, RecordType::SOA).await?;
+            let answer = ask(&server, &key, &zone, RecordType::SOA).await?;
             let is_start = |record: &Record| record.record_type() == RecordType::SOA && record.name == zone;
             if answer.metadata.authoritative && answer.answers.iter().any(is_start) {
                 return Ok(Zone { server, key, name: zone });
@@ -122,24 +82,15 @@ impl Zone {
         Err(anyhow!("{server} has no zone with this name; --dns-url must name the zone's primary server"))
     }
 
-    /// Signs and sends an update. The signature of the answer is not checked: a forged success changes no
-    /// record.
-    async fn send(&self, mut update: Message) -> Result<ResponseCode> {
-        let Zone { server, key, .. } = self;
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let id = update.metadata.id;
-        let fields = TSIG::new(key.algorithm.clone(), now, CLOCK_TOLERANCE, Vec::new(), id, None, Vec::new());
-        let signed = message_tbs(&update, &fields, &key.name).map_err(|error| anyhow!("{error}"))?;
-        let fields = fields.set_mac(hmac::sign(&key.secret, &signed).as_ref().to_vec());
-        update.signature = Some(Box::new(make_tsig_record(key.name.clone(), fields)));
-        Ok(exchange(server, &update).await?.metadata.response_code)
+    async fn send(&self, update: Message) -> Result<ResponseCode> {
+        Ok(exchange(&self.server, &self.key, update).await?.metadata.response_code)
     }
 
     /// Returns the error for a refused update of records with these types.
     fn explain_refusal(&self, code: ResponseCode, types: &str) -> Error {
         let Zone { server, key, name } = self;
         anyhow!(
-            "{server} answers {code:?}; check the key {}, that it may update {types} records in the zone {name}, and the clocks",
+            "{server} answers {code:?}; check that the key {} may update {types} records in the zone {name}",
             key.name
         )
     }
@@ -153,25 +104,38 @@ fn create_text(text: String) -> Result<RData> {
     TXT::try_from(text).map(RData::TXT).map_err(|error| anyhow!("{error}"))
 }
 
-/// Asks a server for its own records.
-async fn ask(server: &str, name: &Name, kind: RecordType) -> Result<Message> {
+/// Asks a server for its own records. The query is signed like an update, because BIND can choose its view of
+/// a zone by the key.
+async fn ask(server: &str, key: &UpdateKey, name: &Name, kind: RecordType) -> Result<Message> {
     let mut question = Message::query();
     question.metadata.recursion_desired = false;
     question.add_query(Query::query(name.clone(), kind));
-    exchange(server, &question).await
+    exchange(server, key, question).await
 }
 
-/// Sends a message over TCP, and returns the answer.
-async fn exchange(server: &str, message: &Message) -> Result<Message> {
+/// Signs a message, sends it over TCP, and returns the answer if its signature is valid.
+async fn exchange(server: &str, key: &UpdateKey, mut message: Message) -> Result<Message> {
+    let read_clock = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let request_mac = key.sign(&mut message, read_clock())?;
     let send = async {
         let request = message.to_vec()?;
         let mut stream = TcpStream::connect(server).await?;
         // Over TCP, each DNS message is preceded by its length in two bytes.
         stream.write_all(&[&u16::try_from(request.len())?.to_be_bytes(), &request[..]].concat()).await?;
-        let mut answer = vec![0; stream.read_u16().await?.into()];
-        stream.read_exact(&mut answer).await?;
-        anyhow::Ok(Message::from_vec(&answer)?)
+        let mut bytes = vec![0; stream.read_u16().await?.into()];
+        stream.read_exact(&mut bytes).await?;
+        anyhow::Ok((Message::from_vec(&bytes)?, bytes))
     };
-    let answer = timeout(REQUEST_TIMEOUT, send).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    answer.map_err(|error| anyhow!("the leader gets no answer from {server} over TCP: {error}"))
+    let result = timeout(REQUEST_TIMEOUT, send).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let (answer, bytes) =
+        result.map_err(|error| anyhow!("the leader gets no answer from {server} over TCP: {error}"))?;
+    // Knot DNS does not sign its refusal of a name outside its zones, so the cause can also be the server.
+    key.verify(&bytes, &request_mac, read_clock()).map_err(|reason| {
+        anyhow!(
+            "{server} answers {:?}, and {reason}; check the key {}, the clocks, and that --dns-url names the zone's primary server",
+            answer.metadata.response_code,
+            key.name
+        )
+    })?;
+    Ok(answer)
 }

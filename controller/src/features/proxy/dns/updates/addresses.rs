@@ -74,7 +74,7 @@ pub(in crate::features::proxy::dns) async fn change_addresses(
 }
 
 /// Requires that a name still has exactly the `records` that were read. The server then refuses the update if
-/// somebody has changed the addresses meanwhile, or if an answer was forged.
+/// somebody has changed the addresses meanwhile.
 fn add_prerequisites(update: &mut Message, name: &Name, records: &[Record]) {
     for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
         let of_kind: Vec<&Record> = records.iter().filter(|record| record.record_type() == kind).collect();
@@ -113,7 +113,7 @@ fn add_deletions(
 impl Zone {
     /// Returns the records of a name with this type, or its CNAME. They may come from a wildcard.
     async fn read(&self, name: &Name, kind: RecordType) -> Result<Vec<Record>> {
-        let answer = ask(&self.server, name, kind).await?;
+        let answer = ask(&self.server, &self.key, name, kind).await?;
         let code = answer.metadata.response_code;
         if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
             bail!("{} answers a query for {name} with {code:?}", self.server);
