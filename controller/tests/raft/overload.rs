@@ -25,13 +25,9 @@ fn memory_usage(line: &str) -> u64 {
     value.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// The next test runs this one in a separate process, so that other tests do not affect its memory usage.
-/// Otherwise it does nothing.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn child_is_flooded() {
-    if std::env::var_os(CHILD).is_none() {
-        return;
-    }
+/// Proposes more than a replica accepts, and checks the memory usage of this process.
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_replica() {
     let store = Arc::new(FaultyStore::default());
     // The only replica has the id 1, and needs no address.
     raft::bootstrap(&*store, 1, b"").unwrap();
@@ -88,8 +84,13 @@ async fn child_is_flooded() {
 
 #[test]
 fn a_flood_of_proposals_is_refused_and_takes_little_memory() {
+    if std::env::var_os(CHILD).is_some() {
+        return flood_replica();
+    }
+    // Another process runs this test again, so that other tests do not affect the memory usage.
+    let name = "overload::a_flood_of_proposals_is_refused_and_takes_little_memory";
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "overload::child_is_flooded", "--nocapture", "--test-threads=1"])
+        .args(["--exact", name, "--nocapture", "--test-threads=1"])
         .env(CHILD, "1")
         .output()
         .unwrap();

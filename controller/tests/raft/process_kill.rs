@@ -11,9 +11,7 @@ use wharf_controller::raft::{Entry, HardState, LogStore, Store, join};
 const CHILD: &str = "WHARF_RAFT_KILL_CHILD";
 
 /// Child process: appends entries until it is killed, and prints each index when it is durable.
-#[test]
-fn child_appends_until_it_is_killed() {
-    let Ok(path) = std::env::var(CHILD) else { return };
+fn append_until_killed(path: &Path) -> ! {
     let store = LogStore::open(path).unwrap();
     // The argument of `load` is the size of the newest entries to return, in bytes.
     let mut index = store.load(0).unwrap().last_index;
@@ -37,7 +35,7 @@ fn run_and_kill(path: &Path, after: usize) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "process_kill::child_appends_until_it_is_killed",
+            "process_kill::a_killed_writer_keeps_every_acknowledged_entry",
             "--nocapture",
             "--test-threads=1",
         ])
@@ -63,6 +61,10 @@ fn run_and_kill(path: &Path, after: usize) -> u64 {
 
 #[test]
 fn a_killed_writer_keeps_every_acknowledged_entry() {
+    // `run_and_kill` runs this test again as the child process.
+    if let Some(path) = std::env::var_os(CHILD) {
+        append_until_killed(Path::new(&path));
+    }
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft.redb");
     // Creates the log of a replica with the id 1.

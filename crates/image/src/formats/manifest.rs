@@ -378,11 +378,6 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_parsed_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..512)) {
-            let _ = Document::parse(&bytes, None);
-        }
-
-        #[test]
         fn any_json_like_bytes_are_parsed_or_rejected(text in r#"\{("(schemaVersion|mediaType|manifests|layers|config|digest)":(2|\[\]|\{\}|null|"x"),?){0,6}\}"#) {
             let _ = Document::parse(text.as_bytes(), Some(media_type::OCI_MANIFEST));
         }

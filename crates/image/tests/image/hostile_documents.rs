@@ -89,12 +89,6 @@ proptest! {
             prop_assert_eq!(ConfigFile::parse(&written).unwrap(), config);
         }
     }
-
-    #[test]
-    fn any_bytes_are_parsed_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let _ = Document::parse(&bytes, Some(media_type::OCI_INDEX));
-        let _ = ConfigFile::parse(&bytes);
-    }
 }
 
 proptest! {

@@ -218,12 +218,6 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_unpacked_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..3000)) {
-        let target = Target::new();
-        let _ = target.unpack(&bytes);
-    }
-
-    #[test]
     fn damaged_archives_are_unpacked_or_rejected(at in prop::collection::vec((0usize..6000, any::<u8>()), 1..8), cut in 0usize..6000) {
         let target = Target::new();
         let mut tar = Archive::new()

@@ -330,14 +330,14 @@ async fn a_terminal_is_only_created_if_requested() {
 #[tokio::test]
 async fn limits_are_enforced_on_a_host_without_a_devices_controller() {
     let mut node = Node::new("wharf");
-    if node.host.cgroup_mode == CgroupMode::V2 {
-        // With cgroup v2, there is no devices controller.
-        return;
-    }
+    // With cgroup v2, this removes nothing, because there is no devices controller.
     node.host.cgroup_mounts.retain(|m| !m.controllers.iter().any(|c| c == "devices"));
     node.restart_agent();
-    let script = "cd /sys/fs/cgroup; ls; cat memory/memory.limit_in_bytes pids/pids.max cpu/cpu.cfs_quota_us";
-    let mut spec = node.script("few", script);
+    let (files, limits) = match node.host.cgroup_mode {
+        CgroupMode::V2 => ("memory.max pids.max cpu.max", "33554432\n30\n25000 100000\n"),
+        _ => ("memory/memory.limit_in_bytes pids/pids.max cpu/cpu.cfs_quota_us", "33554432\n30\n25000\n"),
+    };
+    let mut spec = node.script("few", &format!("cd /sys/fs/cgroup; ls; cat {files}"));
     spec.resources = Resources {
         nano_cpus: Some(250_000_000),
         memory: Some(32 << 20),
@@ -345,7 +345,7 @@ async fn limits_are_enforced_on_a_host_without_a_devices_controller() {
         ..Resources::default()
     };
     let done = node.run(&spec).await;
-    assert!(done.stdout.ends_with("33554432\n30\n25000\n") && !done.stdout.contains("devices"), "{done:?}");
+    assert!(done.stdout.ends_with(limits) && !done.stdout.contains("devices"), "{done:?}");
     // `assert_clean` searches all of the host's cgroup mounts for leftovers.
     node.host = wharf_runtime::host::HostFacts::detect().unwrap();
     node.assert_clean().await;
