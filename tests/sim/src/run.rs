@@ -38,8 +38,11 @@ impl fmt::Display for Failure {
         }
         writeln!(f, "seed {} fails at event {}: {}", self.seed, self.step, self.violation.check)?;
         writeln!(f, "{}", self.violation.detail)?;
-        writeln!(f, "repeat: WHARF_SIM_SEED={} cargo test -p wharf-sim --test simulation", self.seed)?;
-        write!(f, "full trace: cargo run --release -p wharf-sim -- --seed {} --trace", self.seed)
+        write!(
+            f,
+            "to repeat it with a full trace: cargo run --release -p wharf-sim -- --seed {} --trace",
+            self.seed
+        )
     }
 }
 

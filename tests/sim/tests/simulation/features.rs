@@ -1,6 +1,6 @@
 //! All features at once. `cargo run -p wharf-sim -- --features KIND --seed N --trace` repeats a run.
 
-use super::read_number;
+use super::seeds::{Share, list_seeds};
 use std::collections::BTreeMap;
 use wharf_sim::{
     features::{Variant, run_features},
@@ -8,10 +8,9 @@ use wharf_sim::{
 };
 
 /// Runs some seeds, and returns the numbers of the things that have happened.
-fn run_seeds(variant: Variant, count: u64) -> BTreeMap<&'static str, u64> {
-    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
+fn run_seeds(variant: Variant, seeds: &[u64]) -> BTreeMap<&'static str, u64> {
     let mut counts = BTreeMap::new();
-    for seed in first..first + count {
+    for &seed in seeds {
         let findings = run_features(seed, variant, TraceMode::Off);
         if let Some(violation) = findings.violations.first() {
             panic!("seed {seed}, {variant:?}: {}: {}", violation.check, violation.detail);
@@ -26,7 +25,7 @@ fn run_seeds(variant: Variant, count: u64) -> BTreeMap<&'static str, u64> {
 
 #[test]
 fn features_work_together() {
-    let counts = run_seeds(Variant::Quick, read_number("WHARF_SIM_SEEDS").unwrap_or(0).max(18));
+    let counts = run_seeds(Variant::Quick, &list_seeds(18, Share::All));
     let kinds = [
         "approved plans",
         "backups",
@@ -44,10 +43,15 @@ fn features_work_together() {
 
 #[test]
 fn features_work_together_with_raft_and_agents() {
-    run_seeds(Variant::Full, 1);
+    run_seeds(Variant::Full, &[1]);
+}
+
+#[test]
+fn more_seeds_work_with_raft_and_agents() {
+    run_seeds(Variant::Full, &list_seeds(2, Share::Third)[1..]);
 }
 
 #[test]
 fn a_healthy_cluster_gets_no_message_for_two_days() {
-    run_seeds(Variant::Healthy(48), 1);
+    run_seeds(Variant::Healthy(48), &[1]);
 }

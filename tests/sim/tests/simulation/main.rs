@@ -1,12 +1,11 @@
 //! Simulates the control plane with faults, once for each seed.
-//!
-//! `WHARF_SIM_SEEDS` sets the number of seeds, `WHARF_SIM_FIRST` the first one, and `WHARF_SIM_SEED` a single
-//! one.
 
 mod features;
 mod keys;
+mod seeds;
 mod standbys;
 
+use seeds::{Share, list_seeds};
 use std::num::NonZero;
 use wharf_sim::{
     run::{run_seed, run_seed_with_trace},
@@ -20,28 +19,25 @@ use wharf_sim::{
     trace::TraceMode,
 };
 
-fn read_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
-}
-
-/// Returns the number of seeds for a scenario with few features. The runs with all features take the time of
-/// the other seeds.
-fn count_scenario_seeds(least: u64) -> u64 {
-    (read_number("WHARF_SIM_SEEDS").unwrap_or(0) / 3).max(least)
-}
+/// Number of seeds of the control plane that the core of the tests runs.
+const SHORT_RUN: usize = 3;
 
 #[test]
 fn the_control_plane_survives_faults() {
-    let (first, count) = match read_number("WHARF_SIM_SEED") {
-        Some(seed) => (seed, 1),
-        None => (read_number("WHARF_SIM_FIRST").unwrap_or(1), read_number("WHARF_SIM_SEEDS").unwrap_or(3)),
-    };
-    let workers = std::thread::available_parallelism().map_or(1, NonZero::get) as u64;
-    let run_seeds = |worker: u64| {
+    run_control_plane(&list_seeds(18, Share::All)[..SHORT_RUN]);
+}
+
+#[test]
+fn the_control_plane_survives_the_faults_of_more_seeds() {
+    run_control_plane(&list_seeds(18, Share::All)[SHORT_RUN..]);
+}
+
+/// Simulates these seeds, with a thread for each processor.
+fn run_control_plane(seeds: &[u64]) {
+    let workers = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let run_seeds = |worker: usize| {
         let mut stats = Stats::default();
-        for seed in (first + worker..first + count)
-            .step_by(usize::try_from(workers).expect("the number of processors fits"))
-        {
+        for seed in seeds.iter().copied().skip(worker).step_by(workers) {
             let outcome = run_seed(seed);
             stats.add(&outcome.stats);
             if let Some(failure) = outcome.failure {
@@ -63,12 +59,10 @@ fn the_control_plane_survives_faults() {
 
 #[test]
 fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
-    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
-    let seeds = first..first + count_scenario_seeds(8);
     let mut deployed = 0;
     let mut rolled_back = 0;
     let mut takeovers = 0;
-    for seed in seeds {
+    for seed in list_seeds(8, Share::Third) {
         let results =
             run_source_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
         deployed += results.deployed;
@@ -83,13 +77,12 @@ fn faults_repeat_no_deployment_of_a_source_and_lose_none() {
 
 #[test]
 fn scaling_rebalancing_and_displacing_come_to_rest() {
-    let first = read_number("WHARF_SIM_FIRST").unwrap_or(1);
     let none = Automation::default();
     let mut scalings = 0;
     let mut moves = 0;
     let mut reliefs = 0;
     let mut preemptions = 0;
-    for seed in first..first + count_scenario_seeds(6) {
+    for seed in list_seeds(6, Share::Third) {
         let automation = match seed % 6 {
             1 => Automation { scales: true, ..none },
             3 => Automation { rebalances: true, ..none },

@@ -1,13 +1,13 @@
 //! The rules of the failover of volumes, under faults.
 
+use super::seeds::{Share, list_seeds};
 use wharf_sim::scenario::standbys::{Outage, run_standby_outage, run_standby_scenario};
 
 #[test]
 fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
-    let seeds = std::env::var("WHARF_SIM_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(100);
     let mut failovers = 0;
     let mut handovers = 0;
-    for seed in 1..=seeds {
+    for seed in list_seeds(18, Share::All) {
         let switches =
             run_standby_scenario(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
         failovers += switches.failovers;
