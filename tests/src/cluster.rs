@@ -23,6 +23,9 @@ use std::{
 };
 use tempfile::TempDir;
 
+/// Size of the file system in memory that has a cluster's files. Only the files use memory.
+const MEMORY_DISK_SIZE: u64 = 16 << 30;
+
 /// Size and settings of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -44,6 +47,32 @@ pub struct Options {
     pub has_volatile_disks: bool,
     /// Size in bytes of a separate disk for each controller's data.
     pub controller_disk_size: Option<u64>,
+    /// True if a silent node is down after a few seconds, as in production. Otherwise that takes ten minutes,
+    /// so that a stall of a busy machine replaces no task.
+    pub has_real_timeouts: bool,
+    /// True if the cluster's files are on the machine's disk. Otherwise they are in memory, where syncs are
+    /// fast, and the machine's disk usage has no effect on the cluster.
+    pub has_real_disk: bool,
+}
+
+impl Options {
+    /// Returns the options for a test that loses nodes or controllers, or checks that none counts as lost.
+    #[must_use]
+    pub fn with_real_timeouts() -> Self {
+        Options { has_real_timeouts: true, ..Options::default() }
+    }
+
+    /// Returns the options for a test of durability, of large files, or of the features of a file system.
+    #[must_use]
+    pub fn with_real_disk() -> Self {
+        Options { has_real_disk: true, ..Options::default() }
+    }
+
+    /// Returns the options of a cluster in production: real timeouts and a real disk. Benchmarks need them.
+    #[must_use]
+    pub fn realistic() -> Self {
+        Options { has_real_disk: true, ..Options::with_real_timeouts() }
+    }
 }
 
 impl Default for Options {
@@ -58,6 +87,8 @@ impl Default for Options {
             agent_disk_size: None,
             has_volatile_disks: false,
             controller_disk_size: None,
+            has_real_timeouts: false,
+            has_real_disk: false,
         }
     }
 }
@@ -131,7 +162,7 @@ impl Cluster {
         let member =
             |name: String, last: u8| Member { host: switch.add_host(&name, last), name, process: None };
         let mut cluster = Cluster {
-            directory: tempfile::tempdir().expect("a directory can be created"),
+            directory: create_directory(&options),
             run: RunDirectory::create(),
             bin,
             client: switch.add_host("client", 2),
@@ -223,15 +254,7 @@ impl Cluster {
         for member in members {
             let directory = self.path(&member.name);
             fs::create_dir(&directory).expect("a directory can be created");
-            let options = format!("size={bytes}");
-            mount(
-                Some("wharf-test"),
-                directory.as_str(),
-                Some("tmpfs"),
-                MsFlags::empty(),
-                Some(options.as_str()),
-            )
-            .expect("a tmpfs can be mounted");
+            mount_tmpfs(Path::new(&directory), &format!("size={bytes}"));
         }
     }
 
@@ -284,6 +307,22 @@ impl Cluster {
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .unwrap_or_default()
     }
+}
+
+/// Creates the directory for the files of a cluster.
+fn create_directory(options: &Options) -> TempDir {
+    // Since Debian 13, `/tmp` is in memory.
+    let parent = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    let directory = TempDir::with_prefix_in("wharf-", parent).expect("a directory can be created");
+    if !options.has_real_disk {
+        mount_tmpfs(directory.path(), &format!("size={MEMORY_DISK_SIZE},mode=755"));
+    }
+    directory
+}
+
+fn mount_tmpfs(directory: &Path, options: &str) {
+    mount(Some("wharf-test"), directory, Some("tmpfs"), MsFlags::empty(), Some(options))
+        .expect("a tmpfs can be mounted");
 }
 
 /// Returns the directory of the programs under test.

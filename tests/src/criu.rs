@@ -21,8 +21,8 @@ impl Criu {
     /// If CRIU was not unpacked.
     #[must_use]
     pub fn install() -> Self {
-        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers/criu/bin/criu");
-        assert!(program.exists(), "deploy/test creates {}", program.display());
+        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/criu/criu");
+        assert!(program.exists(), "deploy/test all creates {}", program.display());
         let directory = tempfile::tempdir().expect("a directory can be created");
         let script = directory.path().join("criu");
         let flags = directory.path().display();

@@ -8,10 +8,15 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+/// Directory in `target` with the clients that most tests use.
+const CLIENTS: &str = "docker-clients";
+
 /// `docker` with the settings of one user: an endpoint, and a configuration directory.
 #[derive(Debug)]
 pub struct Docker<'a> {
     host: &'a Host,
+    /// Directory of the programs.
+    clients: PathBuf,
     config: PathBuf,
     /// Variable that selects the endpoint for `docker`.
     endpoint: (&'static str, String),
@@ -21,12 +26,12 @@ pub struct Docker<'a> {
     uses_buildkit: bool,
 }
 
-/// Returns the directory with the installed clients.
+/// Returns a directory in `target` with installed clients.
 ///
 /// # Panics
 /// If they are not installed.
-fn clients_directory() -> PathBuf {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/docker-clients");
+fn find_clients(name: &str) -> PathBuf {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target").join(name);
     assert!(
         directory.join("complete").exists(),
         "the clients of Docker are missing in {}: run `deploy/test cluster docker_`, which installs them",
@@ -50,6 +55,7 @@ impl Cluster {
         let exports = format!("export DOCKER_HOST={url}");
         Docker {
             host: self.agent_host(agent),
+            clients: find_clients(CLIENTS),
             config,
             endpoint: ("DOCKER_HOST", url),
             exports,
@@ -86,6 +92,7 @@ impl Cluster {
             printed.lines().map(str::trim).filter(|line| line.starts_with("export ")).collect();
         Docker {
             host: self.client_host(),
+            clients: find_clients(CLIENTS),
             config,
             endpoint: ("DOCKER_CONTEXT", "cluster".to_owned()),
             exports: exports.join("\n"),
@@ -98,7 +105,7 @@ impl Cluster {
         let config = PathBuf::from(self.path(name));
         if !config.exists() {
             fs::create_dir(&config).expect("a directory can be created");
-            symlink(clients_directory().join("cli-plugins"), config.join("cli-plugins"))
+            symlink(find_clients(CLIENTS).join("cli-plugins"), config.join("cli-plugins"))
                 .expect("a link can be created");
         }
         config
@@ -112,13 +119,26 @@ impl Docker<'_> {
         Docker { uses_buildkit: true, ..self }
     }
 
+    /// Selects the newest `docker` and Compose instead of the old ones.
+    ///
+    /// # Panics
+    /// If they are not installed.
+    #[must_use]
+    pub fn with_newest_clients(self) -> Self {
+        let clients = find_clients("newest-docker-clients");
+        let plugins = self.config.join("cli-plugins");
+        fs::remove_file(&plugins).expect("a link can be removed");
+        symlink(clients.join("cli-plugins"), plugins).expect("a link can be created");
+        Docker { clients, ..self }
+    }
+
     /// Returns a `docker` command with these arguments. It inherits standard input and output.
     ///
     /// # Panics
     /// If `docker` is not installed.
     #[must_use]
     pub fn command(&self, args: &[&str]) -> Command {
-        let program = clients_directory().join("bin/docker");
+        let program = self.clients.join("bin/docker");
         let mut command = self.host.command(program.to_str().expect("the path of the build is UTF-8"));
         command.args(args).env("DOCKER_CONFIG", &self.config).env("NO_COLOR", "1");
         let (name, value) = &self.endpoint;
@@ -164,7 +184,7 @@ impl Docker<'_> {
     pub fn run_python(&self, program: &Path, args: &[&str]) -> String {
         let script = format!("{}\nexec \"$@\"", self.exports);
         let mut command = self.host.command("sh");
-        command.args(["-c", &script, "sh"]).arg(clients_directory().join("python/bin/python"));
+        command.args(["-c", &script, "sh"]).arg(find_clients(CLIENTS).join("python/bin/python"));
         // docker-py prefers authorities in these variables to the CA of the cluster.
         command.env_remove("REQUESTS_CA_BUNDLE").env_remove("CURL_CA_BUNDLE");
         let output =

@@ -61,7 +61,7 @@ impl GitServer {
             keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(directory.join("host_key")).status();
         assert!(created.expect("ssh-keygen can be run").success());
         let sshd = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/ssh-server/sshd");
-        assert!(sshd.exists(), "deploy/test creates {}", sshd.display());
+        assert!(sshd.exists(), "deploy/test all creates {}", sshd.display());
         let mut ssh = host.command("unshare");
         let mut http = host.command("busybox");
         ssh.args(["--mount", "sh", "-c", START_SSH]).arg(sshd).current_dir(&directory).env("PWD", &directory);

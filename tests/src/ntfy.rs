@@ -16,7 +16,7 @@ const TIMEOUT: u64 = 90;
 #[must_use]
 pub fn find_message_tool(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/message-tools").join(name);
-    assert!(path.exists(), "deploy/test creates {}", path.display());
+    assert!(path.exists(), "deploy/test all creates {}", path.display());
     path
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn find_route_tool(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/route-tools").join(name);
-    path.canonicalize().unwrap_or_else(|_| panic!("deploy/test creates {}", path.display()))
+    path.canonicalize().unwrap_or_else(|_| panic!("deploy/test all creates {}", path.display()))
 }
 
 impl Cluster {

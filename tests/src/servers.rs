@@ -38,7 +38,7 @@ impl Cluster {
     /// If that fails.
     pub fn import_server(&self, image: &str) -> String {
         let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers").join(image);
-        assert!(files.exists(), "deploy/test creates {}", files.display());
+        assert!(files.exists(), "deploy/test all creates {}", files.display());
         let root = tempfile::tempdir().expect("a directory can be created");
         busybox_rootfs(root.path());
         let copied = Command::new("cp").arg("-a").arg(files.join(".")).arg(root.path()).status();

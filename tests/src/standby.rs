@@ -67,7 +67,8 @@ impl Trial {
         }
         options.agent_args.extend(["--shared-dir".to_owned(), root.clone()]);
         let agent_path = format!("{root}:{}", std::env::var("PATH").unwrap_or_default());
-        let options = Options { controllers: 1, agent_path, ..options };
+        let options =
+            Options { controllers: 1, agent_path, has_real_timeouts: true, has_real_disk: true, ..options };
         Trial { cluster: Cluster::start_with(options), directory }
     }
 

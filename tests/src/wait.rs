@@ -6,12 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// Factor of all deadlines. Tests name the time that a step may take on an idle machine. A deadline only ends
+/// a test that has failed, so a test that checks a duration measures it.
+const DEADLINE_FACTOR: u64 = 2;
+
 /// Waits until `condition` returns a value, and returns it. `what` describes the condition.
 ///
 /// # Panics
-/// If `condition` returns no value within `seconds`.
+/// If `condition` returns no value in time.
 pub fn wait_for<T>(what: &str, seconds: u64, mut condition: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
+    let (start, seconds) = (Instant::now(), seconds * DEADLINE_FACTOR);
     loop {
         if let Some(value) = condition() {
             return value;
@@ -25,14 +29,14 @@ pub fn wait_for<T>(what: &str, seconds: u64, mut condition: impl FnMut() -> Opti
 /// condition.
 ///
 /// # Panics
-/// If no value satisfies it within `seconds`. The message contains the last value.
+/// If no value satisfies it in time. The message contains the last value.
 pub fn wait_until<T: Debug>(
     what: &str,
     seconds: u64,
     mut read: impl FnMut() -> T,
     is_expected: impl Fn(&T) -> bool,
 ) -> T {
-    let start = Instant::now();
+    let (start, seconds) = (Instant::now(), seconds * DEADLINE_FACTOR);
     loop {
         let value = read();
         if is_expected(&value) {

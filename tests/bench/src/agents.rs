@@ -46,10 +46,10 @@ pub fn measure(args: &AgentsArgs, report: &mut Report) -> anyhow::Result<()> {
     ensure!(args.no_network || args.restarts < args.agents, "--restarts must be less than --agents");
     let agents = usize::from(args.agents);
     let restarts = usize::from(args.restarts);
-    let cluster = Cluster::start_with(Options { agents: args.agents, ..Options::default() });
+    let cluster = Cluster::start_with(Options { agents: args.agents, ..Options::realistic() });
     fix_neighbours(&cluster, agents)?;
     for controller in
-        (0..usize::from(Options::default().controllers)).filter_map(|index| cluster.controller(index))
+        (0..usize::from(Options::realistic().controllers)).filter_map(|index| cluster.controller(index))
     {
         raise_priority(controller.pid())?;
     }

@@ -9,7 +9,7 @@ const SERVICES_PER_STACK: usize = 10;
 
 /// Runs the benchmark and prints the results.
 pub fn measure(report: &mut Report) {
-    let cluster = Cluster::start_with(Options::default());
+    let cluster = Cluster::start_with(Options::realistic());
     let service = format!(
         "{{image: '{}', command: [sleep, 1h], stop_signal: SIGKILL, network_mode: none}}",
         import_busybox(&cluster, "1")

@@ -72,7 +72,7 @@ pub fn measure(args: &DockerArgs, dir: &Path, report: &mut Report) -> anyhow::Re
     let directory = tempfile::tempdir_in(dir).context("cannot create a directory for Docker")?;
     let root = directory.path().join("root");
     busybox_rootfs(&root);
-    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::realistic() });
     let socket = DockerClient::new(cluster.agent_dirs(0).0.join("docker.sock"));
     socket.import(&root, IMAGE)?;
     measure_memory(&cluster, &socket, args.rounds, report)?;

@@ -16,7 +16,7 @@ const SAMPLE_SECONDS: u32 = 10;
 
 /// Runs the benchmark and prints the results.
 pub fn measure(report: &mut Report) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::realistic() });
     let service =
         format!("{{image: {}, command: [sleep, 1h], stop_signal: SIGKILL}}", import_busybox(&cluster, "1"));
     let services: String = (0..CONTAINERS).map(|number| format!("  sleeper-{number}: {service}\n")).collect();

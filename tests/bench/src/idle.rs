@@ -42,7 +42,7 @@ pub struct IdleArgs {
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &IdleArgs, dir: &Path, report: &mut Report) -> Result<()> {
-    let cluster = Cluster::start_with(wharf_tests::Options::default());
+    let cluster = Cluster::start_with(wharf_tests::Options::realistic());
     let wharf_shims = start_services(&cluster, args);
     let directory = tempfile::tempdir_in(dir)?;
     let daemons =

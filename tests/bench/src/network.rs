@@ -75,7 +75,7 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     let control = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control")?;
     println!("congestion control: {}", control.trim());
     eprintln!("starting the nodes and their containers");
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
     let tag = "1";
     let (image, root) = import_program(&cluster, "traffic", tag);
     let traffic = root.path().join("bin/traffic");

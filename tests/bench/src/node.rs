@@ -23,7 +23,7 @@ const ROUNDS: usize = 5;
 
 /// Runs the benchmark and prints the results.
 pub fn measure(report: &mut Report) {
-    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     print_memory(&cluster, "idle");
     // Pull the image before the measurement. `stack::sleeper` is the stack `idle` with the service `sleeper`.

@@ -41,7 +41,7 @@ enum Loss {
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &NodeLostArgs, report: &mut Report) {
-    let mut cluster = Cluster::start_with(Options::default());
+    let mut cluster = Cluster::start_with(Options::realistic());
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, args.tasks));
     let mut disconnected = Vec::new();

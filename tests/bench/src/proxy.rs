@@ -45,7 +45,7 @@ pub struct Candidate {
 pub fn measure(args: &ProxyArgs, report: &mut Report) -> anyhow::Result<()> {
     let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
     let cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 1, controller_args, ..Options::default() });
+        Cluster::start_with(Options { controllers: 1, agents: 1, controller_args, ..Options::realistic() });
     let mut peers = Peers::prepare(&cluster, &start_task(&cluster)?)?;
     cluster.run_ok(&["certificate", "add", "--cert", &cluster.path("site.pem")]);
     cluster.run_ok(&["proxy", "set", "--access-log", "off"]);

@@ -29,7 +29,7 @@ const CACHE_DELAY: Duration = Duration::from_secs(3);
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &RebuildArgs, dir: &Path, report: &mut Report) -> anyhow::Result<()> {
     let context = tempfile::tempdir_in(dir).context("cannot create a directory for the context")?;
-    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::realistic() });
     let base = import_busybox(&cluster, "1");
     write_context(context.path(), &base, args.files).context("cannot write the context")?;
     let directory = context.path().to_string_lossy().into_owned();

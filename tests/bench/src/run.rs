@@ -43,7 +43,7 @@ struct Case<'a> {
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &RunArgs, dir: &Path, report: &mut Report) -> anyhow::Result<()> {
     let directory = tempfile::tempdir_in(dir).context("cannot create a directory for Docker")?;
-    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     // Docker runs on a simulated host of its own, so that its bridge and firewall rules do not affect the
     // cluster. The host's address ends with 2.

@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(1100);
 
 /// Runs the benchmark and prints the results. They include the work of the idle programs during the pauses.
 pub fn measure(report: &mut Report) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::realistic() });
     cluster.apply(&stack::sleeper(&import_busybox(&cluster, "1"), CONTAINERS));
     let token = cluster.run_ok(&["auth", "token", "add", "scraper", "--role", "view:*"]);
     let programs = [("agent", cluster.agent(0)), ("controller", cluster.controller(0))];

@@ -28,7 +28,7 @@ pub fn measure(args: &SpreadArgs, report: &mut Report) -> anyhow::Result<()> {
     // All agents unpack at once on this machine's processors, and must not count as lost meanwhile.
     let controller_args = vec!["--missed-heartbeats=60".to_owned()];
     let options =
-        Options { controllers: 1, agents: args.nodes, agent_args, controller_args, ..Options::default() };
+        Options { controllers: 1, agents: args.nodes, agent_args, controller_args, ..Options::realistic() };
     let cluster = Cluster::start_with(options);
     // Nodes that get no answer from the leader ask the registry.
     raise_priority(cluster.controller(0).context("the controller does not run")?.pid())?;

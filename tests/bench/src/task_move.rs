@@ -32,7 +32,7 @@ services:
 /// Moves a Redis with `size` MiB of values `rounds` times, and prints the results.
 pub fn measure(rounds: u32, size: u32, report: &mut Report) {
     let criu = Criu::install();
-    let cluster = Cluster::start_with(Options { agent_path: criu.search_path(), ..Options::default() });
+    let cluster = Cluster::start_with(Options { agent_path: criu.search_path(), ..Options::realistic() });
     cluster.apply(&create_stack(&cluster.import_server("cache")));
     let redis = |args: &[&str]| cluster.run_ok(&[&["exec", "bench/cache", "--", "redis-cli"], args].concat());
     let keys = ((u64::from(size) << 20) / 1024).to_string();

@@ -61,7 +61,7 @@ pub fn measure(args: &MoveArgs, report: &mut Report) {
 }
 
 fn measure_volume(args: &MoveArgs, report: &mut Report) {
-    let cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { agents: 2, ..Options::realistic() });
     cluster.apply(&create_stack(&import_busybox(&cluster, "1"), args.size));
     let [mut moves, mut move_pauses, mut snapshot_pauses] = [const { Vec::new() }; 3];
     for _ in 0..args.rounds {

@@ -3,7 +3,10 @@
 
 use super::{Cluster, Member};
 use nix::mount::{MntFlags, umount2};
-use std::process::{Child, Stdio};
+use std::{
+    path::Path,
+    process::{Child, Stdio},
+};
 
 /// Number of lines that a failed test prints of each log, unless `WHARF_TEST_LOG_LINES` contains another
 /// number.
@@ -13,10 +16,6 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.print_logs();
-            if std::env::var_os("WHARF_KEEP").is_some() {
-                self.directory.disable_cleanup(true);
-                eprintln!("kept the cluster's directory: {}", self.directory.path().display());
-            }
         }
         for member in self.agents.iter_mut().chain([&mut self.registry]).chain(&mut self.controllers) {
             if let Some(process) = &mut member.process {
@@ -26,6 +25,12 @@ impl Drop for Cluster {
         self.reset_agents();
         self.unmount_disks();
         self.volatile_disks.clear();
+        if std::thread::panicking() && std::env::var_os("WHARF_KEEP").is_some() {
+            self.directory.disable_cleanup(true);
+            eprintln!("kept the cluster's directory: {}", self.directory.path().display());
+        } else if !self.options.has_real_disk {
+            unmount(self.directory.path());
+        }
     }
 }
 
@@ -68,11 +73,15 @@ impl Cluster {
         let agents = self.options.agent_disk_size;
         let disks = [(&self.controllers, controllers), (&self.agents, agents)];
         for (members, _) in disks.iter().filter(|(_, size)| size.is_some()) {
-            for path in members.iter().map(|member| self.path(&member.name)) {
-                if let Err(error) = umount2(path.as_str(), MntFlags::MNT_DETACH) {
-                    eprintln!("unmount {path}: {error}");
-                }
+            for member in *members {
+                unmount(Path::new(&self.path(&member.name)));
             }
         }
+    }
+}
+
+fn unmount(directory: &Path) {
+    if let Err(error) = umount2(directory, MntFlags::MNT_DETACH) {
+        eprintln!("unmount {}: {error}", directory.display());
     }
 }

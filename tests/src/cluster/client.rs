@@ -1,7 +1,7 @@
 //! Runs the client `wharf` on a cluster.
 
 use super::Cluster;
-use crate::host::Host;
+use crate::{host::Host, wait::wait_until};
 use serde::de::DeserializeOwned;
 use std::{
     io::Write,
@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Returns a command that runs a script in the directory `tests` on the client's host, with the Python
-    /// that has Playwright and the messages of OpenTelemetry. The script finds the client in `WHARF`.
+    /// that has the libraries for the tests. The script finds the client in `WHARF`.
     ///
     /// # Panics
     /// If that Python is not installed.
@@ -45,7 +45,7 @@ impl Cluster {
     #[must_use]
     pub fn python_command_on(&self, host: &Host, script: &str) -> Command {
         let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/python-tools/bin/python");
-        assert!(std::path::Path::new(python).exists(), "deploy/test creates {python}");
+        assert!(std::path::Path::new(python).exists(), "deploy/test all creates {python}");
         let mut command = host.command(python);
         command.args(["-B", "-u", &format!("{}/{script}", env!("CARGO_MANIFEST_DIR"))]);
         command
@@ -117,6 +117,22 @@ impl Cluster {
     /// Like [`Cluster::run_ok`], with arguments that are separated by spaces.
     pub fn run_line(&self, line: &str) -> String {
         self.run_ok(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Repeats `wharf`, with arguments that are separated by spaces, until its output and its errors together
+    /// contain all `expected` texts. Returns both. Use it to read the effect of a change, because an effect can
+    /// reach another process after the command has returned.
+    ///
+    /// # Panics
+    /// If this takes too long.
+    pub fn wait_for_output(&self, line: &str, expected: &[&str]) -> String {
+        let run = || {
+            let output = self.run(&Vec::from_iter(line.split(' ')));
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        };
+        wait_until(&format!("wharf {line} shows {expected:?}"), 60, run, |text| {
+            expected.iter().all(|part| text.contains(part))
+        })
     }
 
     /// Runs `wharf` with arguments that are separated by spaces.

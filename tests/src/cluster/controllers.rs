@@ -30,8 +30,13 @@ impl Cluster {
             .map(str::to_owned),
         );
         args.extend(self.options.controller_args.iter().cloned());
+        let mut env = env.to_vec();
+        if !self.options.has_real_timeouts {
+            // A test's own `--missed-heartbeats` overrides the variable.
+            env.push(("WHARF_MISSED_HEARTBEATS", "600"));
+        }
         let log = self.log_path(&member.name);
-        let process = Process::start(&member.host, &self.bin.join("wharf-controller"), &args, env, &log);
+        let process = Process::start(&member.host, &self.bin.join("wharf-controller"), &args, &env, &log);
         self.controllers[index].process = Some(process);
     }
 

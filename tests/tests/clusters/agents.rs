@@ -30,8 +30,7 @@ fn containers_survive_their_agent() {
     let path = std::env::var("PATH").unwrap_or_default();
     let agent_path = format!("{}:{path}", programs.path().display());
     // With a slow disk, a restart of the agent can take so long that its tasks would be replaced.
-    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
-    let mut cluster = Cluster::start_with(Options { agent_path, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { agent_path, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = cluster.wait_for_running("idle/sleeper", 6, 60);

@@ -55,7 +55,7 @@ fn lose_node(cluster: &mut Cluster, agent: usize) {
 
 #[test]
 fn the_advised_restore_goes_to_a_node_that_meets_the_constraints() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     cluster.run_line("volume create shop_data --node a1");
     apply(&cluster, "shop", &image, &format!("repository: {}", create_repository(&cluster)));
@@ -74,7 +74,7 @@ fn the_advised_restore_goes_to_a_node_that_meets_the_constraints() {
 fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     // `check_unshared_directory` copies the mounts, which must not include those of other tests.
     share_root_mount();
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     let repository = create_repository(&cluster);
     cluster.run_line("volume create shop_data --node a1");
@@ -135,7 +135,7 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
         |tasks| tasks[0].node == "a3",
     );
     cluster.expect_refusal("volume backup shop_data", "are paused");
-    assert!(cluster.run_line("volume ls").contains("paused"));
+    cluster.wait_for_output("volume ls", &["paused"]);
     let restored = cluster.run(&Vec::from_iter(restore.split(' ')));
     let printed = format!("{restored:?}");
     assert!(restored.status.success() && printed.contains("is not in this repository"), "{printed}");
@@ -181,7 +181,7 @@ fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
 
 #[test]
 fn trouble_with_a_repository_is_visible_and_blocks_nothing() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     // The kernel accepts connections, and nobody answers.
     let server = cluster.agent_host(0).spawn(async { TcpListener::bind("127.0.0.1:0") });

@@ -127,7 +127,7 @@ fn a_bad_version_reaches_at_most_its_share_and_a_good_one_fails_no_request() {
         assert!(apply(cluster, &write_stack(cluster, &image, 3, 200, "")).0);
     });
     assert_eq!(Vec::from_iter(answers.keys()), ["200 v1", "200 v3"]);
-    assert!(cluster.run_line("events").contains("the canary has passed: 0 of "));
+    cluster.wait_for_output("events", &["the canary has passed: 0 of "]);
 
     let file = write_stack(&cluster, &image, 4, 200, "blue_green: true, auto_promote: false");
     let (has_succeeded, printed) = apply(&cluster, &file);

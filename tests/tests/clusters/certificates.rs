@@ -5,7 +5,8 @@ use wharf_tests::{Cluster, Options, import_busybox, stack::sleeper, wait_for, wa
 
 #[test]
 fn the_authority_is_replaced_while_containers_run_and_shells_are_recorded() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
     cluster.run_ok(&["node", "cordon", "a2"]);
     let image = import_busybox(&cluster, "1");
     cluster.apply(&sleeper(&image, 1));

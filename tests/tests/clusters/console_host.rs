@@ -29,9 +29,7 @@ fn find_cookie(response: &str) -> String {
 
 #[test]
 fn people_log_in_at_the_host_name_of_the_console() {
-    let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
-    let mut cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 1, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let provider = start_provider(&cluster, "strict", &[&find_script("provider.py"), &cluster.path("")]);
     no_route_gets_its_requests(&cluster);
     let cookie = a_link_logs_one_browser_in(&cluster);

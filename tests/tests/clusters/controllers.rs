@@ -9,7 +9,7 @@ fn pids(tasks: &[TaskView]) -> BTreeMap<String, Option<u32>> {
 
 #[test]
 fn writes_continue_after_the_leader_is_killed() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Options::with_real_timeouts());
     // The image's tag has no meaning here.
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 3));
@@ -38,7 +38,7 @@ fn writes_continue_after_the_leader_is_killed() {
 
 #[test]
 fn all_controllers_can_be_killed_and_restarted() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Options::with_real_timeouts());
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = pids(&cluster.wait_for_running("idle/sleeper", 6, 60));
@@ -70,7 +70,7 @@ fn all_controllers_can_be_killed_and_restarted() {
 /// elections, so that a wrong status is noticed.
 #[test]
 fn running_controllers_are_always_reachable() {
-    let cluster = Cluster::start_with(Options { agents: 0, ..Options::default() });
+    let cluster = Cluster::start_with(Options { agents: 0, ..Options::with_real_timeouts() });
     for attempt in 0..200 {
         let all = cluster.controllers();
         assert!(

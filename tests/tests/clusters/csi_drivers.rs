@@ -77,7 +77,7 @@ fn wait_for_starts(cluster: &Cluster, expected: &[&str]) {
 #[test]
 fn volumes_keep_the_order_of_their_calls_after_each_failure() {
     let directory = tempfile::tempdir().expect("create a directory");
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     let driver = Driver::deploy(&cluster, 2, &image, directory.path());
     fail_probes(&cluster, &driver);

@@ -40,7 +40,8 @@ fn split(line: &str) -> Vec<&str> {
 
 #[test]
 fn clients_show_what_the_cluster_has() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
     let image = import_busybox(&cluster, "1");
     let file = cluster.write_file("shop.yaml", &SHOP.replace("IMAGE", &image));
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);

@@ -23,7 +23,7 @@ fn wait_until_ready(cluster: &Cluster) {
 
 /// Starts a cluster with four tasks. Returns their ids and processes.
 fn start_cluster() -> (Cluster, BTreeMap<String, Option<u32>>) {
-    let cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { agents: 2, ..Options::with_real_timeouts() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 4));
     let before = pids(&cluster.wait_for_running("idle/sleeper", 4, 60));
@@ -80,7 +80,7 @@ fn a_backup_restores_the_cluster_after_all_controllers_are_lost() {
     wait_until_ready(&cluster);
     assert_eq!(pids(&cluster.wait_for_running("idle/sleeper", 4, 60)), before, "a container was replaced");
     assert!(cluster.run_ok(&["--context", "ann", "get", "services"]).contains("idle/sleeper"));
-    assert!(cluster.run_ok(&["audit"]).contains("account.store"));
+    cluster.wait_for_output("audit", &["account.store"]);
     wait_for("the task that is missing in the backup is stopped", 60, || {
         late_pids.iter().all(|pid| !is_running(*pid)).then_some(())
     });
@@ -234,10 +234,7 @@ fn an_interrupted_recovery_can_be_repeated() {
 /// a new controller.
 #[test]
 fn an_existing_agent_accepts_the_address_of_a_new_controller() {
-    // The node must not be declared down while the agent is stopped.
-    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).to_vec();
-    let mut cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 1, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 2));
     let before = pids(&cluster.wait_for_running("idle/sleeper", 2, 60));

@@ -148,6 +148,16 @@ fn a_project_runs_on_the_cluster() {
     use_project(&cluster, &docker, &image, || fetch(cluster.client_host(), &last_node));
 }
 
+#[test]
+fn a_project_runs_with_the_newest_clients() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
+    let image = import_busybox(&cluster, "1");
+    let docker = cluster.docker().with_newest_clients();
+    assert!(docker.run_ok(&["compose", "version", "--short"]).starts_with("5."));
+    use_project(&cluster, &docker, &image, || fetch(cluster.client_host(), &cluster.agent_host(0).address));
+}
+
 /// Project whose containers are also in a network of the cluster. The database has the name of its node in
 /// its volume.
 const SHARED_PROJECT: &str = "

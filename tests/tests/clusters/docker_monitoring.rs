@@ -11,7 +11,7 @@ use std::{
 use wharf_tests::{Cluster, Docker, Options, import_busybox, wait_until};
 
 fn start_cluster() -> (Cluster, String) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let image = import_busybox(&cluster, "1");
     (cluster, image)

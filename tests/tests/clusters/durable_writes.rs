@@ -28,7 +28,7 @@ fn now() -> u64 {
 }
 
 fn start_controllers(count: u8) -> Cluster {
-    Cluster::start_with(Options { controllers: count, agents: 0, ..Options::default() })
+    Cluster::start_with(Options { controllers: count, agents: 0, ..Options::with_real_disk() })
 }
 
 /// Returns the path of a controller's log.

@@ -11,7 +11,7 @@ pub const SECRET: &str = "xyzzy";
 /// Returns the path of `gitea`, `sops` or `age-keygen`.
 pub fn find_tool(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/forge-tools/bin").join(name);
-    let path = path.canonicalize().unwrap_or_else(|_| panic!("deploy/test creates {}", path.display()));
+    let path = path.canonicalize().unwrap_or_else(|_| panic!("deploy/test all creates {}", path.display()));
     path.to_str().unwrap().to_owned()
 }
 

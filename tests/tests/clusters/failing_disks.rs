@@ -131,7 +131,7 @@ fn a_leader_with_a_nearly_full_disk_is_replaced() {
 
 #[test]
 fn a_controller_rejects_a_corrupt_log() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::with_real_disk() });
     assert!(apply(&cluster, 0));
     cluster.kill_controller(0);
     let log = data_dir(&cluster, 0).join("raft.redb");

@@ -41,7 +41,8 @@ fn wait_for_report(cluster: &Cluster) -> usize {
 
 #[test]
 fn one_healthy_node_has_the_floating_address() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::default() });
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 3, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     let routes = cluster.client_command(&["get", "routes", "--watch", "-o", "name"]);
     let routes = Process::spawn(routes, Path::new(&cluster.path("routes.log")));

@@ -17,7 +17,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns a cluster whose nodes are down after five missed heartbeats, one per second.
 fn options(controllers: u8) -> Options {
     let args = ["--heartbeat", "1s", "--missed-heartbeats", "5"].map(str::to_owned).to_vec();
-    Options { controllers, controller_args: args, ..Options::default() }
+    Options { controllers, controller_args: args, ..Options::with_real_timeouts() }
 }
 
 /// Returns the process of each task.

@@ -34,17 +34,6 @@ services:
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("shop.yaml", &stack)]);
 }
 
-/// Runs `wharf` until its output, followed by its errors, has all of these texts. Returns both.
-fn wait_for_output(cluster: &Cluster, line: &str, expected: &[&str]) -> String {
-    let run = || {
-        let output = cluster.run(&Vec::from_iter(line.split(' ')));
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
-    };
-    wait_until(&format!("wharf {line} shows {expected:?}"), 120, run, |text| {
-        expected.iter().all(|part| text.contains(part))
-    })
-}
-
 /// Returns the sum of a field in all points of the last hour. `options` select the series.
 fn sum_field(cluster: &Cluster, options: &str, field: &str) -> f64 {
     let output = cluster.run(&Vec::from_iter(format!("stats --since 1h -o json {options}").split(' ')));
@@ -64,9 +53,7 @@ fn wait_until_removed(cluster: &Cluster, service: &str) {
 
 #[test]
 fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
-    let controller_args = ["--missed-heartbeats", "30"].map(str::to_owned).into();
-    let mut cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 2, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     for (name, role) in [("ann", "view:shop"), ("bob", "view:blog")] {
         let file = cluster.path(&format!("{name}.json"));
@@ -78,8 +65,7 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     // Measurements appear before their minute has ended.
     cluster.wait_for_route(0, "http://shop.test/", &[]);
     cluster.fetch_route(0, "http://broken.test/", &[]).unwrap_err();
-    wait_for_output(
-        &cluster,
+    cluster.wait_for_output(
         "--context ann stats --since 1h worker",
         &["shop/worker was deployed", "shop/worker restarted"],
     );
@@ -99,15 +85,15 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
             |sum| *sum > 0.0,
         );
     }
-    wait_for_output(&cluster, "stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
+    cluster.wait_for_output("stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
     cluster.expect_refusal("--context bob stats --since 1h", "there are no measurements of services");
     cluster.expect_refusal("--context bob stats --since 1h --routes", "there are no measurements of routes");
-    let node = wait_for_output(&cluster, "--context bob stats --since 1h --nodes a2", &["the agent started"]);
+    let node = cluster.wait_for_output("--context bob stats --since 1h --nodes a2", &["the agent started"]);
     assert!(!node.contains("shop"), "{node}");
 
     // A service leaves its stack.
     let task = cluster.wait_for_running("shop/worker", 1, 120).remove(0).id;
-    wait_for_output(&cluster, &format!("logs {task}"), &["work of first"]);
+    cluster.wait_for_output(&format!("logs {task}"), &["work of first"]);
     apply_shop(&cluster, &image, "first", false);
     wait_until_removed(&cluster, "shop/worker");
     for target in [
@@ -119,11 +105,7 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
         "--since 1h shop",
         "-f --tail 1 shop/worker",
     ] {
-        wait_for_output(
-            &cluster,
-            &format!("--context ann logs {target}"),
-            &["shop/worker.1 | work of first"],
-        );
+        cluster.wait_for_output(&format!("--context ann logs {target}"), &["shop/worker.1 | work of first"]);
     }
     assert_eq!(cluster.run_line("logs shop/worker").lines().count(), 2, "each of the two tasks has one line");
     assert!(!cluster.run_line("logs shop").contains("work of"));
@@ -144,8 +126,8 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     create("run --rm", "earlier");
     create("create", "oldest");
     create("run --rm", "later");
-    wait_for_output(&cluster, "logs --all blog", &["earlier post", "later post"]);
-    let logs = wait_for_output(&cluster, "--context bob logs --all blog", &["later post"]);
+    cluster.wait_for_output("logs --all blog", &["earlier post", "later post"]);
+    let logs = cluster.wait_for_output("--context bob logs --all blog", &["later post"]);
     assert!(!logs.contains("earlier post"), "{logs}");
     docker.run_ok(&["rm", "oldest"]);
 
@@ -158,22 +140,22 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     };
     wait_until("a2 has stored a sample of the worker", 120, has_stored_worker, |has| *has);
     cluster.kill_agent(1);
-    wait_for_output(&cluster, "stats --since 1h shop", &["shop/web", "node a2 does not answer"]);
-    wait_for_output(&cluster, "logs shop/worker", &["node a2 does not answer"]);
+    cluster.wait_for_output("stats --since 1h shop", &["shop/web", "node a2 does not answer"]);
+    cluster.wait_for_output("logs shop/worker", &["node a2 does not answer"]);
     cluster.start_agent(1);
-    wait_for_output(&cluster, "stats --since 1h shop/worker", &["shop/worker was deployed"]);
-    wait_for_output(&cluster, "logs shop/worker", &["work of first"]);
+    cluster.wait_for_output("stats --since 1h shop/worker", &["shop/worker was deployed"]);
+    cluster.wait_for_output("logs shop/worker", &["work of first"]);
 
     // The name of the stack gets a new meaning.
     cluster.run_line("rm stack shop --yes");
     wait_until_removed(&cluster, "shop/web");
-    wait_for_output(&cluster, "logs shop", &["first site", "work of first"]);
+    cluster.wait_for_output("logs shop", &["first site", "work of first"]);
     cluster.expect_refusal("--context ann logs shop", "there is no service or task");
     apply_shop(&cluster, &image, "second", false);
-    let logs = wait_for_output(&cluster, "--context ann logs --all shop", &["second site"]);
+    let logs = cluster.wait_for_output("--context ann logs --all shop", &["second site"]);
     assert!(!logs.contains("first"), "{logs}");
-    wait_for_output(&cluster, "logs --all shop", &["first site", "second site", "work of first"]);
-    let measured = wait_for_output(&cluster, "--context ann stats --since 1h -o name", &["shop/web"]);
+    cluster.wait_for_output("logs --all shop", &["first site", "second site", "work of first"]);
+    let measured = cluster.wait_for_output("--context ann stats --since 1h -o name", &["shop/web"]);
     assert_eq!(measured, "shop/web\n");
     assert_eq!(sum_field(&cluster, "--context ann --routes", "requests"), 0.0);
     assert!(sum_field(&cluster, "--routes", "requests") > 0.0);

@@ -30,7 +30,8 @@ fn has_logged(cluster: &Cluster, node: &str, words: &[&str]) -> bool {
 
 #[test]
 fn nodes_get_images_from_each_other() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 4, ..Options::default() });
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 4, ..Options::with_real_timeouts() });
     let first = import_busybox(&cluster, "1");
     cluster.apply(&create_stack("all", &first, "node.hostname != none"));
     cluster.wait_for_running("all/main", 4, 60);

@@ -136,7 +136,7 @@ fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
     cluster.expect_refusal("image updates --window soon", "--window: is not a valid schedule");
     cluster.run_line("image updates --watchtower-labels on --interval 1s");
     wait_for_stage(cluster, "shop/old", "available", None);
-    assert!(cluster.run_line("get services").contains("image available"));
+    cluster.wait_for_output("get services", &["image available"]);
     wait_for_checks(cluster, "/db/manifests/1.0");
     wait_for_checks(cluster, "/old/manifests/1");
     assert!(count_requests(cluster, "GET", "/db/tags/list") > 0);

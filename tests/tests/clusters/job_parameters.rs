@@ -94,5 +94,5 @@ services:
     let printed = cluster.run_ok(&["job", "start", JOB, "FILE=good"]);
     assert!(printed.contains("run 6 of media/convert: complete"), "{printed}");
     let task = printed.split_whitespace().last().expect("the last word is the task");
-    assert!(cluster.run_ok(&["logs", task]).contains("good"));
+    cluster.wait_for_output(&format!("logs {task}"), &["good"]);
 }

@@ -15,7 +15,7 @@ fn wait_for_silence(cluster: &Cluster, name: &str) -> f64 {
 
 #[test]
 fn an_unreachable_machine_is_down_sooner_than_a_stopped_agent() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
     let signal_agent = |signal| cluster.agent(0).expect("the agent is running").signal(signal);
     signal_agent(Signal::SIGSTOP);
     let silence = wait_for_silence(&cluster, "a1");

@@ -31,7 +31,7 @@ fn run_doctor(cluster: &Cluster) -> String {
 
 #[test]
 fn a_lost_registry_is_a_problem_until_another_one_is_filled_from_the_nodes() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
     let lost = cluster.registry_address();
     cluster.run_line(&format!("registry set {lost} --cache"));
     for (version, name) in [("1", "mine:1"), ("2", "unused:1")] {
@@ -124,7 +124,7 @@ fn request(cluster: &Cluster, address: &str, path: &str, options: &[&str]) -> St
 
 #[test]
 fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
-    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { agents: 1, ..Options::realistic() });
     let name = cluster.registry_address();
     cluster.run_line(&format!("registry set {name} --cache"));
     let old = import_busybox(&cluster, "old");

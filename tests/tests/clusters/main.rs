@@ -61,6 +61,7 @@ mod networks;
 mod node_networks;
 mod notifications;
 mod one_port;
+mod overview;
 mod package;
 mod partition;
 mod patroni;

@@ -18,8 +18,12 @@ fn tasks_move_after_lost_nodes_are_declared_down() {
     // With this option, the controller does not declare the nodes down by itself during the test.
     let args = ["--mass-loss-hold", "1h"];
     let controller_args = args.map(str::to_owned).to_vec();
-    let mut cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 5, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options {
+        controllers: 1,
+        agents: 5,
+        controller_args,
+        ..Options::with_real_timeouts()
+    });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, u32::try_from(TASKS).expect("the number fits")));
     let before = cluster.wait_for_running("idle/sleeper", TASKS, 90);

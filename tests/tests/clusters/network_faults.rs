@@ -7,7 +7,7 @@ use nix::{
 };
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Instant};
 use wharf_tests::{
-    ALL_PACKETS, Cluster, Direction, HttpLoad, fetch, import_hello, stack, wait_for, wait_until,
+    ALL_PACKETS, Cluster, Direction, HttpLoad, Options, fetch, import_hello, stack, wait_for, wait_until,
 };
 
 /// Prints a duration, which is not checked.
@@ -17,7 +17,7 @@ fn print_duration(description: &str, start: Instant) {
 
 #[test]
 fn names_follow_the_replacement_of_a_container() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
@@ -91,7 +91,7 @@ fn check_restart_without_controllers(cluster: &mut Cluster) {
 
 #[test]
 fn no_request_fails_without_agents_and_controllers() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(Options::with_real_timeouts());
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let before = cluster.wait_for_running("shop/web", 3, 60);
@@ -137,7 +137,7 @@ fn no_request_fails_without_agents_and_controllers() {
 
 #[test]
 fn a_power_failure_only_breaks_connections_of_its_node() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     cluster.wait_for_running("shop/web", 3, 60);
@@ -176,7 +176,7 @@ fn a_power_failure_only_breaks_connections_of_its_node() {
 
 #[test]
 fn disconnected_nodes_reconnect() {
-    let cluster = Cluster::start_with_one_controller();
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     cluster.apply(&stack::shop(&image, 3, "stop-first"));
     let tasks = cluster.wait_for_running("shop/web", 3, 60);
@@ -208,7 +208,7 @@ fn disconnected_nodes_reconnect() {
 
 #[test]
 fn tasks_wait_for_a_free_address() {
-    let cluster = Cluster::start_with_one_controller();
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     // Each of the three nodes gets five addresses of this subnet. Three tasks of `other` leave twelve for
     // `web`.

@@ -316,7 +316,7 @@ fn check_damage_that_stays(cluster: &Cluster) {
     change(host, &format!("rename_link {tunnel} taken"));
     let cause = format!("cannot create tunnel {tunnel}: File exists");
     wait_for_node(cluster, "a2", |node| node.message.contains(&cause));
-    assert!(cluster.run_ok(&["get", "nodes", "a2"]).contains("troubled"));
+    cluster.wait_for_output("get nodes a2", &["troubled"]);
     ["a1", "a2"].into_iter().for_each(|node| wait_until_a2_is_avoided(cluster, node));
     let read = || cluster.read_json(&["get", "nodes", "a1"]).to_string();
     let a1 = wait_until("a1 reports the path", 60, read, |node| node.contains(r#"unreached_nodes":[""#));

@@ -15,7 +15,7 @@ fn run_on<T: Send + 'static>(cluster: &Cluster, agent: usize, run: impl FnOnce()
 }
 
 fn start_cluster() -> (Cluster, String) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     (cluster, image)
 }
@@ -84,7 +84,7 @@ fn check_blocking_firewall(cluster: &Cluster) {
         |line: &str| assert!(cluster.agent_host(1).command("nft").arg(line).status().unwrap().success());
     nft("table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }");
     wait_for_node(cluster, "a2", |node| node.message.contains("inet mine forward"));
-    assert!(cluster.run_ok(&["get", "nodes"]).contains("troubled"));
+    cluster.wait_for_output("get nodes", &["troubled"]);
     nft("delete table inet mine");
     wait_for_node(cluster, "a2", |node| node.message.is_empty());
 }

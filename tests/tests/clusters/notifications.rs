@@ -142,7 +142,7 @@ fn check_permits(cluster: &Cluster, servers: &Servers) {
 
 #[test]
 fn messages_arrive_once_although_the_leader_and_the_target_fail() {
-    let mut cluster = Cluster::start_with(Options { agents: 2, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { agents: 2, ..Options::with_real_timeouts() });
     let mut ntfy = Ntfy::start(&cluster);
     let servers = Servers::start(&cluster);
     // The nodes use the disk of this machine, which may really be filling up.

@@ -1,11 +1,11 @@
 //! Tests a node that is disconnected. Its tasks are replaced on other nodes, and it keeps them when it
 //! returns.
 
-use wharf_tests::{Cluster, import_busybox, is_running, stack, wait_until};
+use wharf_tests::{Cluster, Options, import_busybox, is_running, stack, wait_until};
 
 #[test]
 fn a_disconnected_node_keeps_its_tasks() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(Options::with_real_timeouts());
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 6));
     let before = cluster.wait_for_running("idle/sleeper", 6, 60);

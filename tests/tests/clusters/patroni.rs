@@ -1,7 +1,7 @@
 //! The recipe in `deploy/examples/patroni`, with Debian's PostgreSQL, Patroni and etcd.
 
 use std::{collections::BTreeSet, fs, path::Path, time::Instant};
-use wharf_tests::{ALL_PACKETS, Cluster, Direction, Process, standby::find_index, wait_until};
+use wharf_tests::{ALL_PACKETS, Cluster, Direction, Options, Process, standby::find_index, wait_until};
 
 /// Seconds for any step, on a busy machine.
 const TIMEOUT: u64 = 240;
@@ -32,7 +32,7 @@ fn wait_for_primary(cluster: &Cluster) -> usize {
 
 #[test]
 fn patroni_loses_no_confirmed_write_with_the_machine_of_its_primary() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::realistic() });
     let image = format!("image: {}", cluster.import_server("patroni"));
     cluster.write_file("patroni.yml", &read_file("../deploy/examples/patroni/patroni.yml"));
     cluster.write_file("postgres-password", "first\n");

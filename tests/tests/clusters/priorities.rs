@@ -4,7 +4,8 @@ use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 
 #[test]
 fn an_important_service_displaces_another_and_its_neighbour_follows() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let mut cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
     let image = import_busybox(&cluster, "1");
     let nodes: serde_json::Value = serde_json::from_str(&cluster.run_line("get nodes -o json")).unwrap();
     // A node has room for only one large task.

@@ -188,8 +188,11 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     // The leader needs room for checkouts.
     let agent_disk_size = Some(96 << 20);
     let controller_disk_size = Some(1 << 30);
-    let mut cluster =
-        Cluster::start_with(Options { agent_disk_size, controller_disk_size, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options {
+        agent_disk_size,
+        controller_disk_size,
+        ..Options::with_real_timeouts()
+    });
     let image = import_busybox(&cluster, "1.0");
     let observer = Observer::start(&cluster);
     let is_well = |text: &String| text == "everything is all right\n";
@@ -375,7 +378,7 @@ fn follow_remedies(cluster: &Cluster, Observer { operator, .. }: &Observer, imag
     let id = "update-rolled-back:bad/undone";
     let apply = operator.find_command(cluster, id, "wharf apply");
     expect_end(cluster, id, &format!("{apply} --detach -f {}", write_stack(cluster, BROKEN, image)));
-    assert!(cluster.run_line("get services bad/ended").contains("0/1, 1 ended"));
+    cluster.wait_for_output("get services bad/ended", &["0/1, 1 ended"]);
     assert!(cluster.run_line("controller reset-time").contains("is not ahead"));
 }
 

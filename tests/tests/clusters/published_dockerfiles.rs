@@ -138,7 +138,7 @@ fn create_base_rootfs(root: &Path) {
 
 #[test]
 fn published_dockerfiles_build_and_run() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
     let registry = cluster.registry_address();
     let root = tempfile::tempdir().expect("create a directory");
     create_base_rootfs(root.path());

@@ -72,7 +72,7 @@ impl Trial {
         fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)).expect("make it executable");
         let path = std::env::var("PATH").unwrap_or_default();
         let agent_path = format!("{}:{path}", programs.path().display());
-        let cluster = Cluster::start_with(Options { agent_path, ..Options::default() });
+        let cluster = Cluster::start_with(Options { agent_path, ..Options::with_real_timeouts() });
         cluster.import_servers();
         let versions = Versions { proxy: 1, app: 1, db: 1, dns: 1 };
         cluster.apply_servers(&versions);

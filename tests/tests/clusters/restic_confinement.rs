@@ -23,7 +23,7 @@ fn restic_follows_no_link_of_a_volume_and_sees_no_other_files() {
     fs::set_permissions(format!("{root}/restic"), Permissions::from_mode(0o755)).expect("change the mode");
     let agent_path = format!("{root}:{}", std::env::var("PATH").expect("the test has a PATH"));
     let cluster =
-        Cluster::start_with(Options { controllers: 1, agents: 1, agent_path, ..Options::default() });
+        Cluster::start_with(Options { controllers: 1, agents: 1, agent_path, ..Options::with_real_disk() });
     let image = import_busybox(&cluster, "1");
     let password = cluster.write_file("password", "word");
     cluster.apply(&format!(
@@ -59,7 +59,7 @@ secrets: {{word: {{file: {password}}}}}
 
 #[test]
 fn restic_reaches_a_server_by_its_name_with_the_keys_in_secrets() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
     let [server_key, user_key] = ["server-key", "user-key"].map(|name| {
         let created = Command::new("ssh-keygen")
             .args(["-q", "-t", "ed25519", "-N", "", "-f", &cluster.path(name)])

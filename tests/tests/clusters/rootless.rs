@@ -166,7 +166,7 @@ fn wait_until_ready(cluster: &Cluster) {
 
 #[test]
 fn an_ordinary_user_can_run_an_agent() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::with_real_disk() });
     // The image's tag has no meaning in these tests.
     let image = import_busybox(&cluster, "1");
     let host = cluster.client_host();
@@ -181,7 +181,7 @@ fn an_ordinary_user_can_run_an_agent() {
     let fetch_from_outside = || fetch_page(cluster.controller_host(0), &host.address);
     assert_eq!(wait_for("the published port responds", 10, fetch_from_outside), "65534");
     assert_eq!(cluster.run_ok(&["exec", &before.name, "id", "-u"]).trim(), "65534");
-    assert!(cluster.run_ok(&["logs", "shop/web"]).contains("up"));
+    cluster.wait_for_output("logs shop/web", &["up"]);
 
     // A memory limit needs a cgroup, so the task is rejected with this reason.
     let file = cluster.write_file("greedy.yaml", &MEMORY_LIMIT.replace("IMAGE", &image));
@@ -230,7 +230,7 @@ fn an_ordinary_user_can_run_an_agent() {
 
 #[test]
 fn tasks_can_be_paused_with_a_delegated_cgroup() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::with_real_disk() });
     let image = import_busybox(&cluster, "1");
     let _tun = TunAccess::for_all_users();
     let mut agent = Agent::new(&cluster);
@@ -257,7 +257,7 @@ fn tasks_can_be_paused_with_a_delegated_cgroup() {
 
 #[test]
 fn containers_of_rootless_and_other_nodes_are_connected() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
     let image = import_hello(&cluster, "1");
     let _tun = TunAccess::for_all_users();
     let mut agent = Agent::new(&cluster);

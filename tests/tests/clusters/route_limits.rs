@@ -35,7 +35,7 @@ fn count_open(streams: &[TcpStream]) -> usize {
 
 /// Starts two nodes with a task each. On a2, the script `wait` leaves a file and then never answers.
 fn start_cluster(files: Option<&str>) -> Cluster {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
     if let Some(files) = files {
         // The proxy inherits this limit from its agent.
         let agent = cluster.agent(0).unwrap().pid().to_string();

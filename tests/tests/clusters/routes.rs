@@ -4,10 +4,9 @@ use serde_json::json;
 use std::{fs, process::Command};
 use wharf_tests::{Cluster, Options, find_route_tool, import_busybox, wait_until};
 
-/// Starts a cluster whose nodes stay ready on a busy machine.
+/// Starts a cluster with one controller.
 pub fn start_cluster(agents: u8, agent_args: Vec<String>) -> Cluster {
-    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
-    Cluster::start_with(Options { controllers: 1, agents, agent_args, controller_args, ..Options::default() })
+    Cluster::start_with(Options { controllers: 1, agents, agent_args, ..Options::default() })
 }
 
 /// Returns the command for a script in the directory `routes`.

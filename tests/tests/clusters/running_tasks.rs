@@ -224,7 +224,7 @@ fn a_paused_task_can_be_read_and_stopped() {
     // The health check cannot pass while the task is paused.
     cluster.run_ok(&["pause", "box/main"]);
     wait_for("the task is paused", 30, || (state(&cluster) == "paused").then_some(()));
-    assert!(cluster.run_ok(&["get", "tasks"]).contains("paused"));
+    cluster.wait_for_output("get tasks", &["paused"]);
     let id = |cluster: &Cluster| {
         let json = cluster.run_ok(&["get", "tasks", TASK, "-o", "json"]);
         let tasks: serde_json::Value = serde_json::from_str(&json).expect("the output is valid JSON");

@@ -143,7 +143,7 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
             cluster.wait_for_running(WEB, 0, 120);
         }
         if round == 1 {
-            assert!(cluster.run_line("get services").contains("asleep"));
+            cluster.wait_for_output("get services", &["asleep"]);
             let status = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
             assert!(!status.is_empty() && !status.contains(WEB), "{status}");
             let description = cluster.run_line("describe site/web");

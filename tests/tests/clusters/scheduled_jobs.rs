@@ -94,7 +94,7 @@ services:
     let described = cluster.run_ok(&["describe", "job", "shop/backup"]);
     assert_eq!(described.matches("by a user").count(), 2, "{described}");
     assert_eq!(count_complete(&list_runs(&cluster, "shop/backup")), 1);
-    assert!(cluster.run_ok(&["get", "services"]).contains("idle"));
+    cluster.wait_for_output("get services", &["idle"]);
 
     // The runs have more attempts than a slot keeps otherwise.
     cluster.apply(&format!("{}      restart_policy: {{max_attempts: 3, delay: 0s}}\n", stack(3)));
@@ -138,7 +138,7 @@ services:
     };
     let wait_for_output = |job: &str, output: &str| {
         wait_until(job, 120, || list_runs(&cluster, job), |runs| count_complete(runs) > 0);
-        assert!(cluster.run_ok(&["logs", job]).contains(output), "{job}");
+        cluster.wait_for_output(&format!("logs {job}"), &[output]);
     };
     let list_jobs = || cluster.run_ok(&["get", "jobs"]);
     cluster.apply(&stack("name: shop", "read"));

@@ -26,8 +26,9 @@ struct Setup {
 }
 
 fn start_outside_servers(cluster: &Cluster) -> Process {
-    let mut command = cluster.python_command("tests/clusters/site_certificates/outside.py");
-    command.arg(cluster.path(""));
+    let mut command = cluster.client_host().command("python3");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/site_certificates/outside.py");
+    command.args(["-B", "-u", script, &cluster.path("")]);
     let outside = Process::spawn(command, Path::new(&cluster.path("outside.log")));
     wait_until("the other servers listen", 60, || outside.output(), |output| output.contains("listening"));
     outside
@@ -113,8 +114,7 @@ impl Setup {
 
 #[test]
 fn each_challenge_gets_a_certificate() {
-    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
-    let mut setup = Setup::start(Options { controllers: 1, controller_args, ..Options::default() });
+    let mut setup = Setup::start(Options { controllers: 1, ..Options::default() });
     let cluster = &setup.cluster;
     setup.apply("both.test, first.test, lost.test, '*.wild.test', one.wild.test");
     // The first attempt must succeed, so both nodes had the answer before the authority asked.
@@ -134,8 +134,8 @@ fn each_challenge_gets_a_certificate() {
 
     let failed = setup.wait_for_certificate("lost.test", |found| found["state"] == "failed");
     assert!(failed["problem"].as_str().unwrap().contains("check that lost.test leads to a node"), "{failed}");
-    assert!(cluster.run_ok(&["get", "certificates"]).contains("a wildcard needs the challenge dns"));
-    assert!(cluster.run_ok(&["get", "routes"]).contains("lost.test has no certificate"));
+    cluster.wait_for_output("get certificates", &["a wildcard needs the challenge dns"]);
+    cluster.wait_for_output("get routes", &["lost.test has no certificate"]);
     add_address(cluster, "lost.test", &cluster.agent_host(1).address);
     cluster.run_ok(&["proxy", "set", "--challenges", "tls-alpn"]);
     setup.wait_for_trust(0, "lost.test");
@@ -232,7 +232,7 @@ fn check_certificates_of_users(setup: &Setup) {
 
 #[test]
 fn a_renewal_survives_the_leader_and_a_node() {
-    let mut setup = Setup::start(Options::default());
+    let mut setup = Setup::start(Options::with_real_timeouts());
     setup.cluster.run_ok(&["proxy", "set", "--challenges", "http"]);
     setup.apply("both.test");
     let mut leader = 0;

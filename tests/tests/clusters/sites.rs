@@ -4,7 +4,7 @@
 
 use crate::node_networks::{find_task, wait_for_large_packets, wait_for_node};
 use std::collections::BTreeSet;
-use wharf_tests::{Cluster, Host, fetch, import_hello, wait_for, wait_until};
+use wharf_tests::{Cluster, Host, Options, fetch, import_hello, wait_for, wait_until};
 
 /// Address of every machine behind a router.
 const HOME_ADDRESS: &str = "192.168.1.2";
@@ -83,7 +83,7 @@ fn wait_for_mtu(cluster: &Cluster, node: &str, mtu: u32) {
 
 #[test]
 fn nodes_behind_routers_need_no_forwarded_port() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     // A node drops the packets of clients to which it has no route.
     [0, 2].into_iter().for_each(|agent| cluster.agent_host(agent).run_ip("route add default via 10.88.0.1"));
@@ -124,7 +124,7 @@ networks:
 
 #[test]
 fn nodes_adapt_to_public_narrow_and_broken_paths() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let image = import_hello(&cluster, "1");
     cluster.kill_agent(2);
     cluster.agent_host(2).run_ip("address add 203.0.113.3/32 dev eth0");

@@ -163,7 +163,7 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
     let task = cluster.running_tasks("shop/web").remove(0).id;
     cluster.run_line("scale shop/web=2 --detach");
     expect_result(&cluster, &shop.commit(&[("apps/blog/compose.yaml", "invalid")]), "unchanged");
-    assert!(cluster.run_line("get sources").contains("web: deploy.replicas"));
+    cluster.wait_for_output("get sources", &["web: deploy.replicas"]);
     assert!(cluster.run_line("source deploy shop").contains("deployed"));
     assert_eq!(cluster.wait_for_running("shop/web", 1, 60).remove(0).id, task);
 
@@ -191,7 +191,7 @@ fn a_stack_follows_its_directory_over_ssh_through_failures_and_a_lost_leader() {
         let described = format!("commit {} by Ann", &commit[..7]);
         let is_start = |line: &&str| line.contains(" deploying ") && line.contains(&described);
         assert_eq!(events.lines().filter(is_start).count(), 1, "{events}");
-        assert!(cluster.run_line("audit").contains(&described));
+        cluster.wait_for_output("audit", &[&described]);
     }
     assert!(cluster.run_line("rollout history shop/web").contains(&format!("{} by Ann", &forced[..7])));
 

@@ -17,7 +17,7 @@ const STATE_PASSWORD: &str = "e51176f5e6ec772ad20f611a5dc1dacf";
 /// Starts a cluster with one node. Returns it with the options that name an empty repository and its
 /// password.
 fn start_cluster() -> (Cluster, String) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
     let repository = cluster.path("repository");
     fs::create_dir(&repository).expect("create a directory");
     let password = cluster.write_file("password", PASSWORD);

@@ -194,7 +194,7 @@ fn ordinary_work_causes_no_message_and_remedies_help_as_they_are_printed() {
     check_logs(&cluster, &ntfy);
     check_hanging_site(&cluster);
     let expired = wait_for_problem(&cluster, "certificate-failing:bad/old.test", "has expired");
-    assert!(cluster.run_line("get certificates").contains("The certificate for old.test has expired"));
+    cluster.wait_for_output("get certificates", &["The certificate for old.test has expired"]);
     run_remedy(&cluster, &expired, "wharf certificate rm");
     wait_for_end(&cluster, "certificate-failing");
 

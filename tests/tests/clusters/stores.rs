@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
 };
-use wharf_tests::{Cluster, directory_contains, import_busybox, wait_until};
+use wharf_tests::{Cluster, Options, directory_contains, import_busybox, wait_until};
 
 /// Returns a stack whose tasks print properties of their secret and config.
 fn secret_stack(image: &str) -> String {
@@ -149,7 +149,7 @@ volumes:
 
 #[test]
 fn tasks_stay_on_the_node_of_their_volume() {
-    let cluster = Cluster::start_with_one_controller();
+    let cluster = Cluster::start_with(Options { controllers: 1, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&volume_stack(&image, "first"));
     let node = cluster.wait_for_running("keep/db", 1, 60)[0].node.clone();
@@ -198,7 +198,7 @@ fn tasks_stay_on_the_node_of_their_volume() {
 
 #[test]
 fn a_volume_moves_with_its_data_and_survives_a_reset_of_its_node() {
-    let mut cluster = Cluster::start_with_one_controller();
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::realistic() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&volume_stack(&image, "noted"));
     let count_lines = |cluster: &Cluster, node: &str| {
@@ -314,8 +314,7 @@ fn replace_machine(cluster: &mut Cluster, node: &str) {
 
 #[test]
 fn a_careful_drain_leaves_a_database_running_or_moves_all_its_volumes() {
-    let cluster =
-        Cluster::start_with(wharf_tests::Options { controllers: 1, agents: 2, ..Default::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::realistic() });
     let stack = volume_stack(&import_busybox(&cluster, "1"), "noted");
     // A container with a terminal cannot move with its memory.
     let stack =

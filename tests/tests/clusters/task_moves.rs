@@ -14,7 +14,7 @@ const COUNTER: &str = "rm /etc/group; while n=$((n + 1)); do echo $n | tee -a /n
 pub(crate) fn start_cluster(agents: u8) -> (Cluster, Criu) {
     share_root_mount();
     let criu = Criu::install();
-    let options = Options { controllers: 1, agents, agent_path: criu.search_path(), ..Options::default() };
+    let options = Options { controllers: 1, agents, agent_path: criu.search_path(), ..Options::realistic() };
     (Cluster::start_with(options), criu)
 }
 

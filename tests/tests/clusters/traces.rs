@@ -9,9 +9,7 @@ const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 #[test]
 fn a_deployment_is_one_trace_from_the_client_to_the_container() {
-    let controller_args = ["--missed-heartbeats", "600"].map(str::to_owned).into();
-    let mut cluster =
-        Cluster::start_with(Options { controllers: 2, agents: 1, controller_args, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 2, agents: 1, ..Options::default() });
     // A trace ends with its leader. With one voter, a busy machine causes no election.
     cluster.run_ok(&["controller", "demote", &format!("c{}", 2 - cluster.leader())]);
     wait_until(

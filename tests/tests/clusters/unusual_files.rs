@@ -55,7 +55,7 @@ fn list_tree(path: &Path) -> std::io::Result<Vec<String>> {
 
 #[test]
 fn unusual_files_survive_a_move_a_snapshot_and_backups() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     let run = |line: &str| cluster.run_ok(&Vec::from_iter(line.split(' ')));
     let find_volume = |agent| cluster.agent_dirs(agent).1.join("volumes/files");
     let list_files = |agent| list_tree(&find_volume(agent).join("_data")).expect("the files can be read");

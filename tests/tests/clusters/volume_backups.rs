@@ -201,7 +201,7 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
     assert!(
         cluster.events().iter().any(|event| event.name == "shop_first" && event.action == "backup failed")
     );
-    assert!(cluster.run_ok(&["volume", "ls"]).contains("failed"));
+    cluster.wait_for_output("volume ls", &["failed"]);
     assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].id, task);
 
     fs::create_dir(&repository).expect("create a directory");

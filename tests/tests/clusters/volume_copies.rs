@@ -13,7 +13,7 @@ fn wait_for_deletion(path: &str) {
 
 #[test]
 fn users_copy_choose_and_delete_the_data_of_volumes() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     let image = import_busybox(&cluster, "1");
     let repository = cluster.path("repository");
     fs::create_dir(&repository).unwrap();

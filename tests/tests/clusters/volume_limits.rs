@@ -49,7 +49,7 @@ pub(crate) fn run(line: &str) {
 
 /// Starts two nodes, and returns an image.
 fn start_cluster() -> (Cluster, String) {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     let image = import_busybox(&cluster, "1");
     (cluster, image)
 }
@@ -72,7 +72,7 @@ fn start_service(cluster: &Cluster, image: &str) {
     cluster.run_line("node activate a2");
     cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", "echo first >/data/kept"]);
     check_limit(cluster, "a1", 8);
-    assert!(cluster.run_line("volume ls").contains("/8.00MiB"));
+    cluster.wait_for_output("volume ls", &["/8.00MiB"]);
 }
 
 /// Checks that the task on `node` can write more than half of its limit, but not more than the limit.

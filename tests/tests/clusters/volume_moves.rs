@@ -51,7 +51,7 @@ fn parse_numbers(text: &str) -> BTreeSet<u64> {
 
 #[test]
 fn a_database_under_load_loses_no_confirmed_row_in_ten_moves() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     cluster.apply(&create_stack(&cluster.import_server("database")));
     let read_confirmed = || parse_numbers(&cluster.run_ok(&["logs", "shop/client"]));
     let wait_for_rows = || {

@@ -15,7 +15,7 @@ use wharf_tests::{Cluster, Options, Process, import_busybox, wait_for, wait_unti
 /// Starts a cluster whose nodes look for plugins in a directory.
 fn start_cluster(agents: u8, plugins: &Path) -> Cluster {
     let agent_args = vec!["--volume-plugins".to_owned(), plugins.display().to_string()];
-    Cluster::start_with(Options { controllers: 1, agents, agent_args, ..Options::default() })
+    Cluster::start_with(Options { controllers: 1, agents, agent_args, ..Options::realistic() })
 }
 
 fn create_stack(image: &str, volume: &str) -> String {

@@ -162,7 +162,7 @@ fn contexts_of_released_versions_can_be_read() {
 
 #[test]
 fn snapshots_and_backups_of_released_versions_can_be_restored() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::realistic() });
     let volumes = cluster.agent_dirs(0).1.join("volumes");
     cluster.run_ok(&["volume", "create", "shop_data", "--node", "a1"]);
     for (archive, target) in

@@ -14,7 +14,7 @@ pub(super) const UPDATE_KEY: &str = "c2VjcmV0IG9mIHRoZSBuYW1lIHNlcnZlciBpbiB0ZXN
 
 pub(super) fn start_tool(cluster: &Cluster, name: &str, args: &[&str], ready: &str) -> Process {
     let program = format!("{}/../target/acme-tools/{name}", env!("CARGO_MANIFEST_DIR"));
-    assert!(Path::new(&program).exists(), "deploy/test creates {program}");
+    assert!(Path::new(&program).exists(), "deploy/test all creates {program}");
     let mut command = cluster.client_host().command(&program);
     command.args(args);
     let process = Process::spawn(command, Path::new(&cluster.path(&format!("{name}.log"))));

@@ -95,7 +95,7 @@ fn set_provider(cluster: &Cluster, name: &str, url: &str, credentials: &str, dom
 
 #[test]
 fn the_records_of_routes_follow_the_nodes() {
-    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, ..Options::with_real_timeouts() });
     let _name_server = start_name_server(&cluster);
     let image = import_busybox(&cluster, "1");
     let service = format!("image: {image}, command: [httpd, -f, -h, /etc], stop_signal: SIGKILL");
