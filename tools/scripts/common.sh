@@ -1,14 +1,11 @@
-# Installs the programs that the tests and checks need. The other scripts in this directory source this file.
+# Installs the programs that the tests and checks need. The other scripts in this directory source this file. A tool NAME in
+# tests/shards.toml is installed by the function install_NAME.
 # shellcheck shell=bash disable=SC2034 # Those scripts use the variables.
 
 # shellcheck source=../../deploy/lib/common.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib/common.sh"
 # shellcheck source=systems.sh
 . "$root_dir/tools/scripts/systems.sh"
-
-test_packages=(git openssh-client python3-venv runc skopeo procps strace util-linux iptables containernetworking-plugins ceph-mon ceph-osd radosgw
-    "${rootless_packages[@]}" mmdebstrap systemd-container restic rclone fuse3 e2fsprogs btrfs-progs xfsprogs chromium fonts-dejavu-core openssl zsh fish
-    help2man binutils xz-utils rpm createrepo-c dnsmasq-base)
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.
@@ -28,10 +25,13 @@ install_dev_tools() {
         ! command -v "$name" >/dev/null || continue
         print_step "Installing $name $version in $dev_tools"
         if command -v micromamba >/dev/null; then
-            micromamba create --yes --quiet --prefix "$dev_tools/$name" --override-channels --channel conda-forge "$tool" >/dev/null
+            install_from_conda "$dev_tools/$name" "$tool"
         else
             case $name in
-                cargo-* | mdbook) cargo install --quiet --locked --root "$dev_tools/$name" "$name@$version" ;;
+                # Optimizing these programs, or compiling the updater of nextest, takes longer than it ever saves.
+                cargo-nextest) cargo install --quiet --locked --debug --root "$dev_tools/$name" "$name@$version" \
+                    --no-default-features --features default-no-update ;;
+                cargo-* | mdbook) cargo install --quiet --locked --debug --root "$dev_tools/$name" "$name@$version" ;;
                 ruff) python3 -m venv "$dev_tools/$name" && "$dev_tools/$name/bin/pip" install --quiet "$name==$version" ;;
                 biome) npm install --silent --global --prefix "$dev_tools/$name" "@biomejs/biome@$version" ;;
                 # This package downloads the makers' program, and verifies it.
@@ -43,16 +43,27 @@ install_dev_tools() {
     done
 }
 
+# Tools that come from conda-forge, because Debian 12 does not have them.
+conda_tools=(forge_tools message_tools newest_docker_clients)
+
 need_micromamba() {
-    command -v micromamba >/dev/null || die "the tests need micromamba for Gitea, SOPS and ntfy; install it, and run this command again"
+    command -v micromamba >/dev/null ||
+        die "some of these tests need programs from conda-forge; install micromamba (https://mamba.readthedocs.io), and run this command again"
 }
+
+# install_from_conda DIRECTORY NAME=VERSION...
+install_from_conda() {
+    need_micromamba
+    micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "${@:2}" >/dev/null ||
+        die "cannot install ${*:2}; see the messages of micromamba above"
+}
+
+install_nextest() { install_dev_tools cargo-nextest=0.9.100; }
 
 # nextest ARGUMENT...: runs `cargo nextest` with the settings of the tests.
 nextest() {
-    install_dev_tools cargo-nextest=0.9.100 >&2
-    # Within 18 seeds, the simulation finds most of the planted bugs. Panics keep their backtraces. Errors get none, because tests
-    # cause very many of them.
-    WHARF_SIM_SEEDS=${WHARF_SIM_SEEDS:-18} RUST_LIB_BACKTRACE=0 cargo nextest "$@"
+    # Panics keep their backtraces. Errors get none, because tests cause very many of them.
+    RUST_LIB_BACKTRACE=0 cargo nextest "$@"
 }
 
 # Clients for the tests of the Docker Engine API.
@@ -79,6 +90,18 @@ install_docker_clients() {
     touch "$docker_clients/complete"
 }
 
+newest_docker_clients=$root_dir/target/newest-docker-clients
+
+install_newest_docker_clients() {
+    [ ! -e "$newest_docker_clients/complete" ] || return 0
+    print_step "Installing docker 29 and Compose 5 in $newest_docker_clients"
+    rm -rf "$newest_docker_clients"
+    install_from_conda "$newest_docker_clients" docker-cli=29.5.2 docker-compose=5.5.1
+    mkdir -p "$newest_docker_clients/cli-plugins"
+    ln -s "$(find "$newest_docker_clients" -type f -name docker-compose -print -quit)" "$newest_docker_clients/cli-plugins"
+    touch "$newest_docker_clients/complete"
+}
+
 # Provider of OpenID Connect for the tests of logins.
 login_provider=$root_dir/target/login-provider
 
@@ -100,10 +123,8 @@ message_tools=$root_dir/target/message-tools
 install_message_tools() {
     [ ! -e "$message_tools/complete" ] || return 0
     print_step "Installing ntfy, aiosmtpd and standardwebhooks in $message_tools"
-    need_micromamba
     rm -rf "$message_tools"
-    micromamba create --yes --quiet --prefix "$message_tools/ntfy" --override-channels --channel conda-forge ntfy=2.21.0 >/dev/null ||
-        die "cannot install ntfy; see the messages of micromamba above"
+    install_from_conda "$message_tools/ntfy" ntfy=2.21.0
     python3 -m venv "$message_tools/python" && "$message_tools/python/bin/pip" install -q --disable-pip-version-check --no-compile \
         aiosmtpd==1.4.6 standardwebhooks==1.4.2 || die "cannot install aiosmtpd; see the messages of pip above"
     touch "$message_tools/complete"
@@ -113,14 +134,24 @@ install_message_tools() {
 python_tools=$root_dir/target/python-tools
 route_libraries=(aiohttp==3.14.5 grpcio==1.86.1)
 
-# Installs Playwright, which drives Debian's Chromium, the messages of OpenTelemetry, and clients for routes.
+# Installs the messages of OpenTelemetry, and clients for routes.
 install_python_tools() {
     [ ! -e "$python_tools/complete" ] || return 0
-    print_step "Installing Playwright and opentelemetry-proto in $python_tools"
+    print_step "Installing opentelemetry-proto, aiohttp and grpcio in $python_tools"
     rm -rf "$python_tools"
     python3 -m venv "$python_tools" && "$python_tools/bin/pip" install -q --disable-pip-version-check --no-compile \
-        playwright==1.66.1 opentelemetry-proto==1.46.2 "${route_libraries[@]}" || die "cannot install Playwright; see the messages of pip above"
+        opentelemetry-proto==1.46.2 "${route_libraries[@]}" || die "cannot install Python's libraries; see the messages of pip above"
     touch "$python_tools/complete"
+}
+
+# Installs Debian's Chromium, and Playwright, which drives it.
+install_browser() {
+    install_packages chromium fonts-dejavu-core
+    install_python_tools
+    [ ! -e "$python_tools/bin/playwright" ] || return 0
+    print_step "Installing Playwright in $python_tools"
+    "$python_tools/bin/pip" install -q --disable-pip-version-check --no-compile playwright==1.66.1 ||
+        die "cannot install Playwright; see the messages of pip above"
 }
 
 # Prometheus and promtool for the test of the metrics.
@@ -148,7 +179,8 @@ test_servers=$root_dir/target/servers
 # Unpacks Debian's packages of these servers. Installing them would start them on this machine.
 install_test_servers() {
     [ ! -e "$test_servers/complete" ] || [ ! -e "$test_servers/patroni" ] || return 0
-    print_step "Unpacking PostgreSQL, Patroni, etcd, Redis, nginx, Python, dnsmasq and CRIU in $test_servers"
+    install_packages mmdebstrap
+    print_step "Unpacking PostgreSQL, Patroni, etcd, Redis, nginx, Python and dnsmasq in $test_servers"
     local debian=$test_servers/debian
     rm -rf "$test_servers"
     mkdir -p "$test_servers"
@@ -174,7 +206,6 @@ import argparse, asyncio, email.policy, http.cookies, json, netrc, pathlib, pick
     copy_with_libraries "$debian" "$test_servers/cache" usr/bin/redis-{check-rdb,cli}
     ln -s redis-check-rdb "$test_servers/cache/usr/bin/redis-server"
     rm -rf "$debian"
-    unpack_criu "$test_servers/criu"
     touch "$test_servers/complete"
 }
 
@@ -200,15 +231,21 @@ unpack_packages() (
     rm -rf "$work"
 )
 
-# unpack_criu DIRECTORY: creates the program DIRECTORY/bin/criu from Debian 14's packages, with their own C library. Older
-# versions of CRIU cannot save sockets on current kernels.
-unpack_criu() {
+criu=$root_dir/target/criu
+
+# Unpacks CRIU 4.1 of Debian 13, with its own C library. Version 4.2 is in no stable release, so criu-sockets.c corrects the older one.
+install_criu() {
+    [ ! -e "$criu/complete" ] || return 0
+    print_step "Unpacking CRIU in $criu"
+    rm -rf "$criu"
+    unpack_packages trixie "$criu/root" install --download-only --no-install-recommends criu || exit
+    gcc -shared -fPIC -o "$criu/sockets.so" "$root_dir/tools/scripts/criu-sockets.c"
     local libraries
-    mkdir -p "$1/bin"
-    unpack_packages forky "$1/root" install --download-only --no-install-recommends criu || exit
-    libraries=$1/root/usr/lib/$(gcc -print-multiarch)
-    printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$libraries"/ld-linux-*.so.* "$libraries" "$1/root/usr/sbin/criu" >"$1/bin/criu"
-    chmod +x "$1/bin/criu"
+    libraries=$criu/root/usr/lib/$(gcc -print-multiarch)
+    printf '#!/bin/sh\nexec "%s" --library-path "%s" --preload "%s" "%s" "$@"\n' "$libraries"/ld-linux-*.so.* "$libraries" \
+        "$criu/sockets.so" "$criu/root/usr/sbin/criu" >"$criu/criu"
+    chmod +x "$criu/criu"
+    touch "$criu/complete"
 }
 
 # Unpacks AppArmor's parser, which checks the profile of containers. Its installation would load profiles on this machine.
@@ -219,13 +256,20 @@ install_apparmor_parser() {
 # Programs and libraries for the tests of routes.
 route_tools=$root_dir/target/route-tools
 
-# Unpacks the ACME authority Pebble of Debian 13, the first that suggests times for renewals. Also installs the libraries of the
-# application in tests/tests/clusters/routes, for the Python in the image of the servers.
-install_route_tools() {
-    [ ! -e "$route_tools/complete" ] || return 0
-    print_step "Unpacking Pebble, aiohttp and grpcio in $route_tools"
-    rm -rf "$route_tools"
+# Unpacks the ACME authority Pebble of Debian 13, the first that suggests times for renewals.
+install_pebble() {
+    [ ! -e "$route_tools/pebble/complete" ] || return 0
+    print_step "Unpacking Pebble in $route_tools"
     unpack_packages trixie "$route_tools/pebble" download pebble || exit
+    touch "$route_tools/pebble/complete"
+}
+
+# Installs the libraries of the application in tests/tests/clusters/routes, for the Python in the image of the servers.
+install_route_tools() {
+    install_python_tools
+    [ ! -e "$route_tools/complete" ] || return 0
+    print_step "Unpacking aiohttp and grpcio in $route_tools"
+    rm -rf "$route_tools"/{system,app}
     unpack_packages bookworm "$route_tools/system" download libstdc++6 libgcc-s1 libc6 || exit
     mkdir "$route_tools/app"
     # The image has only the system libraries that its own programs need.
@@ -287,10 +331,8 @@ forge_tools=$root_dir/target/forge-tools
 install_forge_tools() {
     [ ! -e "$forge_tools/complete" ] || return 0
     print_step "Installing Gitea, SOPS and age in $forge_tools"
-    need_micromamba
     rm -rf "$forge_tools"
-    micromamba create --yes --quiet --prefix "$forge_tools" --override-channels --channel conda-forge gitea=1.25.5 go-sops=3.13.1 \
-        age=1.3.1 >/dev/null || die "cannot install Gitea and SOPS; see the messages of micromamba above"
+    install_from_conda "$forge_tools" gitea=1.25.5 go-sops=3.13.1 age=1.3.1
     touch "$forge_tools/complete"
 }
 
@@ -307,10 +349,3 @@ copy_with_libraries() (
     find "$@" -type f '(' -perm /100 -o -name '*.so' ')' -exec chroot . "/$linker" --list '/{}' ';' 2>/dev/null |
         grep -o '/[^ ]*' | sort -u | sed 's|^/||' | xargs cp -L --parents -t "$target"
 )
-
-# Installs what the tests on clusters need besides Debian's packages.
-install_test_tools() {
-    install_forge_tools || return
-    install_docker_clients && install_login_provider && install_python_tools && install_prometheus && install_test_servers &&
-        install_ssh_server && install_route_tools && install_acme_tools && install_message_tools && install_container_system
-}

@@ -26,11 +26,7 @@ const CHORES: [(&str, &str, Work); 14] = [
         "check the format, all lints, the libraries and the manual",
         Work::Script("tools/scripts/check"),
     ),
-    (
-        "test",
-        "run the tests: [quick | unit | cluster [NAME] | install] (root)",
-        Work::Script("tools/scripts/test"),
-    ),
+    ("test", "run the core of the tests; --help lists the others (root)", Work::Script("tools/scripts/test")),
     ("tidy", "check only the project's own rules", Work::Function(tidy)),
     ("book", "build the manual as a book: [--open]", Work::Script("tools/scripts/book")),
     ("fuzz", "fuzz the parsers: [SECONDS [TARGET...]] (root)", Work::Script("tools/scripts/fuzz")),

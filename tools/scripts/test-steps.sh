@@ -1,0 +1,106 @@
+# The steps of `deploy/test`: install, build, run and report. Scripts source this file after common.sh.
+# shellcheck shell=bash disable=SC2154,SC2034 # common.sh sets variables, and deploy/test uses those of this file.
+
+# shellcheck source=../../deploy/lib/host.sh
+. "$root_dir/deploy/lib/host.sh"
+
+# Cargo builds a program only for the tests of its own crate.
+programs=(--bin=wharf{,-agent,-controller,-proxy,-registry,-shim})
+# Shards that have run, steps that have failed, and a line for each shard that has passed.
+started=() failed=() results=()
+
+shards() { python3 -B "$root_dir/tools/scripts/shards.py" "$@"; }
+
+# Installing is mostly waiting, so the crates are downloaded at the same time.
+prepare_machine() {
+    cargo fetch --locked --quiet &
+    local fetching=$!
+    check_host_for_tests
+    install_packages python3 python3-venv
+    wait "$fetching"
+}
+
+# install_needs SHARD...
+install_needs() {
+    local tool
+    # shellcheck disable=SC2046 # Names have no spaces.
+    install_packages $(shards packages "$@")
+    for tool in $(shards tools "$@"); do "install_$tool"; done
+}
+
+# build_tests CARGO_OPTION...: builds these targets, and lists their test programs in target/tests.json.
+build_tests() {
+    local option test_targets=()
+    for option in "$@"; do [[ $option != --test* ]] || test_targets+=("$option"); done
+    install_nextest &
+    local installing=$!
+    print_step "Building the tests"
+    mkdir -p target
+    cargo build "${test_build[@]}" "$@" 2>&1 | tee target/build.log
+    wait "$installing"
+    nextest list "${test_build[@]}" "${test_targets[@]}" --list-type binaries-only --message-format json >target/tests.json
+}
+
+# list_tests NEXTEST_ARGUMENT...: lists the built tests in target/test-names.json.
+list_tests() { nextest list --binaries-metadata target/tests.json --message-format json "$@" >target/test-names.json; }
+
+check_division() {
+    list_tests
+    shards check-division target/test-names.json
+}
+
+# prepare_shards SHARD...: builds their tests, and meanwhile installs what they need.
+prepare_shards() {
+    local name installing targets=("${programs[@]}")
+    for name in $(shards tools "$@"); do [[ " ${conda_tools[*]} " != *" $name "* ]] || need_micromamba; done
+    for name in $(shards tests "$@"); do targets+=("--test=$name"); done
+    [[ " ${targets[*]} " != *" --test=unit "* ]] || targets=("${programs[@]}" --tests)
+    install_needs "$@" &
+    installing=$!
+    build_tests "${targets[@]}"
+    wait "$installing" || die "cannot install what the tests need; see the messages above, before those of the build"
+    check_division
+}
+
+# run_tests LABEL NEXTEST_ARGUMENT...: runs built tests. Their output and their times stay in target/tests.
+run_tests() {
+    local label=$1 status=0
+    shift
+    mkdir -p target/tests
+    rm -f target/nextest/default/junit.xml
+    # With more tests at once, the processors are never idle. Each step then takes longer, while the product's timers stay the same.
+    nextest run --binaries-metadata target/tests.json --test-threads "${WHARF_TEST_JOBS:-$(($(nproc) + 1))}" "$@" 2>&1 |
+        tee "target/tests/$label.log" || status=$?
+    cp target/nextest/default/junit.xml "target/tests/$label.xml"
+    return "$status"
+}
+
+# run_shard NAME: sets shard_seconds. A failure is only noted, so that the other shards run, too.
+run_shard() {
+    local name=$1 start=$SECONDS new_seeds=0 status=0
+    [ "$name" != simulation ] || new_seeds=${WHARF_SIM_SEEDS:-6}
+    print_step "Running the tests of $name"
+    started+=("$name")
+    WHARF_SIM_SEEDS=$new_seeds run_tests "$name" --filterset "$(shards filter "$name")" || status=$?
+    shard_seconds=$((SECONDS - start))
+    if [ "$status" = 0 ]; then
+        results+=("$(printf '  %-12s%4d s, %s' "$name" "$shard_seconds" "$(shards count "target/tests/$name.xml")")")
+    else
+        failed+=("$name")
+    fi
+}
+
+# Says what has passed, what has not run, and what has failed.
+print_summary() {
+    local name
+    echo
+    [ ${#results[@]} = 0 ] || printf '%s\n' "These tests have passed:" "${results[@]}"
+    shards rest "${started[@]}"
+    [ ${#failed[@]} -gt 0 ] || return 0
+    # The logs of a cluster follow the message of its test, so the end of the output repeats the messages alone.
+    for name in "${failed[@]}"; do
+        [ ! -e "target/tests/$name.log" ] || sed -n '/^ *Summary \[/,$p' "target/tests/$name.log" |
+            awk '/ panicked at /{ rest = 7 } rest-- > 0 || /^ +(FAIL|TIMEOUT|SIG[A-Z]+) \[/' | cut -c -300
+    done
+    die "these have failed: ${failed[*]}; see their output above, or in target/tests"
+}
