@@ -14,6 +14,21 @@ need_root() {
     [ "$(id -u)" = 0 ] || die "$1 needs root to create network namespaces and containers; run: sudo $1"
 }
 
+# sudo can pass on variables that name the caller's directories: with -E, or from /etc/environment as on GitHub's runners. The client
+# would then write files of root there, which the caller cannot read. This moves these variables to the list `caller_variables`.
+leave_home_of_caller() {
+    local home name
+    caller_variables=()
+    [ "${SUDO_USER:-root}" != root ] || return 0
+    home=$(getent passwd "$SUDO_USER" | cut -d : -f 6)
+    for name in XDG_CONFIG_HOME WHARF_CONFIG_DIR; do
+        [[ ${!name:-} == "$home"/* ]] || continue
+        caller_variables+=("$name=${!name}")
+        unset "$name"
+    done
+    export HOME=~root
+}
+
 # Updates apt's lists of packages, unless this script has done so.
 update_package_lists() {
     [ -z "${has_package_lists:-}" ] || return 0
@@ -35,10 +50,17 @@ install_packages() {
         die "apt-get cannot install ${missing[*]}; run it yourself to see the cause"
 }
 
-need_cargo() {
-    command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
-    command -v cargo >/dev/null || die "Rust is not installed; install it from https://rustup.rs and run this script again"
+# Puts cargo in the path. sudo hides the Rust that rustup has installed for its caller, and the distribution's own is often too old.
+find_cargo() {
+    local home=$HOME
+    [ -d "$home/.cargo/bin" ] || [ -z "${SUDO_USER:-}" ] || home=$(getent passwd "$SUDO_USER" | cut -d : -f 6)
+    if [[ $(command -v cargo) =~ ^(/usr/bin/cargo)?$ ]] && [ -x "$home/.cargo/bin/cargo" ]; then
+        export PATH=$home/.cargo/bin:$PATH RUSTUP_HOME=${RUSTUP_HOME:-$home/.rustup}
+    fi
+    command -v cargo >/dev/null
 }
+
+need_cargo() { find_cargo || die "Rust is not installed; install it from https://rustup.rs and run this script again"; }
 
 # Crates of the installed programs, without those that only tests need.
 program_packages=(wharf-ctl wharf-controller wharf-agent wharf-runtime wharf-proxy wharf-registry)

@@ -11,6 +11,8 @@ need_root "$0"
 
 bash "$1/install.sh" --from "$1"
 wharf-setup
+[ -z "${SUDO_USER:-}" ] || runuser -u "$SUDO_USER" -- wharf get nodes || die "FAILED: the user of sudo has a context"
+leave_home_of_caller
 REGISTRY=$(sed -n 's/.*--advertise \([0-9.]*\).*/\1/p' /etc/wharf/registry.env):5000
 export REGISTRY
 address=${REGISTRY%:*}
@@ -23,6 +25,8 @@ busybox httpd -f -p "$address:8000" -h "$public" &
 trap 'kill $!' EXIT
 
 import_busybox "$REGISTRY/busybox:1"
+# Whether AppArmor allows this depends on the kernel and its settings.
+wharf run --rm "$REGISTRY/busybox:1" sh -c 'sleep 60 & kill $!' || die "FAILED: the processes of a container can signal each other"
 wharf volume create data --node "$(wharf get nodes -o name)"
 wharf apply --yes --build -f "$root_dir/tests/package/project/compose.yaml"
 

@@ -127,9 +127,10 @@ clean_up() {
     if [ -d "$data/agent" ]; then
         wharf-agent --log warn reset --yes --data-dir "$data/agent" --run-dir /run/wharf </dev/null
     fi
-    # wharf-setup has given these users the rights of an admin.
+    # wharf-setup has given these users the rights of an admin. /etc/environment can give both the directory of one of them.
     for user in root ${SUDO_USER:-}; do
-        runuser -u "$user" -- sh -c 'cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
+        runuser -u "$user" -- sh -c 'case ${XDG_CONFIG_HOME:-} in "$HOME"/*) ;; *) unset XDG_CONFIG_HOME ;; esac
+            cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
             wharf context rm default --yes; fi' sh "$1" </dev/null
     done
     # The directory of a controller has the keys of the cluster. Only the identity tells of which one, so it goes last.
