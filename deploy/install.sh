@@ -101,8 +101,9 @@ install_with_apt() {
     "${install[@]}"
 }
 
-# install_rpm FILE: dnf is only asked for missing dependencies, because it first fetches the lists of all repositories.
-install_rpm() { rpm --upgrade --oldpackage --replacepkgs "$1" || dnf install --assumeyes --quiet "$1"; }
+# install_rpm FILE: dnf is only asked for missing dependencies, because it first fetches the lists of all repositories. Since
+# version 6, rpm can demand a signature. The packages have none, and their checksum is verified already.
+install_rpm() { rpm --nosignature --upgrade --oldpackage --replacepkgs "$1" || dnf install --assumeyes --quiet "$1"; }
 
 unpack_archive() {
     local service needed=(tar gzip nftables iproute2 conntrack)

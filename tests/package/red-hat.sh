@@ -36,8 +36,11 @@ test_red_hat() {
     agent=$(find_agent) containers=$(run_on mc pgrep -x httpd)
     succeed run_on mc env WHARF_NO_RESTART=1 rpm --reinstall /root/wharf.rpm
     equals "the RPM leaves the restart to wharf upgrade" "$(find_agent)" "$agent"
-    succeed run_on mc rpm --reinstall /root/wharf.rpm
-    check "otherwise it restarts the programs" test "$(find_agent)" -gt 0 -a "$(find_agent)" != "$agent"
+    # Fedora 45 demands signatures. If rpm failed, dnf would do nothing, because this version is installed.
+    cp "$root_dir/deploy/install.sh" "$work/mc/root/root"
+    succeed run_on mc bash -c 'echo "%_pkgverify_level all" >/etc/rpm/macros.verify
+        only_functions=yes . /root/install.sh && install_rpm /root/wharf.rpm && rm /etc/rpm/macros.verify'
+    check "otherwise it restarts the programs, also where rpm demands signatures" test "$(find_agent)" -gt 0 -a "$(find_agent)" != "$agent"
     succeed run_on mc rpm --erase wharf
     expect "containers keep running"
     expect "Kept: /var/lib/wharf"
