@@ -60,7 +60,8 @@ has_booted() { run_on "$1" sh -c 'systemctl is-active multi-user.target && ip ro
 
 wait_for_machine() {
     wait_until 120 has_booted "$1" || die "$1 did not boot: $(tail -n 5 "$work/$1.log")"
-    run_on "$1" bash -c 'for directory in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "$directory"; done'
+    # systemd-nspawn makes the hierarchies of cgroup v1 read-only. With cgroup v2, there is only one mount, which is writable.
+    run_on "$1" sh -c 'findmnt --list --noheadings --types cgroup --output TARGET | xargs -r -n 1 mount -o remount,bind,rw'
 }
 
 # boot_machine NAME NUMBER
