@@ -54,7 +54,7 @@ install_packages() {
 find_cargo() {
     local home=$HOME
     [ -d "$home/.cargo/bin" ] || [ -z "${SUDO_USER:-}" ] || home=$(getent passwd "$SUDO_USER" | cut -d : -f 6)
-    if [[ $(command -v cargo) =~ ^(/usr/bin/cargo)?$ ]] && [ -x "$home/.cargo/bin/cargo" ]; then
+    if [[ $(command -v cargo) =~ ^(/usr/bin/cargo|"$home"/.cargo/bin/cargo)?$ ]] && [ -x "$home/.cargo/bin/cargo" ]; then
         export PATH=$home/.cargo/bin:$PATH RUSTUP_HOME=${RUSTUP_HOME:-$home/.rustup}
     fi
     command -v cargo >/dev/null

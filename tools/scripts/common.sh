@@ -217,9 +217,9 @@ unpack_packages() (
     shift 2
     mkdir -p "$work"/{lists,cache/archives}/partial
     update_package_lists
-    # shellcheck disable=SC2016 # apt replaces this.
-    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $release main" >"$work/sources.list"
+    install_packages debian-archive-keyring
+    mirror=$(find_debian_mirror)
+    echo "deb [signed-by=$debian_keyring] $mirror $release main" >"$work/sources.list"
     touch "$work/status"
     apt=(apt-get -qq -o APT::Sandbox::User=root -o Acquire::Languages=none -o Dir::Etc::sourceparts=-
         -o "Dir::Etc::sourcelist=$work/sources.list" -o "Dir::State::lists=$work/lists" -o "Dir::State::status=$work/status"

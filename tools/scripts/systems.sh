@@ -3,12 +3,26 @@
 
 container_system=$root_dir/target/machine-base
 virtual_system=$root_dir/target/vm-base
+# Ubuntu has this file in the package debian-archive-keyring, too.
+debian_keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+
+# Prints this machine's mirror of Debian. Other distributions have none.
+find_debian_mirror() {
+    local mirror
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+    echo "${mirror:-http://deb.debian.org/debian}"
+}
+
+# run_mmdebstrap ARGUMENT...: mmdebstrap needs less than half of the time of debootstrap.
+run_mmdebstrap() {
+    install_packages mmdebstrap debian-archive-keyring
+    mmdebstrap --quiet --keyring="$debian_keyring" "$@"
+}
 
 # bootstrap_debian RELEASE DIRECTORY OPTION...: creates a system with what cloud images have: systemd-networkd, systemd-resolved, sshd
 # and sudo.
 bootstrap_debian() {
-    # mmdebstrap needs less than half of the time of debootstrap.
-    mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/'{doc,info,locale,man}'/*' \
+    run_mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/'{doc,info,locale,man}'/*' \
         --include=systemd,systemd-sysv,systemd-resolved,dbus,procps,curl,openssh-server,sudo,iproute2 "${@:3}" "$1" "$2"
 }
 
