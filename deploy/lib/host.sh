@@ -29,7 +29,7 @@ check_packages() {
 check_build() {
     local minimum version free memory
     minimum=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root_dir/Cargo.toml")
-    command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
+    find_cargo || true
     version=$(cd "$root_dir" && cargo --version 2>/dev/null | cut -d ' ' -f 2) || true
     require "Rust $minimum or newer is missing${version:+, cargo has the version $version}; install it from https://rustup.rs, or run: rustup update" \
         is_at_least "$minimum" "${version:-0}" || true
@@ -84,7 +84,7 @@ check_user_namespaces() {
     ! grep -qsx 1 /proc/sys/kernel/apparmor_restrict_unprivileged_userns || setting=kernel.apparmor_restrict_unprivileged_userns=0
     # Ubuntu lets users create the namespace, but takes their capabilities in it.
     require "ordinary users cannot create user namespaces, which rootless agents need; run as root: sysctl -w $setting" \
-        "$@" unshare --user --map-root-user --net true || true
+        "$@" unshare --user --map-root-user --mount mount -t tmpfs tmpfs /tmp || true
 }
 
 check_rootless_agent() {
@@ -102,16 +102,17 @@ check_rootless_agent() {
 
 # A user cannot install what the build needs.
 check_build_tools() {
-    require "a C compiler is missing; run as root: apt-get install gcc libc6-dev" command -v cc || true
-    require "protoc is missing; run as root: apt-get install protobuf-compiler" command -v "${PROTOC:-protoc}" || true
+    require "a C compiler is missing; run as root: apt-get install gcc libc6-dev" cc --version || true
+    require "protoc is missing; run as root: apt-get install protobuf-compiler" "${PROTOC:-protoc}" --version || true
 }
+
+# Opening a device loads its module.
+can_open() { [ -c "$1" ] && true <>"$1"; }
 
 # A container has only the devices that existed at its start. Tests that run at once use up to 16.
 has_loop_devices() {
-    [ -c /dev/loop-control ] && { [ -b /dev/loop15 ] || [ "$(findmnt --noheadings --output FSTYPE /dev | tail -n 1)" = devtmpfs ]; }
+    can_open /dev/loop-control && { [ -b /dev/loop15 ] || [ "$(findmnt --noheadings --output FSTYPE /dev | tail -n 1)" = devtmpfs ]; }
 }
-
-has_file_system() { grep -qw "$1" /proc/filesystems || modprobe "$1"; }
 
 # check_host_for_cluster DIRECTORY: for the quickstart, which keeps its data in the directory.
 check_host_for_cluster() {
@@ -136,8 +137,8 @@ check_host_for_tests() {
         check_packages
         if check_kernel "${TMPDIR:-/tmp}" "set TMPDIR to a directory on a file system such as ext4"; then
             check_user_namespaces setpriv --reuid=65534 --regid=65534 --clear-groups
-            require "the kernel has no btrfs, which volumes with a standby need; install the kernel's modules" has_file_system btrfs || true
-            require "/dev/net/tun cannot be opened; run: modprobe tun" sh -c ': <>/dev/net/tun' || true
+            require "the kernel has no btrfs, which volumes with a standby need; install the kernel's modules" can_open /dev/btrfs-control || true
+            require "/dev/net/tun cannot be opened; run: modprobe tun" can_open /dev/net/tun || true
             require 'new loop devices do not appear in /dev; run modprobe loop, or in a container: for n in $(seq 0 63); do mknod /dev/loop$n b 7 $n; done' \
                 has_loop_devices || true
         fi

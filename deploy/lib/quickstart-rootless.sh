@@ -13,9 +13,7 @@ fi
 image="$address:5000/busybox:latest"
 
 up() {
-    local missing=() name
-    for name in busybox curl nft; do PATH=$PATH:/usr/sbin command -v "$name" >/dev/null || missing+=("$name"); done
-    [ ${#missing[@]} = 0 ] || die "missing programs: ${missing[*]}; install the packages busybox-static, curl and nftables as root"
+    check_host_for_cluster "$state"
     [ -n "${WHARF_BIN_DIR:-}" ] || provide_quick_programs
     mkdir -p "$state" "$run" "$context_dir"
     chmod 700 "$state" "$run"

@@ -23,3 +23,8 @@ fn machines_are_added_upgraded_and_removed() {
 fn a_published_release_gives_the_client_and_the_programs_of_the_quickstart() {
     run_script("test-download", &[]);
 }
+
+#[test]
+fn what_a_machine_lacks_is_named_before_the_build() {
+    run_script("test-host", &[]);
+}
