@@ -9,7 +9,12 @@
 install_packages systemd-container
 
 # Hierarchies of cgroups in which systemd keeps track of its units.
-if [ -e /sys/fs/cgroup/cgroup.controllers ]; then hierarchies=(/sys/fs/cgroup); else hierarchies=(/sys/fs/cgroup/{systemd,unified}); fi
+hierarchies=(/sys/fs/cgroup/{systemd,unified})
+if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+    hierarchies=(/sys/fs/cgroup)
+    # systemd enables only the controllers that its own units use.
+    echo +cpu +memory +pids >/sys/fs/cgroup/cgroup.subtree_control
+fi
 
 clean_up() {
     local name hierarchy
