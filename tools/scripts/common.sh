@@ -228,6 +228,8 @@ unpack_packages() (
     cd "$work/cache/archives" || exit
     "${apt[@]}" update >/dev/null && "${apt[@]}" "$@" >/dev/null || die "apt-get $* fails for Debian $release at $mirror; see its messages above"
     for package in *.deb; do dpkg-deb -x "$package" "$target"; done
+    # The link to the C library's loader is absolute. It would lead to this machine's loader, which does not fit on other releases.
+    find "$target" -name 'ld-linux-*' -lname '/*' | while read -r link; do ln -sfr "$target$(readlink "$link")" "$link"; done
     rm -rf "$work"
 )
 
