@@ -20,7 +20,7 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 14] = [
+const CHORES: [(&str, &str, Work); 15] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
@@ -35,6 +35,11 @@ const CHORES: [(&str, &str, Work); 14] = [
     ("package", "build the packages (root)", Work::Script("deploy/package")),
     ("release", "build the packages for all platforms (root)", Work::Script("deploy/release")),
     ("test-arm64", "test a release with an emulated node (root)", Work::Script("tools/scripts/test-arm64")),
+    (
+        "test-cgroup2",
+        "test the quickstart and clusters under cgroup v2, in QEMU (root)",
+        Work::Script("tools/scripts/test-cgroup2"),
+    ),
     (
         "test-machines",
         "test adding, upgrading and removing machines (root)",
