@@ -135,7 +135,7 @@ check_host_for_cluster() {
 check_host_for_tests() {
     if [ "$(id -u)" = 0 ]; then
         check_packages
-        if check_kernel "${TMPDIR:-/tmp}" "set TMPDIR to a directory on a file system such as ext4"; then
+        if check_kernel "${TMPDIR:-/var/tmp}" "set TMPDIR to a directory on a file system such as ext4"; then
             check_user_namespaces setpriv --reuid=65534 --regid=65534 --clear-groups
             require "the kernel has no btrfs, which volumes with a standby need; install the kernel's modules" can_open /dev/btrfs-control || true
             require "/dev/net/tun cannot be opened; run: modprobe tun" can_open /dev/net/tun || true
