@@ -415,7 +415,7 @@ fn yaml_documents_merge_like_files() {
 /// Checks that messages name the position, the cause and the next step.
 #[test]
 fn errors_contain_line_cause_and_next_step() {
-    let cases: [(&str, &[&str]); 12] = [
+    let cases: [(&str, &[&str]); 13] = [
         // Duplicate merge key.
         (
             "x-db: &db\n  A: 1\nx-log: &log\n  B: 1\nservices:\n  app:\n    image: a\n    environment:\n      <<: *db\n      <<: *log\n",
