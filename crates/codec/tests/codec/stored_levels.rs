@@ -1,4 +1,4 @@
-//! Compatibility with the versions whose highest feature level is 3 to 6 (see ADR 6): their backups can be
+//! Compatibility with the versions whose highest feature level is 3 to 7 (see ADR 6): their backups can be
 //! read, and the current version encodes the state in the same way.
 
 use crate::{decompress, encode};
@@ -6,11 +6,12 @@ use std::{collections::HashSet, io::Cursor, mem::discriminant};
 use wharf_cluster::{level::Level, model::MountKind, state::SnapshotItem};
 use wharf_codec::{backup::Backup, decode_snapshot};
 
-const BACKUPS: [(Level, &[u8]); 4] = [
+const BACKUPS: [(Level, &[u8]); 5] = [
     (Level::THIRD, include_bytes!("../fixtures/level3/backup")),
     (Level::FOURTH, include_bytes!("../fixtures/level4/backup")),
     (Level::FIFTH, include_bytes!("../fixtures/level5/backup")),
     (Level::SIXTH, include_bytes!("../fixtures/level6/backup")),
+    (Level::SEVENTH, include_bytes!("../fixtures/level7/backup")),
 ];
 
 /// Returns the snapshot in a backup. Before it are 16 bytes (magic, format version and header length) and the
@@ -66,4 +67,16 @@ fn the_backup_of_level_6_keeps_its_projects_sources_targets_and_data_paths() {
         let data = mounts.iter().find(|mount| mount.target == "/data").unwrap();
         assert!(matches!(&data.kind, MountKind::Bind { source, .. } if source == path), "{data:?}");
     }
+}
+
+#[test]
+fn the_backup_of_level_7_has_every_kind_of_item_and_keeps_its_standbys_and_directories() {
+    let state = decode_snapshot(get_snapshot(BACKUPS[4].1), Level::SEVENTH).unwrap();
+    let kinds: HashSet<_> = state.snapshot_items().map(|item| discriminant(&item)).collect();
+    assert_eq!(kinds.len(), 30);
+    let standby = state.volume("shop_orders").unwrap().standby.as_ref().unwrap();
+    assert!(standby.was_copied && standby.joining.contains("shop_index"), "{standby:?}");
+    assert!(state.volume("shop_dir.data").unwrap().spec.directory.is_some());
+    let roles = state.registry("10.88.0.20:5000").unwrap().roles.as_ref().unwrap();
+    assert_eq!(roles.in_sync.first().unwrap().address, "10.88.0.21:5000");
 }

@@ -9,8 +9,8 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, wait_for, wait_until};
 
-/// Seconds for any step, on a busy machine.
-const TIMEOUT: u64 = 120;
+/// Seconds for any step, on an idle machine.
+const TIMEOUT: u64 = 30;
 
 fn start_cluster(agents: u8) -> Cluster {
     Cluster::start_with(Options { controllers: 1, agents, ..Options::default() })
@@ -39,7 +39,8 @@ fn wait_for_file(path: &Path, expected: &str) {
 
 #[test]
 fn the_stores_of_a_writer_and_its_standby_give_their_data() {
-    let mut cluster = start_cluster(2);
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
+    cluster.run_line("volume create shop_orders");
     cluster.kill_controller(0);
     let [writer, standby]: [PathBuf; 2] = [0, 1].map(|index| cluster.agent_dirs(index).1.join("volumes"));
     for (index, archive, volumes) in [(0, "writer.tar.gz", &writer), (1, "standby.tar.gz", &standby)] {
@@ -53,7 +54,7 @@ fn the_stores_of_a_writer_and_its_standby_give_their_data() {
     wait_for("the volume joins", TIMEOUT, || writer.join("shop_index/standby-unit").exists().then_some(()));
     wait_for_file(&writer.join("shop_index/_data/file"), "index\n");
 
-    // This leader knows no other node with the volume, so the standby keeps its copy as a snapshot.
+    // The leader knows no node with data of the volume, so the standby keeps its copy as a snapshot.
     cluster.kill_agent(0);
     cluster.start_controller(0);
     let find_snapshot = || {

@@ -50,7 +50,7 @@ const RELEASED: [StoredData; 5] = [
     StoredData {
         level: Level::SEVENTH,
         tasks: &["shop/db.1", "shop/orders.1", "shop/web.1"],
-        running: 4,
+        running: 3,
         controller: "10.88.0.11:7400",
     },
 ];
@@ -109,7 +109,7 @@ fn the_snapshot_in_a_log_of_level_7_has_the_objects_of_the_backup() {
     let data = &RELEASED[4];
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("raft.redb");
-    fs::copy(data.fixtures().join("recovered.redb"), &path).unwrap();
+    fs::copy(data.fixtures().join("restored.redb"), &path).unwrap();
     let store = LogStore::open(path).expect("open the log");
     let mut state = State::default();
     let log = OfflineLog::open(&store).expect("the log is complete");
