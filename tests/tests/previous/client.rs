@@ -39,7 +39,7 @@ fn the_previous_client_manages_an_upgraded_cluster() {
         ("password", "open sesame"),
     ];
     let file = write_project(&cluster, "site", &files);
-    cluster.run_line(&format!("apply --yes -f {file}"));
+    cluster.run_line(&format!("apply --yes --build -f {file}"));
     assert_eq!(cluster.run_line("exec site/web cat /built /run/secrets/password"), "built\nopen sesame");
     wait_until(
         "the log arrives",

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use wharf_tests::{Cluster, Options, is_running, program_directory, wait_until};
 
-/// Seconds for any step, on a busy machine.
-pub const TIMEOUT: u64 = 120;
+/// Seconds for any step, on an idle machine.
+pub const TIMEOUT: u64 = 60;
 
 /// Returns the directory with the programs of the previous release.
 pub fn find_previous() -> PathBuf {
@@ -13,7 +13,7 @@ pub fn find_previous() -> PathBuf {
 
 /// Starts a cluster of the previous release.
 pub fn start_previous(controllers: u8, agents: u8) -> Cluster {
-    Cluster::start_with_programs(find_previous(), Options { controllers, agents, ..Options::default() })
+    Cluster::start_with_programs(find_previous(), Options { controllers, agents, ..Options::realistic() })
 }
 
 /// Upgrades the followers and then the leader, and waits for the newest feature level.

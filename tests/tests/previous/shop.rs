@@ -117,7 +117,7 @@ impl Shop {
             ("password", "open sesame"),
         ];
         let file = write_project(cluster, "shop", &files);
-        cluster.run_line(&format!("apply --yes -f {file}"));
+        cluster.run_line(&format!("apply --yes --build -f {file}"));
         for (service, path) in WRITTEN {
             write_file(cluster, service, path, path);
         }

@@ -12,6 +12,7 @@ use wharf_tests::{Cluster, program_directory, wait_until};
 #[test]
 fn an_upgrade_keeps_containers_requests_data_and_output() {
     let mut cluster = start_previous(3, 2);
+    cluster.run_line(&format!("registry set {} --default --cache", cluster.registry_address()));
     let standby_host = cluster.add_host("standby", 21);
     let mut standby = cluster.start_standby_registry(&standby_host, "standby");
     let shop = Shop::create(&cluster);
@@ -53,7 +54,6 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     requests.expect_no_failure();
     let calls = count_calls(&cluster);
     assert!(calls.0 > served && calls.1 == failed, "calls by name: {calls:?}, before: ({served}, {failed})");
-    // The checks have taken longer than the lease of a volume with a standby.
     assert_eq!(list_containers(&cluster, &SERVICES), containers, "containers were restarted later");
 
     expect_handover(&cluster);
