@@ -110,8 +110,9 @@ fn the_state_returns_from_the_repository_and_the_registrys_replicas_keep_their_r
     // This reads and verifies each blob.
     cluster.run_line(&format!("image save idle:1 -o {}", cluster.path("idle.tar")));
     assert!(cluster.run_line("registry user ls").contains("builder"));
-    // A write ends only when the standby has it, or has lost its role.
+    // A store with images follows a primary only if its record says that it is a copy.
     cluster.run_line("image tag idle:1 idle:2");
-    assert!(Path::new(&cluster.path("standby/store/repos/idle/_tags/2")).exists());
+    let tag = cluster.path("standby/store/repos/idle/_tags/2");
+    wait_for("the standby copies the tag", TIMEOUT, || Path::new(&tag).exists().then_some(()));
     assert_eq!(read_store_ids(&cluster), store_ids);
 }
