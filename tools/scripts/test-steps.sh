@@ -69,7 +69,7 @@ run_tests() {
     mkdir -p target/tests
     rm -f target/nextest/default/junit.xml
     # With more tests at once, the processors are never idle. Each step then takes longer, while the product's timers stay the same.
-    nextest run --binaries-metadata target/tests.json --test-threads "${WHARF_TEST_JOBS:-$(($(nproc) + 1))}" "$@" 2>&1 |
+    nextest run --binaries-metadata target/tests.json --test-threads "${WHARF_TEST_JOBS:-$(($(nproc) + 2))}" "$@" 2>&1 |
         tee "target/tests/$label.log" || status=$?
     cp target/nextest/default/junit.xml "target/tests/$label.xml"
     return "$status"

@@ -80,7 +80,7 @@ fn check_console(cluster: &Cluster) {
     let overview = fetch(&link);
     assert!(overview.contains("bad/crash"), "{overview}");
     let base = overview.lines().last().expect("curl prints the address");
-    for (page, text) in [("stacks", ">idle<"), ("stacks/idle", "sleeper"), ("nodes", ">a2<")] {
+    for (page, text) in [("stacks", ">idle<"), ("stack?name=idle", "sleeper"), ("nodes", ">a2<")] {
         let html = fetch(&format!("{base}{page}"));
         assert!(html.contains(text), "{page} lacks {text}: {html}");
     }

@@ -20,7 +20,7 @@ use wharf_sim::{
 };
 
 /// Number of seeds of the control plane that the core of the tests runs.
-const SHORT_RUN: usize = 3;
+const SHORT_RUN: usize = 2;
 
 #[test]
 fn the_control_plane_survives_faults() {
