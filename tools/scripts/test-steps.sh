@@ -31,7 +31,7 @@ install_needs() {
 # build_tests CARGO_OPTION...: builds these targets, and lists their test programs in target/tests.json.
 build_tests() {
     local option test_targets=()
-    for option in "$@"; do [[ $option != --test* || $option = --test=previous ]] || test_targets+=("$option"); done
+    for option in "$@"; do [[ $option != --test* ]] || test_targets+=("$option"); done
     install_nextest &
     local installing=$!
     print_step "Building the tests"
