@@ -4,6 +4,7 @@ tests/shards.toml divides the tests. tests/shards.tsv has the last pass of each 
 """
 
 import json
+import os
 import subprocess
 import sys
 import tomllib
@@ -23,6 +24,8 @@ MAX_SHARD_SECONDS = 480
 # Ages of a shard's last pass, in commits.
 MAX_AGE = 200
 WARNING_AGE = 150
+# The other variables of Wharf change what the tests do, or how long they take.
+HARMLESS_VARIABLES = {"WHARF_HAS_SESSION", "WHARF_KEEP", "WHARF_TEST_LOG_LINES"}
 
 
 class Pass(NamedTuple):
@@ -89,12 +92,11 @@ def check_passes(plan, passes, commits, passed):
     for name in plan:
         remedy = f"run `deploy/test all {name}`, and commit {PASSES.name}"
         if name not in passes:
-            faults.append(f"{name} has never passed; {remedy}")
+            (warnings if name in passed and name != CORE else faults).append(f"{name} has no recorded pass; {remedy}")
             continue
-        age, seconds = commits - passes[name].commits, passes[name].seconds
-        if age < 0:
-            faults.append(f"{name} has passed after {passes[name].commits} commits, but this branch has {commits}; {remedy}")
-        elif age > MAX_AGE and name not in passed:
+        # After commits were squashed, the branch has fewer than the record.
+        age, seconds = abs(commits - passes[name].commits), passes[name].seconds
+        if age > MAX_AGE and name not in passed:
             faults.append(f"{name} has not run for {age} commits, and may wait for {MAX_AGE}; {remedy}")
         elif age > WARNING_AGE:
             warnings.append(f"the recorded pass of {name} is {age} commits old; {remedy}")
@@ -105,12 +107,13 @@ def check_passes(plan, passes, commits, passed):
     return faults, warnings
 
 
-def choose_next(passes, started, seconds_left, core_seconds):
+def choose_next(plan, passes, started, seconds_left, core_seconds):
     """Returns the shard that has waited longest among those that fit, or None. The core's time tells this machine's speed."""
+    last = {name: passes.get(name, Pass(0, MAX_SHARD_SECONDS)) for name in plan}
     # Many tests wait for timers, which are not faster on a faster machine.
-    factor = max(1, core_seconds / passes[CORE].seconds)
-    fitting = [name for name, last in passes.items() if name not in started and last.seconds * factor <= seconds_left]
-    return min(fitting, key=lambda name: passes[name].commits, default=None)
+    factor = max(1, core_seconds / last[CORE].seconds)
+    fitting = [name for name in plan if name not in started and last[name].seconds * factor <= seconds_left]
+    return min(fitting, key=lambda name: last[name].commits, default=None)
 
 
 def describe_rest(plan, passes, started):
@@ -127,9 +130,25 @@ def describe_rest(plan, passes, started):
     ]
 
 
-def read_passes():
-    rows = [line.split("\t") for line in PASSES.read_text().splitlines()[1:]]
-    return {name: Pass(int(commits), int(seconds)) for name, commits, seconds in rows}
+def parse_passes(text):
+    """Git merges the file by keeping the lines of both sides, so a shard can have several. The latest pass counts."""
+    passes = {}
+    for number, line in enumerate(text.splitlines()[1:], 2):
+        match line.split():
+            case []:
+                pass
+            case [name, commits, seconds] if commits.isdecimal() and seconds.isdecimal() and int(seconds) > 0:
+                passes[name] = max(Pass(int(commits), int(seconds)), passes.get(name, Pass(0, 0)))
+            case _:
+                raise ValueError(f"line {number} is not a name with two numbers")
+    return passes
+
+
+def read_file(path, parse):
+    try:
+        return parse(path.read_text())
+    except (OSError, ValueError) as error:
+        sys.exit(f"error: {path.relative_to(ROOT)}: {error}; correct the file")
 
 
 def write_passes(plan, passes):
@@ -163,14 +182,21 @@ def count_commits():
     return int(run_git("rev-list", "--count", "HEAD"))
 
 
-def record_pass(plan, name, seconds):
+def require_commits():
+    return count_commits() or sys.exit("error: the ages of the shards need a clone with the whole history; run: git fetch --unshallow")
+
+
+def record_pass(plan, passes, name, seconds):
     commits = count_commits()
-    if commits is None:
+    settings = sorted(name for name in os.environ if name.startswith("WHARF_") and name not in HARMLESS_VARIABLES)
+    if settings:
+        print(f"The pass of {name} is not recorded, because {settings[0]} is set")
+    elif commits is None:
         print(f"The pass of {name} is not recorded, because this is no clone with the whole history")
     elif run_git("status", "--porcelain", "--", ".", f":!{PASSES.relative_to(ROOT)}"):
         print(f"The pass of {name} is not recorded, because there are uncommitted changes")
     else:
-        write_passes(plan, read_passes() | {name: Pass(commits, seconds)})
+        write_passes(plan, passes | {name: Pass(commits, max(1, seconds))})
 
 
 def print_report(path):
@@ -188,7 +214,7 @@ def report(path, faults, warnings=()):
 
 
 def main():
-    plan = tomllib.loads(PLAN.read_text())
+    plan, passes = read_file(PLAN, tomllib.loads), read_file(PASSES, parse_passes)
     match sys.argv[1:]:
         case ["names", *names]:
             if unknown := [name for name in names if name not in plan]:
@@ -202,18 +228,18 @@ def main():
             print(*sorted({name for test in read_tests(path) for name in find_owners(plan, test)}))
         case ["check-division", path]:
             report(PLAN, check_division(plan, read_tests(path)))
+        case ["check-history"]:
+            require_commits()
         case ["check-passes", *passed]:
-            if (commits := count_commits()) is None:
-                sys.exit("error: the ages of the shards need the whole history; run: git fetch --unshallow")
-            report(PASSES, *check_passes(plan, read_passes(), commits, passed))
+            report(PASSES, *check_passes(plan, passes, require_commits(), passed))
         case ["next", seconds_left, core_seconds, *started]:
-            print(choose_next(read_passes(), started, int(seconds_left), int(core_seconds)) or "")
+            print(choose_next(plan, passes, started, int(seconds_left), int(core_seconds)) or "")
         case ["record", name, seconds]:
-            record_pass(plan, name, int(seconds))
+            record_pass(plan, passes, name, int(seconds))
         case ["count", path]:
             print_report(path)
         case ["rest", *started]:
-            print(*describe_rest(plan, read_passes(), started), sep="\n")
+            print(*describe_rest(plan, passes, started), sep="\n")
         case _:
             sys.exit(f"error: shards.py does not know the arguments {sys.argv[1:]}")
 

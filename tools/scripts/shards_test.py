@@ -2,7 +2,7 @@
 
 import unittest
 
-from shards import Pass, Test, check_division, check_passes, choose_next, describe_rest
+from shards import Pass, Test, check_division, check_passes, choose_next, describe_rest, parse_passes
 
 PLAN = {
     "core": {"covers": "a little", "tests": {"clusters": ["stack::runs"]}},
@@ -50,13 +50,20 @@ class Shards(unittest.TestCase):
     def test_the_record_fits_the_plan_and_the_branch(self):
         passes = {"core": Pass(1001, 400), "crates": Pass(900, 60), "gone": Pass(900, 60)}
         faults, _ = check_passes(PLAN, passes, 1000, [])
-        self.assert_lines(faults, "gone is not in", "this branch has 1000", "stacks has never passed")
+        self.assert_lines(faults, "gone is not in", "stacks has no recorded pass")
+        self.assert_lines(check_passes(PLAN, PASSES, 799, [])[0], "core has not run for 201 commits")
+        self.assertEqual(choose_next(PLAN, passes, ["core"], 480, 400), "stacks")
+
+    def test_merged_records_keep_the_latest_pass(self):
+        self.assertEqual(parse_passes("head\ncore\t9\t400\r\ncore\t7\t500\n\n"), {"core": Pass(9, 400)})
+        for line in ["<<<<<<< HEAD", "core\t9\t0", "core\t9\tlong"]:
+            self.assertRaisesRegex(ValueError, "line 2", parse_passes, f"head\n{line}\n")
 
     def test_the_oldest_shard_that_fits_is_next(self):
-        self.assertEqual(choose_next(PASSES, ["core"], 300, 400), "stacks")
-        self.assertEqual(choose_next(PASSES, ["core"], 300, 500), "crates")
-        self.assertEqual(choose_next(PASSES, ["core"], 299, 100), "crates")
-        self.assertIsNone(choose_next(PASSES, ["core", "crates"], 299, 400))
+        self.assertEqual(choose_next(PLAN, PASSES, ["core"], 300, 400), "stacks")
+        self.assertEqual(choose_next(PLAN, PASSES, ["core"], 300, 500), "crates")
+        self.assertEqual(choose_next(PLAN, PASSES, ["core"], 299, 100), "crates")
+        self.assertIsNone(choose_next(PLAN, PASSES, ["core", "crates"], 299, 400))
 
     def test_the_last_lines_name_the_rest(self):
         self.assert_lines(describe_rest(PLAN, PASSES, ["core"]), "not run", "units", "stacks", "about 6 minutes")

@@ -17,6 +17,8 @@ prepare_machine() {
     local fetching=$!
     check_host_for_tests
     install_packages python3 python3-venv
+    # A fault in the files of the shards would otherwise show only after the build.
+    shards names >/dev/null
     wait "$fetching"
 }
 
