@@ -47,7 +47,7 @@ build_tests() {
 list_tests() { nextest list --binaries-metadata target/tests.json --message-format json "$@" >target/test-names.json; }
 
 check_division() {
-    list_tests
+    list_tests --filterset 'all()'
     shards check-division target/test-names.json
 }
 
