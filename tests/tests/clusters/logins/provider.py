@@ -122,17 +122,23 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-def create_certificate(name, key, authority_key, extension):
+def create_certificate(name, key, authority_key, *critical_extensions):
     now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
     issuer, subject = (x509.Name.from_rfc4514_string(f"CN={text}") for text in ("authority", name))
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number(), now - day, now + day)
-    certificate = builder.add_extension(extension, critical=False).sign(authority_key, hashes.SHA256())
-    return certificate.public_bytes(serialization.Encoding.PEM)
+    for extension in critical_extensions:
+        builder = builder.add_extension(extension, critical=True)
+    # Since version 3.13, Python demands these identifiers, and the key usage of an authority.
+    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()), critical=False)
+    return builder.sign(authority_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def serve():
     authority, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
-    (DIRECTORY / "ca.pem").write_bytes(create_certificate("authority", authority, authority, x509.BasicConstraints(True, None)))
+    others = "digital_signature content_commitment key_encipherment data_encipherment key_agreement crl_sign encipher_only decipher_only"
+    usage = x509.KeyUsage(key_cert_sign=True, **dict.fromkeys(others.split(), False))
+    (DIRECTORY / "ca.pem").write_bytes(create_certificate("authority", authority, authority, x509.BasicConstraints(True, None), usage))
     names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
     private = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     (DIRECTORY / "server.pem").write_bytes(create_certificate("server", key, authority, names) + private)
