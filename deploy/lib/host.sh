@@ -39,15 +39,13 @@ check_build() {
     [ "$memory" -ge 3000 ] || echo "warning: the build needs about 3000 MB of memory, and $memory MB are free; end programs, or add swap" >&2
 }
 
-# check_overlay DIRECTORY REMEDY
-check_overlay() {
-    local parent trial
-    parent=$(find_existing_parent "$1")
-    trial=$(mktemp -d -p "$parent")
-    require "overlayfs cannot store its files in $parent; run modprobe overlay, or $2" in_namespaces \
-        'cd "$1"; mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay lower; touch lower/file' "$trial" || true
-    rm -rf "$trial"
-}
+# has_overlay DIRECTORY: succeeds if overlayfs can store its files there.
+has_overlay() (
+    trial=$(mktemp -d -p "$1") || exit
+    trap 'rm -rf "$trial"' EXIT
+    in_namespaces 'cd "$1"; mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay lower
+        touch lower/file' "$trial"
+)
 
 has_cgroup() {
     if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
@@ -57,7 +55,7 @@ has_cgroup() {
     fi
 }
 
-# check_kernel DIRECTORY REMEDY: checks what an agent of root needs, whose data is in the directory. Fails if nothing can be tried.
+# Checks what an agent of root needs. Without overlayfs, it copies the images. Fails if nothing can be tried.
 check_kernel() {
     local name modules="install the kernel's modules, or restart after an upgrade of the kernel"
     require "Linux $(uname -r) is too old; install 5.12 or newer" is_at_least 5.12 "$(uname -r)" || true
@@ -66,7 +64,6 @@ check_kernel() {
             has_cgroup "$name" || true
     done
     require "root cannot create namespaces; use a virtual machine, or start this container with --privileged" in_namespaces true || return
-    check_overlay "$@"
     for name in bridge veth "vxlan id 1 dstport 7481"; do
         require "ip cannot create a ${name%% *} device; $modules" in_namespaces "ip link add name trial type $name" || true
     done
@@ -114,11 +111,10 @@ has_loop_devices() {
     can_open /dev/loop-control && { [ -b /dev/loop15 ] || [ "$(findmnt --noheadings --output FSTYPE /dev | tail -n 1)" = devtmpfs ]; }
 }
 
-# check_host_for_cluster DIRECTORY: for the quickstart, which keeps its data in the directory.
 check_host_for_cluster() {
     if [ "$(id -u)" = 0 ]; then
         check_packages
-        check_kernel "$1" "mount a file system such as ext4 there" || true
+        check_kernel || true
     else
         check_rootless_agent
     fi
@@ -135,7 +131,9 @@ check_host_for_cluster() {
 check_host_for_tests() {
     if [ "$(id -u)" = 0 ]; then
         check_packages
-        if check_kernel "${TMPDIR:-/var/tmp}" "set TMPDIR to a directory on a file system such as ext4"; then
+        if check_kernel; then
+            require "builds need overlayfs, which cannot store its files in ${TMPDIR:-/var/tmp}; run modprobe overlay, or set TMPDIR to a directory on ext4" \
+                has_overlay "${TMPDIR:-/var/tmp}" || true
             check_user_namespaces setpriv --reuid=65534 --regid=65534 --clear-groups
             require "the kernel has no btrfs, which volumes with a standby need; install the kernel's modules" can_open /dev/btrfs-control || true
             require "/dev/net/tun cannot be opened; run: modprobe tun" can_open /dev/net/tun || true

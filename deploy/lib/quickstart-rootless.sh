@@ -13,7 +13,7 @@ fi
 image="$address:5000/busybox:latest"
 
 up() {
-    check_host_for_cluster "$state"
+    check_host_for_cluster
     [ -n "${WHARF_BIN_DIR:-}" ] || provide_quick_programs
     mkdir -p "$state" "$run" "$context_dir"
     chmod 700 "$state" "$run"
