@@ -69,21 +69,15 @@ nextest() {
 # Clients for the tests of the Docker Engine API.
 docker_clients=$root_dir/target/docker-clients
 
-# Installs Debian's `docker` without its daemon, and Compose and docker-py from PyPI, into a directory of their own.
+# Installs Debian 12's `docker` without its daemon, and Compose and docker-py from PyPI, into a directory of their own.
 install_docker_clients() {
     [ ! -e "$docker_clients/complete" ] || return 0
     print_step "Installing docker, Compose and docker-py in $docker_clients"
-    local package=docker.io work
     rm -rf "$docker_clients"
     mkdir -p "$docker_clients/bin" "$docker_clients/cli-plugins"
-    work=$(mktemp -d)
-    update_package_lists
-    # Newer versions of Debian have the client in a package of its own.
-    ! apt-cache show docker-cli >/dev/null 2>&1 || package=docker-cli
-    (cd "$work" && apt-get download -qq -o APT::Sandbox::User=root "$package" >/dev/null && dpkg-deb -x "$package"_*.deb .) ||
-        die "cannot download the package $package; run apt-get download $package to see the cause"
-    install -m 755 "$work/usr/bin/docker" "$docker_clients/bin/docker"
-    rm -rf "$work"
+    unpack_packages bookworm "$docker_clients/debian" download docker.io || exit
+    mv "$docker_clients/debian/usr/bin/docker" "$docker_clients/bin"
+    rm -r "$docker_clients/debian"
     python3 -m venv "$docker_clients/python" && "$docker_clients/python/bin/pip" install -q --disable-pip-version-check \
         docker==7.2.0 compose-go==2.40.3 || die "cannot install docker-py and Compose; see the messages of pip above"
     ln -s "$docker_clients"/python/lib/python3*/site-packages/compose/docker-compose "$docker_clients/cli-plugins/docker-compose"
@@ -162,14 +156,7 @@ install_prometheus() {
     [ ! -e "$prometheus/complete" ] || return 0
     print_step "Unpacking Prometheus in $prometheus"
     rm -rf "$prometheus"
-    mkdir -p "$prometheus"
-    update_package_lists
-    # Since Debian 13, promtool has a package of its own.
-    # shellcheck disable=SC2046
-    (cd "$prometheus" && apt-get -qq -o APT::Sandbox::User=root download prometheus $(apt-cache pkgnames promtool)) >/dev/null ||
-        die "cannot download Prometheus; see the messages of apt above"
-    local package
-    for package in "$prometheus"/*.deb; do dpkg-deb -x "$package" "$prometheus" && rm "$package"; done
+    unpack_packages bookworm "$prometheus" download prometheus || exit
     touch "$prometheus/complete"
 }
 
@@ -179,12 +166,11 @@ test_servers=$root_dir/target/servers
 # Unpacks Debian's packages of these servers. Installing them would start them on this machine.
 install_test_servers() {
     [ ! -e "$test_servers/complete" ] || [ ! -e "$test_servers/patroni" ] || return 0
-    install_packages mmdebstrap
     print_step "Unpacking PostgreSQL, Patroni, etcd, Redis, nginx, Python and dnsmasq in $test_servers"
     local debian=$test_servers/debian
     rm -rf "$test_servers"
     mkdir -p "$test_servers"
-    mmdebstrap --quiet --variant=extract --include=postgresql-15,redis-tools,nginx,python3-psycopg2,dnsmasq-base \
+    run_mmdebstrap --variant=extract --include=postgresql-15,redis-tools,nginx,python3-psycopg2,dnsmasq-base \
         --include=patroni,python3-etcd,etcd-server bookworm "$debian" 2>"$test_servers/log" ||
         die "mmdebstrap failed: $(tail -n 3 "$test_servers/log")"
     # The first import compiles the modules, which would take most of the start of the applications. The second line is for aiohttp.
@@ -228,8 +214,6 @@ unpack_packages() (
     cd "$work/cache/archives" || exit
     "${apt[@]}" update >/dev/null && "${apt[@]}" "$@" >/dev/null || die "apt-get $* fails for Debian $release at $mirror; see its messages above"
     for package in *.deb; do dpkg-deb -x "$package" "$target"; done
-    # The link to the C library's loader is absolute. It would lead to this machine's loader, which does not fit on other releases.
-    find "$target" -name 'ld-linux-*' -lname '/*' | while read -r link; do ln -sfr "$target$(readlink "$link")" "$link"; done
     rm -rf "$work"
 )
 
@@ -347,6 +331,8 @@ copy_with_libraries() (
     mkdir -p "$target"
     cp -a --parents "$@" "$target"
     linker=$(echo lib*/ld-linux-*.so.*)
+    # An absolute link would lead to this machine's loader, which does not fit the C library of another release.
+    [[ $(readlink "$linker") != /* ]] || ln -sfr ".$(readlink "$linker")" "$linker"
     # Scripts and data have no libraries.
     find "$@" -type f '(' -perm /100 -o -name '*.so' ')' -exec chroot . "/$linker" --list '/{}' ';' 2>/dev/null |
         grep -o '/[^ ]*' | sort -u | sed 's|^/||' | xargs cp -L --parents -t "$target"

@@ -13,7 +13,7 @@ shards() { python3 -B "$root_dir/tools/scripts/shards.py" "$@"; }
 
 # Installing is mostly waiting, so the crates are downloaded at the same time.
 prepare_machine() {
-    cargo fetch --locked --quiet &
+    (need_cargo 2>/dev/null && cargo fetch --locked --quiet) &
     local fetching=$!
     check_host_for_tests
     install_packages python3 python3-venv
