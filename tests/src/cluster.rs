@@ -309,10 +309,16 @@ impl Cluster {
     }
 }
 
+/// Returns the directory that contains the directories of all clusters.
+#[must_use]
+pub fn find_clusters_directory() -> String {
+    // Since Debian 13, `/tmp` is in memory.
+    std::env::var("TMPDIR").unwrap_or_else(|_| "/var/tmp".to_owned())
+}
+
 /// Creates the directory for the files of a cluster.
 fn create_directory(options: &Options) -> TempDir {
-    // Since Debian 13, `/tmp` is in memory.
-    let parent = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    let parent = find_clusters_directory();
     let directory = TempDir::with_prefix_in("wharf-", parent).expect("a directory can be created");
     if !options.has_real_disk {
         mount_tmpfs(directory.path(), &format!("size={MEMORY_DISK_SIZE},mode=755"));

@@ -40,7 +40,7 @@ mod view;
 mod volatile_disk;
 mod wait;
 
-pub use cluster::{Cluster, Options, program_directory};
+pub use cluster::{Cluster, Options, find_clusters_directory, program_directory};
 pub use cpu_limit::CpuLimit;
 pub use crafted_image::push_image_with_layer;
 pub use criu::Criu;

@@ -6,7 +6,7 @@ use std::{
     path::Path,
     time::{Duration, Instant},
 };
-use wharf_tests::{Cluster, Options, import_busybox, wait_until};
+use wharf_tests::{Cluster, Options, find_clusters_directory, import_busybox, wait_until};
 
 /// Settings of a service whose containers serve the files in `/bin` on port 80.
 const SERVER: &str = r#"init: true, command: ["httpd", "-f", "-p", "80", "-h", "/bin"]"#;
@@ -14,7 +14,7 @@ const SERVER: &str = r#"init: true, command: ["httpd", "-f", "-p", "80", "-h", "
 /// Starts a cluster with the nodes `a1` (10.88.0.31) and `a2` (10.88.0.32).
 fn start_cluster() -> Cluster {
     // All nodes of the cluster share this directory of the machine, so services that use it can move.
-    let agent_args = vec!["--shared-dir".to_owned(), "/tmp".to_owned()];
+    let agent_args = vec!["--shared-dir".to_owned(), find_clusters_directory()];
     Cluster::start_with(Options { controllers: 1, agents: 2, agent_args, ..Options::default() })
 }
 

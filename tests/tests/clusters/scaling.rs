@@ -13,7 +13,7 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
-use wharf_tests::{Cluster, Host, import_busybox, wait_until};
+use wharf_tests::{Cluster, Host, Options, import_busybox, wait_until};
 
 const WEB: &str = "site/web";
 /// Pause of a client between two requests.
@@ -172,7 +172,8 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
 
 #[test]
 fn processor_time_and_memory_add_tasks() {
-    let cluster = start_cluster(1, Vec::new());
+    // The file of `reader` must be in the page cache of a disk, which does not count as its memory.
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::with_real_disk() });
     let image = import_busybox(&cluster, "1");
     cluster.apply(&format!(
         "name: work
