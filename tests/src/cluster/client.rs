@@ -120,8 +120,8 @@ impl Cluster {
     }
 
     /// Repeats `wharf`, with arguments that are separated by spaces, until its output and its errors together
-    /// contain all `expected` texts. Returns both. Use it to read the effect of a change, because an effect can
-    /// reach another process after the command has returned.
+    /// contain all `expected` texts. Returns both. Use it to read the effect of a change, because an effect
+    /// can reach another process after the command has returned.
     ///
     /// # Panics
     /// If this takes too long.

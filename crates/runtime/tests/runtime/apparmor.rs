@@ -128,8 +128,8 @@ async fn check_restrictions(node: &Node) {
     assert!(error.contains("no AppArmor profile mine"), "{error}");
 }
 
-/// Requests the stack that Ubuntu's setting causes, so that this check needs neither the setting nor a current
-/// kernel. The shell may signal and inspect its child, but not this test, which is unconfined.
+/// Requests the stack that Ubuntu's setting causes, so that this check needs neither the setting nor a
+/// current kernel. The shell may signal and inspect its child, but not this test, which is unconfined.
 fn check_stacked_profile() {
     let request = r#"echo -n 'exec unconfined//&wharf-default' >/proc/self/attr/apparmor/exec && exec "$@""#;
     let script = "cat /proc/self/attr/apparmor/current; sleep 10 & for pid in $! $PPID; do \
