@@ -154,7 +154,9 @@ fn a_project_runs_with_the_newest_clients() {
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let image = import_busybox(&cluster, "1");
     let docker = cluster.docker().with_newest_clients();
-    assert!(docker.run_ok(&["compose", "version", "--short"]).starts_with("5."));
+    // conda-forge's build of Compose 5 does not know its version.
+    assert!(!docker.run_ok(&["compose", "version", "--short"]).starts_with("2."));
+    assert!(docker.run_ok(&["--version"]).contains("version 29."));
     use_project(&cluster, &docker, &image, || fetch(cluster.client_host(), &cluster.agent_host(0).address));
 }
 
