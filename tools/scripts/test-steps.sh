@@ -104,5 +104,6 @@ print_summary() {
         [ ! -e "target/tests/$name.log" ] || sed -n '/^ *Summary \[/,$p' "target/tests/$name.log" |
             awk '/ panicked at /{ rest = 7 } rest-- > 0 || /^ +(FAIL|TIMEOUT|SIG[A-Z]+) \[/' | cut -c -300
     done
-    die "these have failed: ${failed[*]}; see their output above, or in target/tests"
+    name=$(printf '%s, ' "${failed[@]}")
+    die "these have failed: ${name%, }; see their output above, or in target/tests"
 }
