@@ -1,4 +1,4 @@
-//! What scripts rely on in the output of the client: exit codes, and the names and types of JSON fields.
+//! Parts of the client's output that scripts rely on: exit codes, and the names and types of JSON fields.
 
 use serde_json::{Deserializer, Value};
 use std::collections::BTreeSet;

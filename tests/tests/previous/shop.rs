@@ -63,7 +63,7 @@ const BROUGHT: [(&str, &str, &str); 4] = [
     ("shop/site", "/built", "built\n"),
 ];
 
-/// What the owner of the shop keeps outside of the cluster.
+/// Data that the owner of the shop keeps outside of the cluster.
 pub struct Shop {
     /// Path of the Compose file.
     pub file: String,
