@@ -38,10 +38,11 @@ pub(super) async fn run(core: Arc<Core>, term: u64) -> LoopResult {
                 false
             }
         };
-        if is_complete {
-            changes.next().await.ok_or(ProposeError::Stopped)?;
-        } else {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+        // A change also ends the wait for a retry, because the first controller is recorded just after the
+        // cluster is created.
+        tokio::select! {
+            change = changes.next() => drop(change.ok_or(ProposeError::Stopped)?),
+            () = tokio::time::sleep(RETRY_INTERVAL), if !is_complete => {}
         }
     }
 }

@@ -116,6 +116,8 @@ fn a_leader_with_a_nearly_full_disk_is_replaced() {
         controller_disk_size: Some(96 << 20),
         ..Options::default()
     });
+    // A new cluster records its key for secrets before it accepts a stack, and needs space for that.
+    assert!(apply(&cluster, 1));
     let filler = fill_disk(&data_dir(&cluster, 0));
     free_some_space(&filler);
     let error = wait_for("a rejected change", 60, || {
