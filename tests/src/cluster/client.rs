@@ -119,20 +119,28 @@ impl Cluster {
         self.run_ok(&Vec::from_iter(line.split(' ')))
     }
 
-    /// Repeats `wharf`, with arguments that are separated by spaces, until its output and its errors together
-    /// contain all `expected` texts. Returns both. Use it to read the effect of a change, because an effect
-    /// can reach another process after the command has returned.
+    /// Repeats `wharf`, with arguments that are separated by spaces, until it succeeds, and its output and its
+    /// errors together contain all `expected` texts. Returns both. Use it to read the effect of a change,
+    /// because an effect can reach another process after the command has returned.
     ///
     /// # Panics
     /// If this takes too long.
     pub fn wait_for_output(&self, line: &str, expected: &[&str]) -> String {
+        self.wait_for_exit(line, 0, expected)
+    }
+
+    /// Like [`Cluster::wait_for_output`], for a command that exits with `code`.
+    pub fn wait_for_exit(&self, line: &str, code: i32, expected: &[&str]) -> String {
         let run = || {
             let output = self.run(&Vec::from_iter(line.split(' ')));
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            (output.status.code(), text)
         };
-        wait_until(&format!("wharf {line} shows {expected:?}"), 60, run, |text| {
-            expected.iter().all(|part| text.contains(part))
-        })
+        let condition = format!("wharf {line} shows {expected:?} and exits with {code}");
+        let (_, text) = wait_until(&condition, 60, run, |(found, text)| {
+            *found == Some(code) && expected.iter().all(|part| text.contains(part))
+        });
+        text
     }
 
     /// Runs `wharf` with arguments that are separated by spaces.

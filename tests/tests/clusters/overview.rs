@@ -47,8 +47,7 @@ fn status_console_doctor_history_and_traces_show_a_stack() {
          deploy: {{restart_policy: {{condition: none}}}}}}\n"
     );
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("bad.yaml", &broken)]);
-    cluster.wait_for_output("status", &["bad/crash", "no settings"]);
-    assert_eq!(cluster.run_err(&["status"]).0, 1);
+    cluster.wait_for_exit("status", 1, &["bad/crash", "no settings"]);
     check_console(&cluster);
 }
 
