@@ -308,5 +308,8 @@ mod tests {
             "known_by":"/rootfs","tty":false,"capabilities":null,"device_cgroup":null,"users":true,"limit_files":[]}"#;
         let config: ShimConfig = serde_json::from_str(stored).unwrap();
         assert_eq!((config.process_root, config.has_user_namespace), (Some("/rootfs".into()), true));
+        let with_binds = stored.replace(r#""tty""#, r#""cgroup_binds":[["/in","/out"]],"tty""#);
+        let config: ShimConfig = serde_json::from_str(&with_binds).unwrap();
+        assert_eq!(config.cgroup_binds, [("/in".into(), "/out".into())]);
     }
 }
