@@ -62,6 +62,7 @@ find_cargo() {
 
 need_cargo() { find_cargo || die "Rust is not installed; install it from https://rustup.rs and run this script again"; }
 
+programs=(wharf wharf-agent wharf-controller wharf-proxy wharf-registry wharf-shim)
 # Crates of the installed programs, without those that only tests need.
 program_packages=(wharf-ctl wharf-controller wharf-agent wharf-runtime wharf-proxy wharf-registry)
 

@@ -4,7 +4,6 @@
 install_packages "${packages[@]}" help2man binutils xz-utils git rpm
 need_cargo
 cd "$root_dir" || exit
-programs=(wharf wharf-agent wharf-controller wharf-proxy wharf-registry wharf-shim)
 out=$(realpath -m "${WHARF_PACKAGE_DIR:-target/package}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -10,6 +10,8 @@
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.
 test_build=(--workspace --locked --features wharf-sim/planted-bugs)
+# Cargo builds a program only for the tests of its own crate, unless it gets these options.
+program_targets=("${programs[@]/#/--bin=}")
 
 # Linters and other tools that this machine lacks.
 dev_tools=$root_dir/target/dev-tools

@@ -4,8 +4,6 @@
 # shellcheck source=../../deploy/lib/host.sh
 . "$root_dir/deploy/lib/host.sh"
 
-# Cargo builds a program only for the tests of its own crate.
-programs=(--bin=wharf{,-agent,-controller,-proxy,-registry,-shim})
 # Shards that have run, steps that have failed, and a line for each shard that has passed.
 started=() failed=() results=()
 
@@ -53,10 +51,10 @@ check_division() {
 
 # prepare_shards SHARD...: builds their tests, and meanwhile installs what they need.
 prepare_shards() {
-    local name installing targets=("${programs[@]}")
+    local name installing targets=("${program_targets[@]}")
     for name in $(shards tools "$@"); do [[ " ${conda_tools[*]} " != *" $name "* ]] || need_micromamba; done
     for name in $(shards tests "$@"); do targets+=("--test=$name"); done
-    [[ " ${targets[*]} " != *" --test=unit "* ]] || targets=("${programs[@]}" --tests)
+    [[ " ${targets[*]} " != *" --test=unit "* ]] || targets=("${program_targets[@]}" --tests)
     install_needs "$@" &
     installing=$!
     build_tests "${targets[@]}"
