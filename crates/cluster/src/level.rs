@@ -35,8 +35,10 @@ impl Level {
     pub const SIXTH: Level = Level(6);
     /// Source ranges of published ports, and the pool of subnets.
     pub const SEVENTH: Level = Level(7);
+    /// What services need to behave as under Docker Compose, such as the volumes that images declare.
+    pub const EIGHTH: Level = Level(8);
     /// Highest level that this version supports.
-    pub const NEWEST: Level = Level::SEVENTH;
+    pub const NEWEST: Level = Level::EIGHTH;
 
     /// Returns whether this is the first level, which is not serialized because older versions do not know
     /// the field.

@@ -204,8 +204,8 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
-        if !allowed_sources.is_empty() || template.container.level() == Level::SEVENTH {
-            return Level::SEVENTH;
+        if !allowed_sources.is_empty() || template.container.level() >= Level::SEVENTH {
+            return Level::SEVENTH.max(template.container.level());
         }
         let sixth_level_features = [
             canary.is_some(),

@@ -9,7 +9,7 @@
 use super::{Rejection, State, domain::Domain, redaction::redact_blob};
 use crate::{
     event::Event,
-    model::{ProjectContent, ProjectRecord},
+    model::{ProjectContent, ProjectRecord, Service},
 };
 use imbl::OrdMap;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -22,6 +22,14 @@ impl State {
     #[must_use]
     pub fn project_version(&self, stack: &str) -> Option<&str> {
         self.projects.get(stack).map(|record| record.version.as_str()).filter(|version| !version.is_empty())
+    }
+
+    /// Returns whether a service behaves as under Docker Compose. Only services that a client of Swarm's API
+    /// has created behave as under Swarm. Such a client may also scale or restart a service of a Compose
+    /// project, which must not change its behaviour, so the stored project counts first.
+    #[must_use]
+    pub fn follows_compose(&self, service: &Service) -> bool {
+        service.spec.docker_settings.is_empty() || self.project_version(&service.name.stack).is_some()
     }
 
     /// Returns a chunk or a listing of a stack.

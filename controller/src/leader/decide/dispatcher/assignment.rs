@@ -240,6 +240,7 @@ impl Assignment {
             // Requests may wait for a task of a service that scales to zero, so the agent checks its health
             // more often.
             is_awaited: service.spec.can_sleep(),
+            follows_compose: state.follows_compose(service),
             origin: Some(describe_origin(service, task)),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
