@@ -109,6 +109,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 ipv6: false,
                 exposed_port: None,
                 canary: None,
+                is_fallback: false,
                 aliases: Vec::new(),
             };
             data.view.tasks.insert(TaskId(task.into()), endpoint);

@@ -6,8 +6,8 @@
 //!
 //! | name | resolves to |
 //! |---|---|
-//! | `web`, `web.shop`, `shop_web`, an alias | the virtual IP, or the ready tasks if there is none |
-//! | `tasks.web` | the ready tasks |
+//! | `web`, `web.shop`, `shop_web`, an alias | the virtual IP, or as `tasks.web` if there is none |
+//! | `tasks.web` | the ready tasks, or else the starting tasks that are fallbacks |
 //! | a task's host name or alias | that task |
 //! | `web.2`, `web-2`, `shop-web-2` | the task in slot 2 |
 
@@ -64,8 +64,10 @@ struct NamedService {
 /// Task that can be reached.
 #[derive(Debug, PartialEq)]
 struct NamedTask {
-    /// Set once the task has passed its health check. Only then do the names of its service resolve to it.
+    /// Set once the task has passed its health check.
     is_ready: bool,
+    /// Set if the names of its service resolve to it while no task is ready.
+    is_fallback: bool,
     /// Name that resolves to this task only, if there is one.
     name: String,
     /// Number of the task in its service, from 1; 0 for tasks of global services.
@@ -272,7 +274,8 @@ impl Zone {
         for host in &hosts {
             self.hosts.entry(host.clone()).or_default().insert((task.service, id));
         }
-        member.tasks.insert(id, NamedTask { is_ready, name, slot, addresses, hosts });
+        let is_fallback = task.is_fallback;
+        member.tasks.insert(id, NamedTask { is_ready, is_fallback, name, slot, addresses, hosts });
     }
 
     fn remove_task(&mut self, service: ServiceId, id: TaskId) {
@@ -303,11 +306,11 @@ impl Zone {
             return Some(services.into_iter().flat_map(NamedService::targets).collect());
         }
 
-        // `tasks.web`: the ready tasks of a service.
+        // `tasks.web`: the tasks of a service.
         if let Some(service_name) = name.strip_prefix("tasks.")
             && let Some(services) = self.find_services(service_name, &is_visible)
         {
-            return Some(services.into_iter().flat_map(NamedService::ready_tasks).collect());
+            return Some(services.into_iter().flat_map(NamedService::serving_tasks).collect());
         }
 
         // The host name or an alias of a task.
@@ -372,21 +375,24 @@ impl NamedService {
             || name.strip_prefix(&self.stack).is_some_and(|rest| rest.starts_with('_'))
     }
 
-    /// Returns what the service's own name resolves to: its virtual IPs, or else its ready tasks.
+    /// Returns what the service's own name resolves to: its virtual IPs, or else its tasks.
     fn targets(&self) -> Vec<NameTarget<'_>> {
         match self.addresses.as_slice() {
-            [] => self.ready_tasks().collect(),
+            [] => self.serving_tasks(),
             addresses => vec![NameTarget { addresses, name: None, is_ready: true, service: self }],
         }
     }
 
-    fn ready_tasks(&self) -> impl Iterator<Item = NameTarget<'_>> {
-        self.tasks.values().filter(|task| task.is_ready).map(|task| NameTarget {
+    /// Returns the ready tasks, or the fallbacks if no task is ready.
+    fn serving_tasks(&self) -> Vec<NameTarget<'_>> {
+        let tasks = self.tasks.values().filter(|task| task.is_ready || task.is_fallback);
+        let targets = tasks.map(|task| NameTarget {
             addresses: &task.addresses,
             name: Some(&task.name),
-            is_ready: true,
+            is_ready: task.is_ready,
             service: self,
-        })
+        });
+        prefer_ready(targets.collect())
     }
 
     fn tasks_in_slot(&self, slot: u32) -> impl Iterator<Item = NameTarget<'_>> {

@@ -62,6 +62,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         ipv6: false,
         exposed_port: None,
         canary: None,
+        is_fallback: false,
     }
 }
 

@@ -141,7 +141,8 @@ pub(super) fn find_changed_routes(
     observed: &NetworkConfigs,
 ) -> Option<ChangedRoutes> {
     let change = ViewChange::between(old, new)?;
-    let has_ipv6_task = change.tasks.iter().any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
+    let mut tasks = change.tasks.iter().chain(&change.starting_tasks);
+    let has_ipv6_task = tasks.any(|(_, task)| task.as_ref().is_some_and(|task| task.ipv6));
     // A new path MTU changes the route to a peer that has not changed itself. The first task with IPv6 needs
     // IPv6 forwarding, which only the full reconciliation turns on.
     if !has_same_path_mtus(old, new) || (has_ipv6_task && !old.has_ipv6()) {

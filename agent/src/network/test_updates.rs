@@ -44,7 +44,8 @@ impl RandomUpdates {
             12..=16 => update.services.push(self.create_service()),
             17..=19 => {
                 let canary = self.0.bool().then(|| CanaryShare { update: 1, percent: self.0.u32(1..=50) });
-                update.starting_tasks.push(TaskEndpoint { canary, ..self.create_task() });
+                let is_fallback = canary.is_none();
+                update.starting_tasks.push(TaskEndpoint { canary, is_fallback, ..self.create_task() });
             }
             20..=25 => update.gone_tasks = (0..self.0.u8(1..9)).map(|_| self.choose_task()).collect(),
             _ => update.tasks = (0..self.0.u8(1..4)).map(|_| self.create_task()).collect(),

@@ -43,7 +43,7 @@ pub struct ClusterView {
     /// Running and healthy tasks of these services, on all nodes.
     pub tasks: OrdMap<TaskId, TaskEndpoint>,
     /// Tasks that have not passed their health check yet, and canaries, which try out a new template during a
-    /// rollout. Their own names resolve to them, but their service's name does not.
+    /// rollout. Their own names resolve to them, but their service's name leads only to fallbacks.
     #[serde(default)]
     pub starting_tasks: OrdMap<TaskId, TaskEndpoint>,
     /// Ports of these services that this node does not publish, because other processes on the machine
@@ -256,6 +256,9 @@ pub struct TaskEndpoint {
     /// Share of the service's requests that the task gets, if it is a canary that gets requests.
     #[serde(default)]
     pub canary: Option<CanaryShare>,
+    /// Set for a starting task that gets the connections of its service while that has no healthy task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fallback: bool,
 }
 
 impl TaskEndpoint {
@@ -408,7 +411,8 @@ impl ClusterView {
 
     /// Returns whether any container that this node communicates with has an IPv6 address.
     pub fn has_ipv6(&self) -> bool {
-        self.networks.values().any(|network| network.ipv6) || self.tasks.values().any(|task| task.ipv6)
+        let mut tasks = self.tasks.values().chain(self.starting_tasks.values());
+        self.networks.values().any(|network| network.ipv6) || tasks.any(|task| task.ipv6)
     }
 
     /// Returns the addresses of a task in a network.

@@ -201,8 +201,9 @@ services:
     };
     wait_for_page("moved-database", "found");
     wait_for_page("db.moved_default", "found");
-    // Before the health check succeeds, only the task's own name resolves.
+    // Names work before the health check succeeds.
     wait_for_page("slow-1", "slow");
+    wait_for_page("slow", "slow");
     cluster.run_ok(&["exec", "moved/slow", "touch", "/healthy"]);
 
     cluster.run_ok(&["exec", "moved/web", "test", "-S", "/var/run/docker.sock"]);

@@ -206,3 +206,23 @@ fn other_stacks_find_a_preview_only_by_names_with_its_stack() {
         assert_eq!(describe_answer(&index, client, RecordType::A, name), expected, "{name}");
     }
 }
+
+#[test]
+fn names_resolve_to_fallbacks_only_while_no_task_is_ready() {
+    let mut data = dns_data(&[(SHOP.into(), &[BACK])]);
+    // Service 3 is `cache`, which has ready tasks, and service 4 is `idle-dnsrr`, which has none.
+    for (service, last_byte, is_fallback) in [(3, 1, true), (4, 2, true), (4, 3, false)] {
+        let starting = task(service, 7, "late", &[(BACK, Ipv4Addr::new(10, 64, 7, last_byte))]);
+        let id = TaskId(40 + u64::from(last_byte));
+        data.view.starting_tasks.insert(id, TaskEndpoint { is_fallback, ..starting });
+    }
+    let index = NameIndex::new(Arc::new(data));
+    for (name, expected) in [
+        ("idle-dnsrr", "10.64.7.2"),
+        ("tasks.idle-dnsrr", "10.64.7.2"),
+        ("cache", "10.64.1.4, 10.64.2.4"),
+        ("tasks.cache", "10.64.1.4, 10.64.2.4"),
+    ] {
+        assert_eq!(describe_answer(&index, SHOP, RecordType::A, name), expected, "{name}");
+    }
+}

@@ -224,9 +224,9 @@ impl State {
         }
         for (id, now) in list_changes(starting_before, &self.view.starting_tasks) {
             tasks.extend(starting_before.get(&id).cloned());
-            // Among the starting tasks, only a canary gets a share of its service's connections.
+            // Among the starting tasks, only canaries and fallbacks get connections of their service.
             if let Some(task) = now
-                && task.canary.is_some()
+                && (task.canary.is_some() || task.is_fallback)
             {
                 still_reachable.extend(task.list_addresses());
             }
@@ -482,12 +482,12 @@ impl State {
             {
                 self.withdrawn.insert(task, endpoint);
             }
-            // A starting task only gets connections of its service while it has a share as a canary, so end
-            // that share.
+            // A starting task only gets connections of its service as a canary or as a fallback.
             if let Some(starting) = self.view.starting_tasks.get_mut(&task)
                 && !is_elsewhere(starting)
             {
                 starting.canary = None;
+                starting.is_fallback = false;
             }
             self.incomplete.insert(task, attached);
         }

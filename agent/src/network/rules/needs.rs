@@ -9,6 +9,7 @@
 //! * Such a port is *taken* if another process of this node listens on it. This node then does not publish
 //!   it.
 //! * A *canary* is a task of a rollout that gets only a percentage of its service's connections.
+//! * A *fallback* is a starting task that gets its service's connections while no task is healthy.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -143,8 +144,9 @@ impl Inputs {
                     needs.add_published_ports(attached);
                     needs.add_metadata_block(attached);
                 }
-                let canary = view.starting_tasks.get(&id).filter(|task| view.is_usable_canary(task));
-                if let Some(task) = view.tasks.get(&id).or(canary)
+                let starting = view.starting_tasks.get(&id);
+                let usable = starting.filter(|task| task.is_fallback || view.is_usable_canary(task));
+                if let Some(task) = view.tasks.get(&id).or(usable)
                     && let Some(service) = view.services.get(&task.service)
                 {
                     needs.add_virtual_ips(service, task);
@@ -321,7 +323,8 @@ impl Needs<'_> {
             {
                 let entrance = Entrance::VirtualIp(*vni);
                 let ipv6 = target.is_ipv6();
-                let chain = Chain { service: task.service, entrance, ipv6, is_local: false };
+                let is_healthy = !task.is_fallback;
+                let chain = Chain { service: task.service, entrance, ipv6, is_healthy, is_local: false };
                 self.add_target("services", &[Field::Address(virtual_ip)], chain, task, target);
             }
         }
@@ -347,8 +350,9 @@ impl Needs<'_> {
                 self.add_element("udp_addresses", ipv6, &[Field::Address(address)], value);
             }
             for (published, protocol, port) in inputs.list_published_ports(service) {
-                let chain =
-                    Chain { service: task.service, entrance: Entrance::Port(protocol, port), ipv6, is_local };
+                let entrance = Entrance::Port(protocol, port);
+                let is_healthy = !task.is_fallback;
+                let chain = Chain { service: task.service, entrance, ipv6, is_healthy, is_local };
                 let key = [Field::Protocol(protocol), Field::Port(published)];
                 if protocol == Protocol::Udp {
                     let target = answering.unwrap_or(address);

@@ -134,6 +134,43 @@ fn a_canary_gets_its_share_until_it_is_gone() {
     assert!(change_tasks(&mut rules, Vec::new(), &[21]).contains(&"service-4096-5: 1 targets".to_owned()));
 }
 
+/// Adds a starting task, and describes the changes.
+fn add_starting_task(rules: &mut Rules, task: v1::TaskEndpoint) -> Vec<String> {
+    let mut inputs = rules.inputs().clone();
+    inputs.view.apply_update(NetworkNews { starting_tasks: vec![task], ..Default::default() });
+    rules.update(inputs).changes.iter().map(describe_change).collect()
+}
+
+#[track_caller]
+fn expect_changes(changes: &[String], expected: &[&str]) {
+    for line in expected {
+        assert!(changes.iter().any(|change| change == line), "{line} is not in {changes:#?}");
+    }
+}
+
+#[test]
+fn fallbacks_get_connections_only_while_no_task_is_healthy() {
+    let mut rules = create_rules();
+    assert_eq!(add_starting_task(&mut rules, create_task(19, 2)), [""; 0]);
+    let to_fallback = [
+        "+ services 10.64.0.5 : goto service-4096-5-starting",
+        "+ ingress tcp . 80 : goto port-5-tcp-8080-starting-local",
+    ];
+    let changes = add_starting_task(&mut rules, v1::TaskEndpoint { is_fallback: true, ..create_task(20, 1) });
+    expect_changes(&changes, &to_fallback);
+    expect_changes(&changes, &["- idle_ports 80"]);
+    // A healthy task of another node is better than a starting task of this node.
+    let to_healthy = [
+        "+ services 10.64.0.5 : goto service-4096-5",
+        "service-4096-5: 1 targets",
+        "+ ingress tcp . 80 : goto port-5-tcp-8080",
+    ];
+    expect_changes(&change_tasks(&mut rules, vec![create_task(21, 2)], &[]), &to_healthy);
+    expect_changes(&change_tasks(&mut rules, Vec::new(), &[21]), &to_fallback);
+    change_tasks(&mut rules, Vec::new(), &[19, 20]);
+    assert!(rules.is_equivalent_to(&create_rules()) && rules.blocks.is_empty());
+}
+
 #[test]
 fn old_versions_of_nft_get_swapped_keys() {
     let mut rules = create_rules();

@@ -23,7 +23,7 @@ pub(crate) struct ViewChange {
     pub(crate) peers: Entries<(u32, NodeId), PeerNode>,
     pub(crate) services: Entries<ServiceId, Service>,
     pub(crate) tasks: Entries<TaskId, TaskEndpoint>,
-    starting_tasks: Entries<TaskId, TaskEndpoint>,
+    pub(crate) starting_tasks: Entries<TaskId, TaskEndpoint>,
     /// All faults, if any has changed.
     path_faults: Option<Vec<(Path, PathFault)>>,
 }

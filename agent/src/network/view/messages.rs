@@ -119,6 +119,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         ipv6: message.ipv6,
         exposed_port: u16::try_from(message.exposed_port).ok().filter(|port| *port != 0),
         canary: message.canary.map(|v1::CanaryShare { update, percent }| CanaryShare { update, percent }),
+        is_fallback: message.is_fallback,
     };
     Some((message.id.parse().ok()?, endpoint))
 }

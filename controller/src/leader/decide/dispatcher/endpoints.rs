@@ -93,6 +93,7 @@ pub(super) fn describe_endpoint(
         ipv6: task.network_names(container).any(has_ipv6),
         exposed_port: task.status.exposed_port.unwrap_or(0).into(),
         canary: find_canary_share(service, task),
+        is_fallback: is_fallback(state, service, task),
         ..TaskEndpoint::default()
     };
     let row = TaskRow {
@@ -104,9 +105,9 @@ pub(super) fn describe_endpoint(
             Slot::Node(_) => 0,
         },
         addresses,
-        // With this flag, the task is reached only by its own names, and not through its service. The members
-        // of a cluster such as etcd can thus find each other before they are healthy. A canary has the flag
-        // too.
+        // With this flag, the task is reached by its own names, but through its service only as a fallback.
+        // The members of a cluster such as etcd can thus find each other before they are healthy. A canary
+        // has the flag too.
         is_starting: task.status.state == TaskState::Starting || service.is_canary(task),
         common,
         hostname_ends_with_slot: false,
@@ -114,6 +115,16 @@ pub(super) fn describe_endpoint(
     // Move a final slot number out of the host name, so that the tasks of a service share `common` in the
     // message.
     Some(row.split_hostname())
+}
+
+/// Returns whether a task that is not healthy gets the connections of its service while no other task is.
+/// Docker Compose leads names and ports to every running container, and health checks rely on that. A canary
+/// gets only its share, and the clients of a service that can sleep wait until it is healthy.
+fn is_fallback(state: &State, service: &Service, task: &Task) -> bool {
+    task.status.state == TaskState::Starting
+        && state.follows_compose(service)
+        && !service.is_canary(task)
+        && !service.spec.can_sleep()
 }
 
 /// Returns the addresses that the agent has reported for a task, sorted by VNI. An agent is not trusted with

@@ -175,10 +175,30 @@ fn tasks_that_are_not_healthy_yet_are_announced_separately() {
         report_state(&mut cluster, nodes[0], task, state);
         let messages = cluster.take_messages(nodes[1]);
         let update = find_network_update(&messages).unwrap();
-        (update.starting_tasks.len(), update.tasks.len())
+        let all = update.starting_tasks.iter().chain(&update.tasks);
+        (update.starting_tasks.len(), update.tasks.len(), all.filter(|task| task.is_fallback).count())
     };
-    assert_eq!(announce("starting"), (1, 0));
-    assert_eq!(announce("running"), (0, 1));
+    assert_eq!(announce("starting"), (1, 0, 1));
+    assert_eq!(announce("running"), (0, 1, 0));
+}
+
+#[test]
+fn a_starting_task_of_swarm_is_no_fallback() {
+    let (mut cluster, nodes) = start_cluster(1);
+    let mut web = ServiceSpec { docker_settings: "{}".to_owned(), ..ServiceSpec::default() };
+    web.template.container.networks.insert("shop_back".to_owned(), NetworkUse::default());
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("web".to_owned(), web)].into(),
+        networks: [("shop_back".to_owned(), NetworkSpec::default())].into(),
+        ..StackSpec::default()
+    };
+    cluster.execute(Command::ApplyStack { spec, expected_version: None });
+    let task = cluster.place(nodes[0]);
+    cluster.take_messages(nodes[0]);
+    report_state(&mut cluster, nodes[0], task, "starting");
+    let messages = cluster.take_messages(nodes[0]);
+    assert!(!find_network_update(&messages).unwrap().starting_tasks[0].is_fallback);
 }
 
 #[test]
