@@ -78,6 +78,8 @@ pub struct AttachOptions<'a> {
     pub links: &'a [(&'a str, &'a str)],
     /// Stack of the task. Its services take precedence when the task looks up a name.
     pub stack: &'a str,
+    /// Present if the task behaves as a container of Docker Compose.
+    pub compose: Option<view::ComposeTask>,
     /// Set if the task must not reach the metadata service of the machine's cloud.
     pub blocks_metadata: bool,
     /// Longest wait for another task to release a port or an address; a few seconds if `None`.

@@ -55,13 +55,16 @@ pub fn answer(index: &NameIndex, node_addresses: &[IpAddr], client: IpAddr, quer
     let linked = index.data.client_links.get(&client).and_then(|links| links.get(&name));
     let name = linked.cloned().unwrap_or(name);
     let stack = index.data.client_stacks.get(&client).map(String::as_str);
-    let client = DnsClient { networks, stack };
+    let client = DnsClient { networks, stack, task: index.data.client_tasks.get(&client) };
     if let Some(targets) = index.find(&client, &name) {
         return Some(match query.query_type {
             RecordType::SRV => create_srv_answer(query, &name, &targets, |target| {
                 target.published_ports().into_iter().collect()
             }),
-            _ => create_address_answer(query, targets.iter().flat_map(|target| target.addresses).copied()),
+            _ => Answer {
+                keeps_first_record: targets.first().is_some_and(|target| target.is_client),
+                ..create_address_answer(query, targets.iter().flat_map(|target| target.addresses).copied())
+            },
         });
     }
     let (port, protocol, host) = parse_srv_name(&name)?;

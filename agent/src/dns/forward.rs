@@ -170,6 +170,7 @@ fn convert_response(found: Message) -> Answer {
         code: found.metadata.response_code,
         authoritative: false,
         answers: found.answers,
+        keeps_first_record: false,
         authorities: found.authorities,
         additionals: found.additionals,
     }

@@ -10,6 +10,9 @@
 //! | `tasks.web` | the ready tasks, or else the starting tasks that are fallbacks |
 //! | a task's host name or alias | that task |
 //! | `web.2`, `web-2`, `shop-web-2` | the task in slot 2 |
+//!
+//! For a task that follows Docker Compose, the names of its own service and of its own slot resolve to itself
+//! first. So it can listen at these names, and its health check can call them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -20,7 +23,7 @@ use wharf_cluster::local_name::local_name;
 use wharf_cluster::model::Protocol;
 
 use crate::network::address::{dual_stack_addresses, ipv4_of};
-use crate::network::view::{self, ClusterView, DnsData, ViewChange};
+use crate::network::view::{self, ClientTask, ClusterView, ComposeTask, DnsData, ViewChange};
 
 /// Names of all networks.
 #[derive(Debug, Default)]
@@ -51,6 +54,7 @@ struct Zone {
 /// Service in one network, with the data that its names resolve to.
 #[derive(Debug, PartialEq)]
 struct NamedService {
+    id: ServiceId,
     stack: String,
     /// Set if the stack is a preview: a temporary copy of another stack.
     is_preview: bool,
@@ -80,10 +84,33 @@ struct NamedTask {
 /// Container that sends a query.
 #[derive(Debug, Clone, Copy)]
 pub struct DnsClient<'a> {
-    /// VNIs of the container's networks.
-    pub networks: &'a BTreeSet<u32>,
+    /// VNIs of the container's networks, in the order in which they are searched.
+    pub networks: &'a [u32],
     /// Stack of the container, if known.
     pub stack: Option<&'a str>,
+    /// Task of the container, if it follows Docker Compose.
+    pub task: Option<&'a ClientTask>,
+}
+
+/// Task that sends a query, with its addresses in one network.
+#[derive(Debug, Clone, Copy)]
+struct OwnTask<'a> {
+    task: ComposeTask,
+    addresses: &'a [IpAddr],
+}
+
+impl<'a> DnsClient<'a> {
+    fn find_own_task(&self, vni: u32) -> Option<OwnTask<'a>> {
+        let client = self.task?;
+        Some(OwnTask { task: client.task, addresses: client.addresses.get(&vni)? })
+    }
+}
+
+impl<'a> OwnTask<'a> {
+    /// Returns the task as a target. `service` is its service.
+    fn into_target(self, service: &'a NamedService) -> NameTarget<'a> {
+        NameTarget { addresses: self.addresses, name: None, is_client: true, is_ready: true, service }
+    }
 }
 
 /// Service or task that a name resolves to.
@@ -94,6 +121,8 @@ pub struct NameTarget<'a> {
     /// Name of the task, if it was found by the name of its service. SRV records contain this name, or else
     /// the queried one.
     pub name: Option<&'a str>,
+    /// Set if it is the task that sends the query.
+    pub is_client: bool,
     is_ready: bool,
     service: &'a NamedService,
 }
@@ -153,15 +182,17 @@ impl NameIndex {
     /// 3. `NAME.NETWORK` (as in Docker), in that network and the container's own stack;
     /// 4. `NAME.NETWORK`, in that network and all stacks.
     ///
-    /// Each search visits the container's networks in the order of their VNIs. The result is empty if the
-    /// name resolves to tasks of which none can be reached now, and `None` if no network has the name.
-    pub fn find(&self, client: &DnsClient<'_>, name: &str) -> Option<Vec<NameTarget<'_>>> {
-        let zones = || client.networks.iter().filter_map(|vni| self.zones.get(vni));
-        let find = |stack| zones().find_map(|zone| zone.find(name, stack));
+    /// Each search visits the container's networks in their order. The result is empty if the name resolves
+    /// to tasks of which none can be reached now, and `None` if no network has the name.
+    pub fn find<'a>(&'a self, client: &DnsClient<'a>, name: &str) -> Option<Vec<NameTarget<'a>>> {
+        let zones = || {
+            client.networks.iter().filter_map(|vni| Some((self.zones.get(vni)?, client.find_own_task(*vni))))
+        };
+        let find = |stack| zones().find_map(|(zone, own)| zone.find(name, stack, own));
         let find_in_named_network = |stack| {
-            zones().find_map(|zone| {
+            zones().find_map(|(zone, own)| {
                 let name = name.strip_suffix(&zone.network)?.strip_suffix('.')?;
-                zone.find(name, stack)
+                zone.find(name, stack, own)
             })
         };
         client
@@ -173,7 +204,7 @@ impl NameIndex {
     }
 
     /// Returns the name of the service or task with this address in one of the networks, if there is one.
-    pub fn find_name(&self, networks: &BTreeSet<u32>, address: IpAddr) -> Option<&str> {
+    pub fn find_name(&self, networks: &[u32], address: IpAddr) -> Option<&str> {
         let zones = networks.iter().filter_map(|vni| self.zones.get(vni));
         // The range has all entries of the address. If several tasks have it, the highest task id wins.
         let mut names = zones.filter_map(|zone| {
@@ -234,6 +265,7 @@ impl Zone {
         };
         self.names_by_address.extend(addresses.iter().map(|address| ((*address, None), name.clone())));
         let member = NamedService {
+            id,
             stack: service.stack.clone(),
             is_preview: service.is_preview,
             addresses,
@@ -295,7 +327,12 @@ impl Zone {
     }
 
     /// Finds the services or tasks for a name, within `stack`, or in all stacks if that is `None`.
-    fn find(&self, name: &str, stack: Option<&str>) -> Option<Vec<NameTarget<'_>>> {
+    fn find<'a>(
+        &'a self,
+        name: &str,
+        stack: Option<&str>,
+        own: Option<OwnTask<'a>>,
+    ) -> Option<Vec<NameTarget<'a>>> {
         let is_visible = |service: &NamedService| match stack {
             Some(stack) => service.stack == stack,
             None => service.is_known_to_others_as(name),
@@ -303,7 +340,9 @@ impl Zone {
 
         // `web`: a service.
         if let Some(services) = self.find_services(name, &is_visible) {
-            return Some(services.into_iter().flat_map(NamedService::targets).collect());
+            let mut targets: Vec<_> = services.into_iter().flat_map(|service| service.targets(own)).collect();
+            targets.sort_by_key(|target| !target.is_client);
+            return Some(targets);
         }
 
         // `tasks.web`: the tasks of a service.
@@ -331,6 +370,12 @@ impl Zone {
                 self.find_services(without_stack, &is_visible)?
             }
         };
+        if let Some(own) = own
+            && own.task.slot == slot
+            && let Some(service) = services.iter().copied().find(|service| service.id == own.task.service)
+        {
+            return Some(vec![own.into_target(service)]);
+        }
         Some(prefer_ready(services.into_iter().flat_map(|service| service.tasks_in_slot(slot)).collect()))
     }
 
@@ -350,7 +395,13 @@ impl Zone {
         let targets = self.hosts.get(name).into_iter().flatten().filter_map(|(service_id, task_id)| {
             let service = self.members.get(service_id).filter(|service| is_visible(service))?;
             let task = service.tasks.get(task_id)?;
-            Some(NameTarget { addresses: &task.addresses, name: None, is_ready: task.is_ready, service })
+            Some(NameTarget {
+                addresses: &task.addresses,
+                name: None,
+                is_client: false,
+                is_ready: task.is_ready,
+                service,
+            })
         });
         targets.collect()
     }
@@ -376,11 +427,34 @@ impl NamedService {
     }
 
     /// Returns what the service's own name resolves to: its virtual IPs, or else its tasks.
-    fn targets(&self) -> Vec<NameTarget<'_>> {
+    fn targets<'a>(&'a self, own: Option<OwnTask<'a>>) -> Vec<NameTarget<'a>> {
+        if let Some(own) = own.filter(|own| own.task.service == self.id) {
+            return self.targets_for_own_task(own);
+        }
         match self.addresses.as_slice() {
             [] => self.serving_tasks(),
-            addresses => vec![NameTarget { addresses, name: None, is_ready: true, service: self }],
+            addresses => {
+                vec![NameTarget { addresses, name: None, is_client: false, is_ready: true, service: self }]
+            }
         }
+    }
+
+    /// Returns what the service's name resolves to for one of its tasks: that task, and then the others, which
+    /// Docker's answer has as well.
+    fn targets_for_own_task<'a>(&'a self, own: OwnTask<'a>) -> Vec<NameTarget<'a>> {
+        let is_own = |target: &NameTarget<'_>| target.addresses.first() == own.addresses.first();
+        let mut targets = self.serving_tasks();
+        let announced = targets.iter().copied().find(is_own);
+        // Programs such as curl try all addresses, so another task could pass the first check for this one.
+        // But a service without a virtual IP has asked for the addresses of its tasks.
+        let awaits_health = own.task.has_health_check && announced.is_none_or(|target| !target.is_ready);
+        if awaits_health && !self.addresses.is_empty() {
+            targets.clear();
+        }
+        targets.retain(|target| !is_own(target));
+        let name = announced.and_then(|target| target.name);
+        targets.insert(0, NameTarget { name, ..own.into_target(self) });
+        targets
     }
 
     /// Returns the ready tasks, or the fallbacks if no task is ready.
@@ -389,6 +463,7 @@ impl NamedService {
         let targets = tasks.map(|task| NameTarget {
             addresses: &task.addresses,
             name: Some(&task.name),
+            is_client: false,
             is_ready: task.is_ready,
             service: self,
         });
@@ -400,6 +475,7 @@ impl NamedService {
         tasks.map(|task| NameTarget {
             addresses: &task.addresses,
             name: None,
+            is_client: false,
             is_ready: task.is_ready,
             service: self,
         })

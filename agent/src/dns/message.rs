@@ -52,6 +52,8 @@ pub struct Answer {
     pub authoritative: bool,
     /// The requested records.
     pub answers: Vec<Record>,
+    /// Set if the first of these records must stay the first, because it is the client's own address.
+    pub keeps_first_record: bool,
     /// Authority section.
     pub authorities: Vec<Record>,
     /// Additional records, which the client would query next.

@@ -172,6 +172,8 @@ fn strip_domain(name: &Name, domain: &str) -> Option<Name> {
 /// Shuffles the records. Most programs use the first address, so this spreads their connections over all
 /// addresses.
 fn shuffle_records(mut answer: Answer) -> Answer {
-    fastrand::shuffle(&mut answer.answers);
+    if let Some(records) = answer.answers.get_mut(usize::from(answer.keeps_first_record)..) {
+        fastrand::shuffle(records);
+    }
     answer
 }

@@ -11,20 +11,19 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{self, AllowedSources, Protocol};
+use wharf_cluster::model::{self, AllowedSources, INGRESS_NETWORK, Protocol};
 use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::NetworkError;
 use super::address::{Cidr, dual_stack_addresses, ipv6_of};
-use super::view::ClusterView;
+use super::view::{ClientTask, ClusterView, ComposeTask};
 
 /// Network namespace, addresses and ports of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// Path of the network namespace.
     pub netns: PathBuf,
-    /// Address of the task. If it is in several networks, this is the source address of its connections to
-    /// the outside.
+    /// *Main address* of the task: that of its host name, and the source of its connections to the outside.
     pub address: Ipv4Addr,
     /// Ports that the task publishes on this node.
     pub ports: Vec<PublishedPort>,
@@ -56,6 +55,9 @@ pub struct Attachment {
     /// Set if the container must not reach the metadata service of the machine's cloud.
     #[serde(default)]
     pub blocks_metadata: bool,
+    /// Present if the task behaves as a container of Docker Compose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose: Option<ComposeTask>,
 }
 
 impl Attachment {
@@ -74,6 +76,7 @@ impl Attachment {
             links: BTreeMap::new(),
             stack: String::new(),
             blocks_metadata: false,
+            compose: None,
         }
     }
 
@@ -91,6 +94,35 @@ impl Attachment {
     pub fn network_addresses(&self) -> BTreeMap<u32, Ipv4Addr> {
         let cni_addresses = self.cni_addresses.iter().filter_map(|(vni, address)| Some((*vni, (*address)?)));
         self.addresses.iter().map(|(vni, address)| (*vni, *address)).chain(cni_addresses).collect()
+    }
+
+    /// Returns the VNIs of the networks in which the container looks up names, in the order of the search.
+    pub(super) fn list_name_networks(&self, view: &ClusterView) -> Vec<u32> {
+        // Containers do not reach each other through the ingress network, so no names are resolved in it.
+        let ingress = view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
+        let all = self.addresses.keys().chain(self.cni_addresses.keys()).copied();
+        let mut networks: Vec<u32> = all.filter(|vni| Some(*vni) != ingress).collect();
+        networks.sort_unstable();
+        if self.compose.is_some() {
+            // As in Docker, the network of the main address comes first. So two containers with the same
+            // networks meet at the addresses of their host names. But traffic that could be encrypted is.
+            networks.sort_by_key(|vni| {
+                let network = view.networks.get(vni);
+                let is_plain = network.is_none_or(|network| !network.encrypted);
+                let is_secondary = self.addresses.get(vni) != Some(&self.address);
+                (is_plain, is_secondary, network.is_some_and(|network| network.internal))
+            });
+        }
+        networks
+    }
+
+    /// Returns what the DNS server needs to lead the task's own names to itself, if it follows Compose.
+    pub(super) fn describe_client_task(&self) -> Option<ClientTask> {
+        let task = self.compose?;
+        let addresses = self.network_addresses().into_iter().map(|(vni, address)| {
+            (vni, dual_stack_addresses(address, self.ipv6.contains(&vni)).collect::<Vec<_>>())
+        });
+        Some(ClientTask { task, addresses: addresses.collect() })
     }
 
     /// Returns all addresses that the container has on its link to the node.

@@ -455,6 +455,27 @@ mod pairs {
     }
 }
 
+/// Task of this node that behaves as a container of Docker Compose. Its own names lead to itself, and what it
+/// listens on by these names is reached through its published ports and its routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComposeTask {
+    /// Service of the task.
+    pub service: ServiceId,
+    /// Slot of the task in its service, or 0 for a global service.
+    pub slot: u32,
+    /// Set if the task has a health check, which may call it by the name of its service.
+    pub has_health_check: bool,
+}
+
+/// Task that looks up its own names. It may do so before the controllers have announced it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientTask {
+    /// Its service and its slot.
+    pub task: ComposeTask,
+    /// Its addresses, by the VNI of the network.
+    pub addresses: BTreeMap<u32, Vec<IpAddr>>,
+}
+
 /// Data that the DNS server answers from: the cluster's services and tasks, and this node's containers, which
 /// may query them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -465,7 +486,9 @@ pub struct DnsData {
     /// VNIs of the networks of this node's containers, by each address of a container. If several of these
     /// networks contain a queried name, the first one determines the addresses. A container without networks
     /// resolves external names only; queries from other addresses are refused.
-    pub client_networks: BTreeMap<IpAddr, BTreeSet<u32>>,
+    pub client_networks: BTreeMap<IpAddr, Vec<u32>>,
+    /// Tasks of the containers that follow Docker Compose, by the same addresses.
+    pub client_tasks: BTreeMap<IpAddr, ClientTask>,
     /// Stacks of this node's containers, by the same addresses. Names in a container's own stack are found
     /// first, in whichever of its networks they are.
     pub client_stacks: BTreeMap<IpAddr, String>,
@@ -485,12 +508,14 @@ impl DnsData {
         let DnsData {
             view: _,
             client_networks,
+            client_tasks,
             client_stacks,
             client_links,
             client_name_servers,
             client_search_domains,
         } = other;
         self.client_networks == *client_networks
+            && self.client_tasks == *client_tasks
             && self.client_stacks == *client_stacks
             && self.client_links == *client_links
             && self.client_name_servers == *client_name_servers

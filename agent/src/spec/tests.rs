@@ -16,6 +16,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         devices: Vec::new(),
         blocks_metadata: false,
         is_awaited: false,
+        follows_compose: false,
         awaits_release: false,
         release_timeout: std::time::Duration::ZERO,
         drain: std::time::Duration::ZERO,

@@ -77,6 +77,8 @@ pub struct TaskAssignment {
     /// Set if requests may be waiting for the task to start. Its health is then checked often until a check
     /// passes.
     pub is_awaited: bool,
+    /// Set if the task behaves as a container of Docker Compose, and not as a task of Swarm.
+    pub follows_compose: bool,
     /// Set while other nodes may still send new connections to the task. A task that should stop waits until
     /// they no longer do, which is called its release.
     pub awaits_release: bool,
@@ -201,6 +203,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             devices: message.devices,
             blocks_metadata: message.blocks_metadata,
             is_awaited: message.is_awaited,
+            follows_compose: message.follows_compose,
             awaits_release: message.awaits_release,
             release_timeout,
             drain: std::time::Duration::from_millis(message.drain),

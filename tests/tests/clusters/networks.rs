@@ -45,11 +45,12 @@ fn services_are_reachable_by_name_and_published_port() {
 
     // Each service reaches the services in its networks by name, and no others.
     // Names in the network `front` have an IPv4 and an IPv6 address, those in `back` only an IPv4 address.
+    // For a task, the name of its own service has the addresses of all three tasks.
     for (task, name, address_count) in [
         ("shop/web.1", "api", 2),
         ("shop/api.1", "db", 1),
         ("shop/api.1", "web", 2),
-        ("shop/web.2", "web", 2),
+        ("shop/web.2", "web", 6),
     ] {
         let addresses = wait_for("a name", 10, || {
             Some(cluster.resolve_name(task, name)).filter(|all| all.len() == address_count)

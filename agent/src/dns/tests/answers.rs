@@ -8,6 +8,7 @@ use hickory_resolver::proto::rr::Record;
 use super::super::answer::answer;
 use super::super::index::NameIndex;
 use super::*;
+use crate::network::view::{ClientTask, ComposeTask};
 
 /// Address of the node that runs the DNS server.
 const NODE: [u8; 4] = [10, 64, 1, 1];
@@ -224,5 +225,38 @@ fn names_resolve_to_fallbacks_only_while_no_task_is_ready() {
         ("tasks.cache", "10.64.1.4, 10.64.2.4"),
     ] {
         assert_eq!(describe_answer(&index, SHOP, RecordType::A, name), expected, "{name}");
+    }
+}
+
+#[test]
+fn the_own_names_of_a_task_of_compose_lead_to_itself_first() {
+    let resolve = |service, slot, has_health_check, own: [u8; 4], name: &str| {
+        let mut data = dns_data(&[(own.into(), &[BACK])]);
+        let task = ComposeTask { service: ServiceId(service), slot, has_health_check };
+        let addresses = BTreeMap::from([(BACK, vec![IpAddr::from(own)])]);
+        data.client_tasks.insert(own.into(), ClientTask { task, addresses });
+        data.client_stacks.insert(own.into(), "shop".to_owned());
+        let index = NameIndex::new(Arc::new(data));
+        let found = answer(&index, &[], own.into(), &query(name, RecordType::A)).unwrap();
+        let records: Vec<String> = found.answers.iter().map(|record| record.data.to_string()).collect();
+        assert_eq!(found.keeps_first_record, records[0] == IpAddr::from(own).to_string(), "{name}");
+        records.join(", ")
+    };
+    // The controllers have not announced this successor of `web.1` yet.
+    let successor = [10, 64, 1, 9];
+    for name in ["web", "web.shop", "web.shop_back", "shop-web-1"] {
+        assert_eq!(resolve(2, 1, true, successor, name), "10.64.1.9", "{name}");
+    }
+    assert_eq!(resolve(1, 1, true, successor, "postgres"), "10.64.1.9");
+    assert_eq!(resolve(2, 4, true, [10, 64, 3, 3], "web"), "10.64.3.3");
+    // The other tasks follow if it is healthy, has no check, or has no virtual IP.
+    assert_eq!(resolve(2, 2, true, [10, 64, 2, 3], "web"), "10.64.2.3, 10.64.1.3");
+    assert_eq!(resolve(2, 3, false, successor, "web"), "10.64.1.9, 10.64.1.3, 10.64.2.3");
+    assert_eq!(resolve(3, 3, true, successor, "cache"), "10.64.1.9, 10.64.1.4, 10.64.2.4");
+    // Other names mean what they mean to everybody.
+    for (name, expected) in
+        [("db", "10.64.0.2"), ("web-2", "10.64.2.3"), ("tasks.web", "10.64.1.3, 10.64.2.3")]
+    {
+        assert_eq!(resolve(2, 1, true, successor, name), expected, "{name}");
     }
 }

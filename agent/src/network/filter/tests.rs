@@ -14,7 +14,7 @@ use super::*;
 use crate::network::attachment::{Attachment, PublishedPort};
 use crate::network::rules::tests::{create_rules, create_task};
 use crate::network::test_updates::{RandomUpdates, VNIS};
-use crate::network::view::ClusterView;
+use crate::network::view::{ClusterView, ComposeTask};
 
 pub(in crate::network) fn run_in_own_network(test: impl Future<Output = ()> + Send) {
     let run = || {
@@ -42,6 +42,10 @@ fn change_container(inputs: &mut Inputs, random: &mut fastrand::Rng) {
     let Some(task) = task else { return drop(inputs.attached.remove(&id)) };
     let mut attached = Attachment::new("/n".into(), [10, 201, 0, random.u8(2..99)].into());
     attached.addresses = task.addresses.clone();
+    if id.0.is_multiple_of(2) {
+        attached.compose =
+            Some(ComposeTask { service: task.service, slot: task.slot, has_health_check: false });
+    }
     attached.ipv6.extend(random.bool().then_some(VNIS[0]));
     let host_ip = random.bool().then_some([192, 168, 7, 1].into());
     let protocol = if random.bool() { Protocol::Tcp } else { Protocol::Udp };

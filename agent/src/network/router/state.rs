@@ -128,19 +128,15 @@ impl State {
     pub(super) fn dns_data(&mut self) -> DnsData {
         let mut dns_data =
             DnsData { view: self.unreachable_tasks.avoid_broken_paths(&self.view), ..DnsData::default() };
-        let ingress = self.view.find_network(INGRESS_NETWORK).map(|(vni, _)| vni);
         for (task, attached) in &self.attached {
             let stack = self.find_stack(*task, attached);
-            // Containers do not reach each other through the ingress network, so no names are resolved in it.
-            let networks: BTreeSet<u32> = attached
-                .addresses
-                .keys()
-                .chain(attached.cni_addresses.keys())
-                .copied()
-                .filter(|vni| Some(*vni) != ingress)
-                .collect();
+            let networks = attached.list_name_networks(&self.view);
+            let client_task = attached.describe_client_task();
             for address in attached.all_addresses() {
                 dns_data.client_networks.insert(address, networks.clone());
+                if let Some(client_task) = &client_task {
+                    dns_data.client_tasks.insert(address, client_task.clone());
+                }
                 if let Some(stack) = stack {
                     dns_data.client_stacks.insert(address, stack.to_owned());
                 }
@@ -358,6 +354,7 @@ impl State {
         attached.allowed_sources = options.allowed_sources.cloned().unwrap_or_default();
         options.stack.clone_into(&mut attached.stack);
         attached.blocks_metadata = options.blocks_metadata;
+        attached.compose = options.compose;
         attached.addresses = allocated;
         attached.ipv6 = self.ipv6_networks(&attached);
         Ok(attached)

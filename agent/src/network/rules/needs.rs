@@ -96,6 +96,12 @@ impl Inputs {
             let tasks = next.view.tasks.iter().chain(&next.view.starting_tasks);
             let tasks = tasks.filter(|(_, task)| services.contains(&task.service));
             owners.extend(tasks.map(|(id, _)| Owner::Task(*id)));
+            // The needs of a container depend on the aliases of its service.
+            for (id, attached) in &next.attached {
+                if attached.compose.is_some_and(|task| services.contains(&task.service)) {
+                    owners.insert(Owner::Task(*id));
+                }
+            }
         }
         // A canary is only used while the path to its node works.
         if !change.peers.is_empty() || self.view.path_faults != next.view.path_faults {
@@ -143,6 +149,7 @@ impl Inputs {
                 if let Some(attached) = attached {
                     needs.add_published_ports(attached);
                     needs.add_metadata_block(attached);
+                    needs.add_main_address(attached);
                 }
                 let starting = view.starting_tasks.get(&id);
                 let usable = starting.filter(|task| task.is_fallback || view.is_usable_canary(task));
@@ -239,8 +246,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds what another node in a network needs: permission to send tunnel packets and, in the ingress
-    /// network, the translations and marks for connections to published ports.
+    /// Adds what another node in a network needs: permission to send tunnel packets, and the translations and
+    /// marks for its connections to published ports or from its proxy.
     fn add_peer(&mut self, network: &NodeNetwork, peer: &PeerNode) {
         // Unencrypted tunnel packets are accepted only from peers with a plain path, because anybody could
         // send them with the address of a node in another site. Packets between nodes use IPv4 only.
@@ -248,6 +255,8 @@ impl Needs<'_> {
             self.add_element("peers", /* ipv6 */ false, &[Field::Address(peer.address)], Value::Member);
         }
         if network.name != INGRESS_NETWORK {
+            let source = Field::Address(peer.subnet.network_address().into());
+            self.add_element("proxy_sources", /* ipv6 */ false, &[source], Value::Member);
             return;
         }
         self.add_hairpin_clients(peer);
@@ -285,6 +294,42 @@ impl Needs<'_> {
         if attached.blocks_metadata {
             for address in attached.all_addresses() {
                 self.add_element("no_metadata", address.is_ipv6(), &[Field::Address(address)], Value::Member);
+            }
+        }
+    }
+
+    /// Leads published ports and proxies to the main address of a container that follows Docker Compose. Its
+    /// server may listen only there, at its host name. Connections of other containers are not translated,
+    /// because some protocols tell the client the address that the server sees.
+    ///
+    /// This does not depend on the task's entry in the view, which other nodes may get earlier or keep longer.
+    fn add_main_address(&mut self, attached: &Attachment) {
+        let Some(task) = attached.compose else { return };
+        let view = &self.inputs.view;
+        if let Some((vni, _)) = view.find_network(INGRESS_NETWORK)
+            && let Some(ingress) = attached.addresses.get(&vni)
+        {
+            for address in both_addresses(*ingress) {
+                if let Some(main) = find_answering_address(attached, vni, address) {
+                    let value = Value::Data(vec![Field::Address(main)]);
+                    self.add_element("tcp_addresses", address.is_ipv6(), &[Field::Address(address)], value);
+                }
+            }
+        }
+        let service = view.services.get(&task.service);
+        let list_aliases = |vni: u32| {
+            let network = service.and_then(|service| service.networks.get(&vni));
+            network.map(|network| network.aliases.as_slice()).unwrap_or_default()
+        };
+        let main_network = attached.addresses.iter().find(|(_, address)| **address == attached.address);
+        let main_aliases = main_network.map(|(vni, _)| list_aliases(*vni)).unwrap_or_default();
+        for (vni, address) in &attached.addresses {
+            // A name that only this network has resolves to this address, so the server may listen here.
+            let has_own_name = list_aliases(*vni).iter().any(|alias| !main_aliases.contains(alias));
+            if *address != attached.address && !has_own_name {
+                let key = [Field::Address((*address).into())];
+                let value = Value::Data(vec![Field::Address(attached.address.into())]);
+                self.add_element("route_targets", /* ipv6 */ false, &key, value);
             }
         }
     }
@@ -361,7 +406,10 @@ impl Needs<'_> {
                     self.list.push(Need::UdpTarget(published, address));
                     self.list.push(Need::UdpTarget(published, target));
                 } else {
-                    self.add_target("ingress", &key, chain, task, address);
+                    // A connection is translated only once on a node, so `tcp_addresses` does not apply to it.
+                    let follows_compose = attached.is_some_and(|attached| attached.compose.is_some());
+                    let target = if follows_compose { answering.unwrap_or(address) } else { address };
+                    self.add_target("ingress", &key, chain, task, target);
                     // The port now has a task, so it is not idle. A canary alone gets no connections, and
                     // does not count.
                     if task.canary.is_none() {

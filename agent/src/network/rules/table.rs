@@ -70,6 +70,10 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 /// * `idle_ports`: TCP ports that every node publishes for services without tasks
 /// * `udp_addresses`: address from which a container of this node answers UDP packets, by its address in the
 ///   ingress network (see [`udp`](super::udp))
+/// * `tcp_addresses`: main address of a container of this node that follows Docker Compose, by its address in
+///   the ingress network
+/// * `route_targets`: the same, by each other address at which proxies may connect to the container
+/// * `proxy_sources`: addresses from which the proxies of other nodes connect
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
 ///   addresses; `limited_on` and `allowed_on` are for ports on a single address of the node
@@ -106,6 +110,10 @@ fn render_sets() -> String {
   set allowed_on {{ type ipv4_addr . inet_proto . inet_service . ipv4_addr; flags interval; }}
   map udp_addresses {{ type ipv4_addr : ipv4_addr; }}
   map udp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
+  map tcp_addresses {{ type ipv4_addr : ipv4_addr; }}
+  map tcp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
+  map route_targets {{ type ipv4_addr : ipv4_addr; }}
+  set proxy_sources {{ type ipv4_addr; }}
   map node_addresses {{ type ipv4_addr : ipv4_addr; flags interval; }}
   map node_addresses6 {{ type ipv6_addr : ipv6_addr; flags interval; }}
 
@@ -306,6 +314,10 @@ fn render_destination_nat(bridge: &BridgeConfig) -> String {
     fib daddr type local jump published_ports
     iifgroup {tunnels} meta l4proto udp dnat ip to ip daddr map @udp_addresses
     iifgroup {tunnels} meta l4proto udp dnat ip6 to ip6 daddr map @udp_addresses6
+    # A server may listen only at the address of its host name.
+    iifgroup {tunnels} meta l4proto tcp dnat ip to ip daddr map @tcp_addresses
+    iifgroup {tunnels} meta l4proto tcp dnat ip6 to ip6 daddr map @tcp_addresses6
+    iifgroup {tunnels} meta l4proto tcp ip saddr @proxy_sources dnat ip to ip daddr map @route_targets
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
@@ -314,6 +326,7 @@ fn render_destination_nat(bridge: &BridgeConfig) -> String {
     # The kernel forwards no packets from ::1. The agent accepts these connections itself.
     ip6 daddr ::1 return
     fib daddr type local jump published_ports
+    meta l4proto tcp dnat ip to ip daddr map @route_targets
   }}
 "
     )

@@ -1,11 +1,12 @@
 //! Tests of the planned changes. `filter/tests.rs` checks what the kernel makes of them.
 
-use wharf_cluster::ids::{NodeId, TaskId};
+use wharf_cluster::ids::{NodeId, ServiceId, TaskId};
 use wharf_cluster::model::INGRESS_NETWORK;
 use wharf_proto::v1::{self, NetworkNews};
 
 use super::*;
 use crate::network::attachment::{Attachment, PublishedPort};
+use crate::network::view::ComposeTask;
 
 /// Returns the rules of node 1 for a service without tasks. Its published port prefers local tasks.
 pub(in crate::network) fn create_rules() -> Rules {
@@ -169,6 +170,38 @@ fn fallbacks_get_connections_only_while_no_task_is_healthy() {
     expect_changes(&change_tasks(&mut rules, Vec::new(), &[21]), &to_fallback);
     change_tasks(&mut rules, Vec::new(), &[19, 20]);
     assert!(rules.is_equivalent_to(&create_rules()) && rules.blocks.is_empty());
+}
+
+#[test]
+fn ports_and_proxies_lead_to_the_main_address_of_a_container_of_compose() {
+    let mut rules = create_rules();
+    let mut attached = Attachment::new("/n".into(), Ipv4Addr::new(10, 66, 0, 20));
+    attached.addresses = [
+        (4096, Ipv4Addr::new(10, 64, 0, 20)),
+        (4097, Ipv4Addr::new(10, 65, 0, 20)),
+        (4098, attached.address),
+    ]
+    .into();
+    attached.compose = Some(ComposeTask { service: ServiceId(5), slot: 1, has_health_check: false });
+    let mut inputs = rules.inputs().clone();
+    inputs.attached.insert(TaskId(20), attached);
+    let changes: Vec<String> = rules.update(inputs).changes.iter().map(describe_change).collect();
+    let translations = [
+        "+ route_targets 10.64.0.20 : 10.66.0.20",
+        "+ route_targets 10.65.0.20 : 10.66.0.20",
+        "+ tcp_addresses 10.65.0.20 : 10.66.0.20",
+    ];
+    assert_eq!(changes, translations);
+
+    // The server may listen at an alias that only the other network has.
+    let mut inputs = rules.inputs().clone();
+    let service = inputs.view.services.get_mut(&ServiceId(5)).unwrap();
+    service.networks.get_mut(&4096).unwrap().aliases.push("private".to_owned());
+    let changes: Vec<String> = rules.update(inputs).changes.iter().map(describe_change).collect();
+    assert_eq!(changes, ["- route_targets 10.64.0.20"]);
+
+    let changes = change_tasks(&mut rules, vec![create_task(20, 1)], &[]);
+    expect_changes(&changes, &["+ targets 0 : 10.64.0.20", "+ targets 65536 : 10.66.0.20"]);
 }
 
 #[test]

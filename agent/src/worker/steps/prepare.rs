@@ -21,6 +21,7 @@ use wharf_runtime::spec::{IdRange, create_mount_point};
 use crate::error::format_error;
 use crate::host::cdi::DeviceCatalogue;
 use crate::images::{ImageError, PullProgress};
+use crate::network::view::ComposeTask;
 use crate::network::{AttachOptions, Attachment, NetworkError};
 use crate::spec::{self, MountRequest, NodeContext, SpecError};
 use crate::tasks::encrypted_values::insert_encrypted_values;
@@ -349,6 +350,7 @@ impl Worker {
         &self,
         task: &TaskAssignment,
         spec: &ContainerSpec,
+        image: &ImageRecord,
         mac_address: Option<[u8; 6]>,
     ) -> Result<Option<Attachment>, NetworkError> {
         if spec.network_mode != NetworkMode::Bridge {
@@ -360,6 +362,13 @@ impl Worker {
         // Docker socket of a node form a stack of their own for this.
         let naming_stack =
             task.service.parse().map_or_else(|_| task.stack.clone(), |service| find_naming_stack(&service));
+        let has_health_check = spec::find_health_check(spec, &image.config).is_some();
+        let compose = match task.service_id.parse() {
+            Ok(service) if task.follows_compose => {
+                Some(ComposeTask { service, slot: task.slot, has_health_check })
+            }
+            _ => None,
+        };
         let options = AttachOptions {
             arriving: task.arriving_addresses(),
             ports: &spec.ports,
@@ -370,6 +379,7 @@ impl Worker {
             dns_search: &spec.dns.search,
             links: &links,
             stack: &naming_stack,
+            compose,
             blocks_metadata: task.blocks_metadata,
             release_timeout: spec.lifecycle.is_some().then_some(PORT_RELEASE_TIMEOUT),
         };
@@ -388,7 +398,7 @@ impl Worker {
         let settings = self.check_settings(task, spec, image)?;
         let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: requests } = settings;
         let rootfs = components.images.prepare(task.id, image, user_namespace.clone());
-        let attached = self.attach(task, spec, mac_address);
+        let attached = self.attach(task, spec, image, mac_address);
         // The root filesystem and the network are created in parallel, as they are independent. If one of
         // them fails, the clean-up removes both.
         let (rootfs, attached) = futures::join!(rootfs, attached);
