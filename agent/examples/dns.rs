@@ -93,6 +93,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             ports: BTreeMap::new(),
             local: false,
             is_preview: false,
+            fixed_networks: Vec::new(),
             limited_ports: BTreeMap::new(),
             allowed_sources: wharf_cluster::model::AllowedSources::default(),
         };

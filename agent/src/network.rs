@@ -129,6 +129,12 @@ pub trait Network: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns whether an attached task has a fixed address, and the controllers have yet to announce the
+    /// task. Until then, its connections do not come from that address.
+    fn awaits_announcement(&self, _task: TaskId) -> bool {
+        false
+    }
+
     /// Removes a task's network namespace, addresses and ports. Succeeds if the task isn't attached.
     async fn detach(&self, task: TaskId) -> Result<(), NetworkError>;
 

@@ -46,6 +46,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         ports: BTreeMap::new(),
         local: false,
         is_preview: false,
+        fixed_networks: Vec::new(),
         limited_ports: BTreeMap::new(),
         allowed_sources: wharf_cluster::model::AllowedSources::default(),
     }

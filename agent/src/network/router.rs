@@ -431,6 +431,12 @@ impl Network for Router {
         Ok(())
     }
 
+    fn awaits_announcement(&self, task: TaskId) -> bool {
+        let state = self.state.lock();
+        let compose = state.attached().get(&task).and_then(|attached| attached.compose);
+        compose.is_some_and(|compose| state.view().lacks_fixed_source(compose.service, task))
+    }
+
     async fn detach(&self, task: TaskId) -> Result<(), NetworkError> {
         self.detach_task(task).await
     }

@@ -137,6 +137,7 @@ impl RandomUpdates {
             networks,
             ports,
             local: self.0.bool(),
+            fixed_networks: if last_octet == 2 { VNIS.into() } else { Vec::new() },
             ..ServiceEndpoint::default()
         }
     }

@@ -210,6 +210,10 @@ pub struct Service {
     /// stacks find such a service only by names that include its stack.
     #[serde(default)]
     pub is_preview: bool,
+    /// VNIs of the networks in which the virtual IP is a fixed address (`ipv4_address`). The connections of
+    /// the tasks appear to come from it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fixed_networks: Vec<u32>,
 }
 
 impl Service {
@@ -413,6 +417,14 @@ impl ClusterView {
     pub fn has_ipv6(&self) -> bool {
         let mut tasks = self.tasks.values().chain(self.starting_tasks.values());
         self.networks.values().any(|network| network.ipv6) || tasks.any(|task| task.ipv6)
+    }
+
+    /// Returns whether a task of a service with a fixed address is missing. Nodes then do not know that its
+    /// connections have to come from that address.
+    pub(super) fn lacks_fixed_source(&self, service: ServiceId, task: TaskId) -> bool {
+        self.services.get(&service).is_some_and(|service| !service.fixed_networks.is_empty())
+            && !self.tasks.contains_key(&task)
+            && !self.starting_tasks.contains_key(&task)
     }
 
     /// Returns the addresses of a task in a network.

@@ -328,6 +328,10 @@ impl Network for ForwardingNetwork {
         self.bridge.announce(task).await
     }
 
+    fn awaits_announcement(&self, task: TaskId) -> bool {
+        self.bridge.awaits_announcement(task)
+    }
+
     async fn detach(&self, task: TaskId) -> Result<(), NetworkError> {
         if let Some(attached) = self.bridge.attachments().get(&task) {
             self.close_ports(attached).await?;

@@ -4,11 +4,13 @@
 //! * `hooks`: runs a service's commands after the start and before the stop
 //! * `command`: starts a task that is only a command in another task's container
 //! * `at_most_once`: keeps a task that must not be restarted from starting twice
+//! * `fixed_address`: lets other nodes learn of a task with a fixed address before it starts
 
 mod at_most_once;
 pub(super) mod cleanup;
 mod command;
 pub(super) mod drain;
+mod fixed_address;
 pub(super) mod hooks;
 pub(super) mod monitor;
 pub(super) mod prepare;

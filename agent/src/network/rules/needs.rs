@@ -152,6 +152,9 @@ impl Inputs {
                     needs.add_main_address(attached);
                 }
                 let starting = view.starting_tasks.get(&id);
+                if let Some(task) = view.tasks.get(&id).or(starting) {
+                    needs.add_fixed_sources(task);
+                }
                 let usable = starting.filter(|task| task.is_fallback || view.is_usable_canary(task));
                 if let Some(task) = view.tasks.get(&id).or(usable)
                     && let Some(service) = view.services.get(&task.service)
@@ -347,6 +350,19 @@ impl Needs<'_> {
                         Value::Member,
                     );
                 }
+            }
+        }
+    }
+
+    /// Makes the connections of a task come from the fixed addresses of its service.
+    fn add_fixed_sources(&mut self, task: &TaskEndpoint) {
+        let view = &self.inputs.view;
+        let Some(service) = view.services.get(&task.service) else { return };
+        for vni in &service.fixed_networks {
+            let Some(network) = service.networks.get(vni) else { continue };
+            for (fixed, address) in both_addresses(network.address).zip(view.task_addresses(task, *vni)) {
+                let value = Value::Data(vec![Field::Address(fixed)]);
+                self.add_element("fixed_sources", address.is_ipv6(), &[Field::Address(address)], value);
             }
         }
     }

@@ -74,6 +74,7 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 ///   the ingress network
 /// * `route_targets`: the same, by each other address at which proxies may connect to the container
 /// * `proxy_sources`: addresses from which the proxies of other nodes connect
+/// * `fixed_sources`: fixed address of a service, by the address of each of its tasks on any node
 /// * `node_addresses`: the node's own address in each network, by the network's subnet
 /// * `limited_ports`, `allowed_sources`: published ports that are limited to source addresses, and these
 ///   addresses; `limited_on` and `allowed_on` are for ports on a single address of the node
@@ -114,6 +115,8 @@ fn render_sets() -> String {
   map tcp_addresses6 {{ type ipv6_addr : ipv6_addr; }}
   map route_targets {{ type ipv4_addr : ipv4_addr; }}
   set proxy_sources {{ type ipv4_addr; }}
+  map fixed_sources {{ type ipv4_addr : ipv4_addr; }}
+  map fixed_sources6 {{ type ipv6_addr : ipv6_addr; }}
   map node_addresses {{ type ipv4_addr : ipv4_addr; flags interval; }}
   map node_addresses6 {{ type ipv6_addr : ipv6_addr; flags interval; }}
 
@@ -340,6 +343,9 @@ fn render_destination_nat(bridge: &BridgeConfig) -> String {
 /// * Its replies would bypass the node that has translated its destination, such as when a container reaches
 ///   itself through its service ("hairpin").
 /// * It is UDP to a published port, and the server might answer from another address than the client expects.
+///
+/// A connection from a task of a service with a fixed address gets that address. The node of the server does
+/// this, because the address is a virtual IP, for whose replies there is no route to the task's node.
 fn render_source_nat(bridge: &BridgeConfig) -> String {
     let group = bridge.group;
     let tunnels = bridge.tunnel_group();
@@ -369,6 +375,11 @@ fn render_source_nat(bridge: &BridgeConfig) -> String {
     meta mark {HAIRPIN_MARK:#x} meta nfproto ipv4 snat ip to {gateway}
     meta mark {HAIRPIN_MARK:#x} meta nfproto ipv6 snat ip6 to {gateway6}
     ip saddr 127.0.0.0/8 snat ip to {gateway}
+    goto from_fixed_address
+  }}
+  chain from_fixed_address {{
+    snat ip to ip saddr map @fixed_sources
+    snat ip6 to ip6 saddr map @fixed_sources6
   }}
   # A server on all addresses answers a UDP packet from the address that its route to the client has. If the client is a
   # container that uses a published port, this can be another address than the one that got the packet. So the client
@@ -376,9 +387,9 @@ fn render_source_nat(bridge: &BridgeConfig) -> String {
   chain udp_to_container {{
     meta mark {HAIRPIN_MARK:#x} goto udp_from_node
     ip saddr 127.0.0.0/8 goto udp_from_node
-    ct status & dnat == 0 accept
-    ct original ip saddr . ct original ip daddr @connected_subnets accept
-    ct original ip6 saddr . ct original ip6 daddr @connected_subnets6 accept
+    ct status & dnat == 0 goto from_fixed_address
+    ct original ip saddr . ct original ip daddr @connected_subnets goto from_fixed_address
+    ct original ip6 saddr . ct original ip6 daddr @connected_subnets6 goto from_fixed_address
     ip saddr @container_subnets goto udp_from_node
     ip6 saddr {IPV6_NETWORK} goto udp_from_node
   }}

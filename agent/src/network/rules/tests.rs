@@ -205,6 +205,21 @@ fn ports_and_proxies_lead_to_the_main_address_of_a_container_of_compose() {
 }
 
 #[test]
+fn a_fixed_address_is_the_source_of_a_task_from_before_its_start() {
+    let mut rules = create_rules();
+    let mut inputs = rules.inputs().clone();
+    inputs.view.services.get_mut(&ServiceId(5)).unwrap().fixed_networks = vec![4096];
+    rules.update(inputs);
+    let is_awaited = |rules: &Rules| rules.inputs().view.lacks_fixed_source(ServiceId(5), TaskId(20));
+    assert!(is_awaited(&rules));
+    assert_eq!(add_starting_task(&mut rules, create_task(20, 2)), ["+ fixed_sources 10.64.0.20 : 10.64.0.5"]);
+    assert!(!is_awaited(&rules));
+    let changes = change_tasks(&mut rules, vec![create_task(20, 2)], &[]);
+    assert!(!changes.iter().any(|change| change.contains("fixed_sources")), "{changes:?}");
+    expect_changes(&change_tasks(&mut rules, Vec::new(), &[20]), &["- fixed_sources 10.64.0.20"]);
+}
+
+#[test]
 fn old_versions_of_nft_get_swapped_keys() {
     let mut rules = create_rules();
     change_tasks(&mut rules, vec![create_task(20, 2)], &[]);

@@ -101,6 +101,7 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         ports: message.ports.into_iter().map(read_port).collect::<Option<_>>()?,
         local: message.local,
         is_preview: message.is_preview,
+        fixed_networks: message.fixed_networks,
         limited_ports: message.limited_ports.into_iter().map(read_port).collect::<Option<_>>()?,
         allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
     };

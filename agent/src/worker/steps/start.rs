@@ -37,6 +37,9 @@ impl Runner {
             Some(Err(reason)) => return self.report_failure(PreparationFailure::temporary(reason)).await,
             None => return,
         };
+        if !self.announce_fixed_address().await {
+            return;
+        }
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.
         self.block_during_shutdown(Step::Start).await;
         let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else { return };

@@ -9,7 +9,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use wharf_cluster::{
     expand::{TaskContext, expand},
     ids::{NodeId, TaskId},
-    model::{ContainerSpec, NetworkDriver, Node, NodeState, Service, Slot, Task, TaskState, choose_hostname},
+    model::{
+        ContainerSpec, DesiredState, NetworkDriver, Node, NodeState, Service, Slot, Task, TaskState,
+        choose_hostname,
+    },
     state::State,
 };
 use wharf_engine::container_id;
@@ -48,7 +51,8 @@ fn is_lost_without_successor(state: &State, task: &Task) -> bool {
 
 /// Describes a task if it can be reached. That needs all of the following:
 ///
-/// * Its process runs, and it has an address.
+/// * Its process runs or is about to start, and it has an address. Only a task with a fixed address reports
+///   its addresses before its start, because other nodes have to translate its first connection.
 /// * It is wanted, or is lost without a successor.
 /// * Its node is not down, or is expected back within seconds (`expected_nodes`).
 /// * The name of its service has not passed to a new service.
@@ -59,7 +63,8 @@ pub(super) fn describe_endpoint(
 ) -> Option<TaskRow> {
     let task = state.task(id)?;
     let has_program = matches!(task.status.state, TaskState::Starting | TaskState::Running);
-    if !has_program || task.status.addresses.is_empty() {
+    let is_about_to_start = task.status.state == TaskState::Ready && task.desired == DesiredState::Running;
+    if !(has_program || is_about_to_start) || task.status.addresses.is_empty() {
         return None;
     }
     if !task.is_wanted() && !is_lost_without_successor(state, task) {
@@ -108,7 +113,7 @@ pub(super) fn describe_endpoint(
         // With this flag, the task is reached by its own names, but through its service only as a fallback.
         // The members of a cluster such as etcd can thus find each other before they are healthy. A canary
         // has the flag too.
-        is_starting: task.status.state == TaskState::Starting || service.is_canary(task),
+        is_starting: task.status.state != TaskState::Running || service.is_canary(task),
         common,
         hostname_ends_with_slot: false,
     };
@@ -176,7 +181,7 @@ fn list_aliases(
 /// requests.
 fn find_canary_share(service: &Service, task: &Task) -> Option<CanaryShare> {
     let percent = service.find_canary_share(task);
-    if percent == 0 || task.status.state == TaskState::Starting {
+    if percent == 0 || task.status.state != TaskState::Running {
         return None;
     }
     Some(CanaryShare { update: service.rollout.as_ref()?.started.0, percent })

@@ -340,6 +340,14 @@ impl NetworkUpdates {
         if networks.is_empty() {
             return None;
         }
+        // A standalone container has its fixed address itself.
+        let has_fixed_sources = state.follows_compose(service) && !service.is_standalone();
+        let is_fixed = |vni: &u32| {
+            let Some(network) = context.find_network(*vni) else { return false };
+            let declared = container.networks.get(&*network.name).and_then(|used| used.address);
+            has_fixed_sources && declared.is_some() && declared == network.services.get(&id).copied()
+        };
+        let fixed_networks = networks.iter().map(|network| network.vni).filter(is_fixed).collect();
         // Publish only the ports that the service still owns. Another service may have taken the port of a
         // service that is being removed, or of a container that does not run.
         let is_publishing = |port: &&model::Port| {
@@ -363,6 +371,7 @@ impl NetworkUpdates {
             name: local_name(&service.name.service).to_owned(),
             dnsrr: service.spec.endpoint_mode == EndpointMode::Dnsrr,
             networks,
+            fixed_networks,
             ports,
             limited_ports,
             allowed_sources: encode_allowed_sources(allowed_sources),
