@@ -439,8 +439,8 @@ impl NamedService {
         }
     }
 
-    /// Returns what the service's name resolves to for one of its tasks: that task, and then the others, which
-    /// Docker's answer has as well.
+    /// Returns what the service's name resolves to for one of its tasks: that task, and then the others,
+    /// which Docker's answer has as well.
     fn targets_for_own_task<'a>(&'a self, own: OwnTask<'a>) -> Vec<NameTarget<'a>> {
         let is_own = |target: &NameTarget<'_>| target.addresses.first() == own.addresses.first();
         let mut targets = self.serving_tasks();

@@ -305,7 +305,7 @@ impl Needs<'_> {
     /// server may listen only there, at its host name. Connections of other containers are not translated,
     /// because some protocols tell the client the address that the server sees.
     ///
-    /// This does not depend on the task's entry in the view, which other nodes may get earlier or keep longer.
+    /// This does not depend on the task's entry in the view, which other nodes may get earlier or later.
     fn add_main_address(&mut self, attached: &Attachment) {
         let Some(task) = attached.compose else { return };
         let view = &self.inputs.view;
@@ -422,7 +422,7 @@ impl Needs<'_> {
                     self.list.push(Need::UdpTarget(published, address));
                     self.list.push(Need::UdpTarget(published, target));
                 } else {
-                    // A connection is translated only once on a node, so `tcp_addresses` does not apply to it.
+                    // A node translates a connection only once, so `tcp_addresses` does not apply to it.
                     let follows_compose = attached.is_some_and(|attached| attached.compose.is_some());
                     let target = if follows_compose { answering.unwrap_or(address) } else { address };
                     self.add_target("ingress", &key, chain, task, target);
