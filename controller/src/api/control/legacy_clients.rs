@@ -1,6 +1,28 @@
 //! Compatibility with clients of older versions.
 
-use wharf_cluster::model::ServiceSpec;
+use wharf_cluster::{
+    model::{ServiceName, ServiceSpec},
+    state::State,
+};
+use wharf_proto::v1;
+
+/// Gives each mount without a kind the kind that its service has at that target. A client drops the kinds
+/// that it does not know when it edits a spec that it has read. Clients of feature level 6 do so with the
+/// directories of a project.
+pub(super) fn keep_unknown_mounts(state: &State, changes: &mut v1::StackSpec) {
+    for (name, changed) in &mut changes.services {
+        let Some(known) = state.service_named(&ServiceName::new(&changes.name, name)) else { continue };
+        let known = &known.spec.template.container.mounts;
+        let container = changed.template.as_mut().and_then(|template| template.container.as_mut());
+        for mount in container.into_iter().flat_map(|container| &mut container.mounts) {
+            if mount.kind.is_none()
+                && let Some(stored) = known.iter().find(|stored| stored.target == mount.target)
+            {
+                mount.kind = v1::Mount::from(stored).kind;
+            }
+        }
+    }
+}
 
 /// Copies the addresses that may connect to a service's ports (`allowed_sources`) from the stored spec
 /// `known`, if the `changed` spec has none. An older client drops this field when it edits a spec that it has
@@ -8,5 +30,33 @@ use wharf_cluster::model::ServiceSpec;
 pub(super) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpec) {
     if changed.allowed_sources.is_empty() {
         changed.allowed_sources.clone_from(&known.allowed_sources);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::test_commands::{apply_shop, execute};
+    use wharf_cluster::model::{Mount, MountKind};
+
+    #[test]
+    fn a_mount_of_an_unknown_kind_survives_an_update() {
+        let kind = MountKind::Volume { name: None, nocopy: true, subpath: None };
+        let stored = Mount { kind, target: "/www".to_owned(), read_only: false };
+        let mut web = ServiceSpec::default();
+        web.template.container.mounts = vec![stored.clone()];
+        let mut state = State::default();
+        execute(&mut state, apply_shop([("web", web)]));
+
+        let create_changes = |mounts| {
+            let container = Some(v1::ContainerSpec { mounts, ..v1::ContainerSpec::default() });
+            let template = Some(v1::TaskTemplate { container, ..v1::TaskTemplate::default() });
+            let services = [("web".to_owned(), v1::ServiceSpec { template, ..v1::ServiceSpec::default() })];
+            v1::StackSpec { name: "shop".to_owned(), services: services.into(), ..v1::StackSpec::default() }
+        };
+        let without_kind = |target: &str| v1::Mount { target: target.to_owned(), ..v1::Mount::default() };
+        let mut changes = create_changes(vec![without_kind("/www"), without_kind("/new")]);
+        keep_unknown_mounts(&state, &mut changes);
+        assert_eq!(changes, create_changes(vec![v1::Mount::from(&stored), without_kind("/new")]));
     }
 }

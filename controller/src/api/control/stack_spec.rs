@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::legacy_clients::keep_allowed_sources;
+use super::legacy_clients::{keep_allowed_sources, keep_unknown_mounts};
 use crate::access::{Call, refuse};
 use wharf_cluster::{
     access::SocketUpdate,
@@ -30,7 +30,10 @@ pub(super) fn build_requested_spec(
     let update = if spec.is_some() { SocketUpdate::Whole } else { SocketUpdate::Partial };
     let mut requested: StackSpec = match (spec, changes) {
         (Some(spec), None) => spec.try_into()?,
-        (None, Some(changes)) => complete_changes(state, changes.try_into()?, expected_version)?,
+        (None, Some(mut changes)) => {
+            keep_unknown_mounts(state, &mut changes);
+            complete_changes(state, changes.try_into()?, expected_version)?
+        }
         (None, None) => return Err(Status::invalid_argument("spec: is missing")),
         (Some(_), Some(_)) => {
             return Err(Status::invalid_argument("changes: cannot be combined with a spec"));

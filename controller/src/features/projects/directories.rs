@@ -33,8 +33,9 @@ use super::{
 };
 use wharf_cluster::{
     directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name},
+    keywords::Keyword,
     level::Level,
-    model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind},
+    model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind, Order},
 };
 use wharf_proto::v1::{
     self, OfferedMount, ProjectLayout, mount,
@@ -137,14 +138,23 @@ impl<'a> Staging<'a> {
         let had_guesses = previous_layout.is_some_and(|layout| !layout.has_directories);
         let mut uses = Vec::new();
         let mut comparisons = BTreeMap::new();
+        // A writable mount allows only one task for each slot. That would end the updates without a gap, and
+        // leave a single replica without a canary. So these mounts stay read-only even if their files change.
+        let must_stay = |bind: &&OfferedBind<'a>| {
+            bind.is_writable
+                && find_guessed_version(past, bind.offer).is_some()
+                && spec.services.get(&bind.offer.service).is_some_and(overlaps_tasks)
+        };
+        let kept = Vec::from_iter(binds.iter().filter(must_stay).map(|bind| bind.offer.source.as_str()));
         for bind in binds {
             let offer = bind.offer;
             let is_global = spec.services.get(&offer.service).is_some_and(is_global);
             let needs_volume = if bind.is_writable {
-                let stays_read_only = had_guesses && self.stays_uploaded(past, offer, &mut comparisons)?;
+                let stays_read_only =
+                    had_guesses && self.stays_uploaded(past, offer, &kept, &mut comparisons)?;
                 // A client that does not report the content cannot upload existing data, so it gets no new
-                // volume.
-                !stays_read_only && offer.content() != Content::Unknown
+                // volume. It keeps those that the stack has.
+                !stays_read_only && (offer.content() != Content::Unknown || self.is_directory(&offer.source))
             } else {
                 // Read-only files need a volume too, if they are too large to be stored with the stack. Two
                 // cases are excluded: a relocated project (read from a repository or from the cluster) has no
@@ -168,6 +178,13 @@ impl<'a> Staging<'a> {
             });
         }
         Ok(uses)
+    }
+
+    /// Returns whether a service of the stack mounts this source as a directory now.
+    fn is_directory(&self, source: &str) -> bool {
+        self.contents.state.services_of(self.contents.stack).any(|service| {
+            service.spec.template.container.directory_mounts().any(|mount| mount.source == source)
+        })
     }
 
     /// Adds the volumes of the directories to the spec, with their backup settings.
@@ -197,25 +214,24 @@ impl<'a> Staging<'a> {
     }
 
     /// Returns whether a mount that a guess has made read-only remains read-only. An upgrade must not restart
-    /// tasks, so the mount remains read-only until its files or its definition change. `comparisons` caches
-    /// whether the files are the same, by source and previous version.
+    /// tasks, so the mount remains read-only until its files or its definition change. `kept` are the
+    /// sources that must not get into a volume even then. `comparisons` caches whether the files are the
+    /// same, by source and previous version.
     fn stays_uploaded(
         &mut self,
         past: &PreviousMounts<'_>,
         offer: &'a OfferedMount,
+        kept: &[&str],
         comparisons: &mut BTreeMap<(&'a str, String), bool>,
     ) -> Result<bool, Status> {
-        let Some(MountKind::Project { source, version }) = past.find_mount(offer).map(|mount| &mount.kind)
-        else {
-            return Ok(false);
-        };
-        if offer.is_chosen || *source != offer.source {
-            return Ok(false);
+        let Some(version) = find_guessed_version(past, offer) else { return Ok(false) };
+        if kept.iter().any(|source| find_inner_path(&offer.source, source).is_some()) {
+            return Ok(true);
         }
         let Some(tree) = self.find_tree(offer) else { return Ok(true) };
         let before = self.versions.read_stored(version)?;
         Ok(*comparisons
-            .entry((offer.source.as_str(), version.clone()))
+            .entry((offer.source.as_str(), version.to_owned()))
             .or_insert_with(|| has_same_files(&before, tree)))
     }
 
@@ -236,10 +252,7 @@ impl<'a> Staging<'a> {
         if is_guess {
             self.staged.remind(
                 &offer.service,
-                format!(
-                    "{} stays read-only until its files change; if the service writes there, add :rw",
-                    offer.source
-                ),
+                format!("{} stays read-only for now; if the service writes there, add :rw", offer.source),
             );
         }
         Ok(is_guess)
@@ -270,7 +283,7 @@ impl<'a> Staging<'a> {
             SourceContent::Files(_) => _ = self.mounted.insert(offer.path()),
             // The data belongs to a parent of this source, and is checked with the mount of that parent.
             SourceContent::Data(_) => {}
-            SourceContent::Nothing => {}
+            SourceContent::Nothing => self.warn_about_old_client(offer),
         }
         let previous_mount = past.find_mount(offer);
         let previous_directory = match previous_mount.map(|previous| &previous.kind) {
@@ -302,6 +315,17 @@ impl<'a> Staging<'a> {
             found.kind = Some(mount::Kind::Directory(mount.clone().into()));
         }
         Ok(())
+    }
+
+    /// Warns if a directory has had files, and a client that does not report the content has sent none. Such
+    /// a client cannot tell the files of a large directory from its data.
+    fn warn_about_old_client(&mut self, offer: &OfferedMount) {
+        let OfferedMount { service, source, .. } = offer;
+        if offer.content() == Content::Unknown && self.find_previous(service, source).is_some() {
+            let text =
+                format!("{source} keeps its previous files, because this client sends none; upgrade it");
+            self.staged.warn(service, text);
+        }
     }
 
     /// Adds a note to the plan that names the volume of a source, and tells when the volume is tied to a
@@ -464,6 +488,19 @@ fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement) -> Vec<(Di
         }
     }
     omitted
+}
+
+/// Returns the version of the read-only files that a mount has now, unless the Compose file chooses its
+/// meaning or has changed its source.
+fn find_guessed_version<'a>(past: &PreviousMounts<'a>, offer: &OfferedMount) -> Option<&'a str> {
+    let MountKind::Project { source, version } = &past.find_mount(offer)?.kind else { return None };
+    (!offer.is_chosen && *source == offer.source).then_some(version.as_str())
+}
+
+/// Returns whether the updates of a service run a new task beside the old task of its slot.
+fn overlaps_tasks(service: &v1::ServiceSpec) -> bool {
+    service.canary.is_some()
+        || service.update.as_ref().is_some_and(|update| update.order == Order::StartFirst.keyword())
 }
 
 fn is_global(service: &v1::ServiceSpec) -> bool {
