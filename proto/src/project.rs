@@ -117,13 +117,30 @@ pub fn read_boot_id() -> Option<String> {
 }
 
 impl DirectoryIdentity {
-    /// Returns the identity of a directory of this machine, or `None` if it is not a directory, or the system
-    /// is not Linux. Blocks.
+    /// Returns the identity of a directory of this machine, which may be missing. Returns `None` if the path
+    /// is something else, or the system is not Linux. Blocks.
     #[must_use]
     pub fn read(path: &str) -> Option<Self> {
-        let found = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
-        let boot_id = read_boot_id()?;
-        Some(DirectoryIdentity { path: path.to_owned(), boot_id, device: found.dev(), inode: found.ino() })
+        let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        let mut outer = Path::new(path).ancestors().map(fs::metadata);
+        let found =
+            outer.find(|found| !found.as_ref().is_err_and(is_missing))?.ok().filter(fs::Metadata::is_dir)?;
+        Some(DirectoryIdentity {
+            path: path.to_owned(),
+            boot_id: read_boot_id()?,
+            device: found.dev(),
+            inode: found.ino(),
+            network: fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino()),
+        })
+    }
+
+    /// Returns whether this process finds the very same directory at the path. Blocks.
+    #[must_use]
+    pub fn is_here(&self) -> bool {
+        DirectoryIdentity::read(&self.path).is_some_and(|found| {
+            let network = if self.network == 0 { 0 } else { found.network };
+            DirectoryIdentity { network, ..found } == *self
+        })
     }
 }
 

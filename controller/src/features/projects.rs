@@ -89,8 +89,7 @@ impl ProjectApi for ProjectService {
         request: Request<LocateDirectoryRequest>,
     ) -> Result<Response<LocateDirectoryResponse>, Status> {
         let call = Call::from_request(&self.0, &request)?;
-        let node = in_place::locate(&call, request.into_inner()).await?;
-        Ok(Response::new(LocateDirectoryResponse { node: node.unwrap_or_default() }))
+        in_place::locate(&call, request.into_inner()).await.map(Response::new)
     }
 
     /// Encrypts and stores chunks that the cluster lacks. They have no effect until a stack is applied with

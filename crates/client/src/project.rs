@@ -20,7 +20,7 @@ mod write_heuristics;
 pub use loader::Loader;
 pub use stored::StoredProject;
 pub use tree::{Directory, FileTree, TreeEntry};
-pub use upload::Upload;
+pub use upload::{Upload, create_directories};
 
 use std::path::{Path, PathBuf};
 

@@ -50,6 +50,8 @@ pub struct PathUse<'a> {
     /// True if there is a sign that the service will write there, such as a target named `/data`. A wrong
     /// guess only ties the volume to a node early.
     pub has_sign: bool,
+    /// Node that has the very directory of the source, so that the source's volume can mount it in place.
+    pub origin: Option<NodeId>,
 }
 
 /// Volumes of a stack's relative paths.
@@ -128,10 +130,18 @@ pub fn has_data(state: &State, volume: &Volume) -> bool {
 }
 
 /// Returns the volumes that these mounts need. A writable path gets its own volume, unless it is within an
-/// existing one.
+/// existing one, or within one that is used in place.
 #[must_use]
 pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement {
-    let existing = find_existing_volumes(state, stack, uses);
+    let mut existing = find_existing_volumes(state, stack, uses);
+    for used in uses.iter().filter(|used| used.is_writable && used.origin.is_some()) {
+        if existing.find_path(used.source).is_none_or(|path| path == used.source) {
+            let spec =
+                DirectorySpec { path: used.source.to_owned(), node: used.origin, ..DirectorySpec::default() };
+            let name = format_volume_name(stack, used.source);
+            existing.volumes.insert(spec.path.clone(), PathVolume { name, spec });
+        }
+    }
     let mut arrangement = existing.clone();
     for used in uses.iter().filter(|used| used.is_writable && existing.find_path(used.source).is_none()) {
         let spec = DirectorySpec { path: used.source.to_owned(), ..DirectorySpec::default() };
@@ -215,14 +225,6 @@ impl Arrangement {
     #[must_use]
     pub fn find_binding(&self, source: &str) -> Option<Binding> {
         Some(self.volumes.get(self.find_path(source)?)?.spec.binding)
-    }
-
-    /// Makes `node` the origin of the volume with this path, so that it mounts the node's existing directory.
-    pub fn set_origin(&mut self, path: &str, node: NodeId) {
-        if let Some(PathVolume { spec, .. }) = self.volumes.get_mut(path) {
-            spec.binding = Binding::AtStart;
-            spec.node = Some(node);
-        }
     }
 
     /// Returns the names and settings of the volumes, sorted by their paths.

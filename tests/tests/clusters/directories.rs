@@ -1,5 +1,5 @@
 //! Tests with real programs that a relative path is one directory for a stack. Where two agents share the
-//! machine, no node uses a path of the client.
+//! machine, no node uses a path of the client, which has its own network namespace.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -80,6 +80,9 @@ services:
     volumes: ['./app:/app']
     depends_on: {migrate: {condition: service_completed_successfully}}
     deploy: {update_config: {monitor: 1s}}
+# With settings, the volume is a copy even on the machine of its node.
+volumes:
+  dir.app: {labels: {team: editors}}
 ";
 
 /// Existing database, and a path within it.

@@ -2,14 +2,15 @@
 //! another disk or in another directory. The options have the format of Docker's `local` driver.
 
 use std::collections::BTreeMap;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 use wharf_cluster::model::mask_mount_options;
 
 use super::mounts::MountError;
@@ -47,6 +48,9 @@ const CLEARED_FLAGS: [(&str, MsFlags); 11] = [
     ("nomand", MsFlags::MS_MANDLOCK),
 ];
 
+/// Held while a volume is mounted anew, so that no task removes the mount that another one has just made.
+static REMOUNTING: Mutex<()> = Mutex::new(());
+
 /// Mounts the volumes that have `driver_opts` and are not mounted yet. Blocks. `volume_options` contains the
 /// `driver_opts` by the volumes' names. `node` is the node's name, for messages.
 pub(in crate::worker) fn mount_all(
@@ -61,7 +65,13 @@ pub(in crate::worker) fn mount_all(
             .mode(0o700)
             .create(&directory)
             .map_err(MountError::io("create", &directory))?;
-        if !is_mounted(&directory).map_err(MountError::io("access", &directory))? {
+        let has_mount = || is_mounted(&directory).map_err(MountError::io("access", &directory));
+        let remounting = is_replaced(&directory, options).then(|| REMOUNTING.lock());
+        if remounting.is_some() && has_mount()? && is_replaced(&directory, options) {
+            let unmounted = umount2(&directory, MntFlags::MNT_DETACH).map_err(io::Error::from);
+            unmounted.map_err(MountError::io("unmount", &directory))?;
+        }
+        if !has_mount()? {
             let rejected = |failure: MountFailure| MountError::Rejected {
                 reason: format!("volume {name}: {}", failure.reason),
                 node: node.to_owned(),
@@ -71,6 +81,17 @@ pub(in crate::worker) fn mount_all(
         }
     }
     Ok(())
+}
+
+/// Returns whether a volume binds a directory that was deleted since, or whose path now has another
+/// directory. A path on another file system does not count, because its disk may only have been unmounted.
+fn is_replaced(directory: &Path, options: &BTreeMap<String, String>) -> bool {
+    let is_bind = options.get("o").is_some_and(|flags| flags == "bind");
+    let (true, Some(device)) = (is_bind, options.get("device")) else { return false };
+    fs::metadata(directory).is_ok_and(|bound| {
+        bound.nlink() == 0
+            || fs::metadata(device).is_ok_and(|now| now.dev() == bound.dev() && now.ino() != bound.ino())
+    })
 }
 
 /// Reason why a volume cannot be mounted.
@@ -259,7 +280,6 @@ fn resolve(server: &str) -> io::Result<IpAddr> {
 mod tests {
     use super::super::named_volumes::{delete_removed_data, list_mounts_below, mark_removed};
     use super::*;
-    use std::fs;
 
     fn options(options: &[(&str, &str)]) -> BTreeMap<String, String> {
         options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -291,6 +311,26 @@ mod tests {
         delete_removed_data(&volumes);
         assert_eq!(fs::read_dir(&volumes).unwrap().count(), 0);
         assert_eq!(fs::read_to_string(source.join("file")).unwrap(), "kept");
+    }
+
+    #[test]
+    fn a_volume_follows_a_directory_that_was_replaced() {
+        assert!(nix::unistd::geteuid().is_root(), "this test must be run as root");
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = dir.path().join("volumes");
+        let source = dir.path().join("inbox");
+        let bind = options(&[("type", "none"), ("o", "bind"), ("device", source.to_str().unwrap())]);
+        let volume_options = [("inbox".to_owned(), bind)].into();
+        for text in ["first", "second"] {
+            fs::create_dir(&source).unwrap();
+            fs::write(source.join("file"), text).unwrap();
+            mount_all(&volumes, &volume_options, "a1").unwrap();
+            assert_eq!(fs::read_to_string(volume_data_dir(&volumes, "inbox").join("file")).unwrap(), text);
+            assert_eq!(list_mounts_below(&volumes).unwrap().len(), 1);
+            fs::rename(&source, dir.path().join(text)).unwrap();
+        }
+        mark_removed(&volumes, "inbox", None).unwrap();
+        delete_removed_data(&volumes);
     }
 
     #[test]

@@ -24,8 +24,7 @@ use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;
 use wharf_proto::v1::{
-    CopyRound, DirectoryIdentity, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply,
-    VolumeStep,
+    CopyRound, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply, VolumeStep,
 };
 
 use super::named_volumes::is_volume_name;
@@ -168,9 +167,7 @@ impl Job {
             }
             // Checks whether a directory of the client is the very same directory on this node.
             Step::CheckDirectory(wanted) => {
-                let is_same = move |_: &mut JobFiles| {
-                    Ok(DirectoryIdentity::read(&wanted.path).as_ref() == Some(&wanted))
-                };
+                let is_same = move |_: &mut JobFiles| Ok(wanted.is_here());
                 ensure!(self.use_files(is_same).await?, "it does not have this directory");
             }
             Step::Copy(round) => {

@@ -165,6 +165,8 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
     PlanStackResponse {
         version: planned.version,
         uploads: Vec::new(),
+        copied_directories: Vec::new(),
+        missing_directories: Vec::new(),
         changes: planned
             .changes
             .iter()

@@ -5,7 +5,7 @@
 //!
 //! * a *directory*: a volume that is named after the stack and the source, and into which the node merges the
 //!   project's files. Content that cannot be stored with the stack, such as a database, is *data*, and is
-//!   uploaded once (`existing_data`) or used where it is (`in_place`).
+//!   uploaded once (`existing_data`). On a node's own machine, the volume is the source itself (`in_place`).
 //! * read-only files, or a path of the node (`mount_kinds`).
 //!
 //! The `Arrangement` tells which volume contains each source. The `Binding` of a volume tells when it is tied
@@ -88,8 +88,8 @@ impl<'a> Staging<'a> {
         // Decide which volumes the other mounts need, and declare these volumes in the spec.
         let uses = self.list_uses(spec, past, &binds, previous_layout)?;
         let layout = self.project.listing.as_ref().and_then(|listing| listing.layout.as_ref());
-        let mut arrangement = arrange(state, stack, &uses);
-        self.declare_in_place(spec, &binds, &mut arrangement)?;
+        let arrangement = arrange(state, stack, &uses);
+        self.declare_in_place(spec, &binds, &arrangement)?;
         let contents = self.list_source_contents(&binds, &arrangement);
         let mut directories = Directories {
             arrangement,
@@ -175,6 +175,7 @@ impl<'a> Staging<'a> {
                 is_global,
                 is_file: root.is_some_and(|root| root.kind() == Kind::File),
                 has_sign: is_write_likely,
+                origin: self.find_origin(spec, offer)?,
             });
         }
         Ok(uses)
@@ -273,7 +274,7 @@ impl<'a> Staging<'a> {
         // Files that the mount gets from the project are recorded in `mounted`, so that they are stored with
         // the stack.
         match &content {
-            _ if mount.is_in_place => self.describe_in_place(spec, offer, &mount),
+            _ if mount.is_in_place => self.add_in_place(spec, bind, &mount)?,
             SourceContent::Data(data) if data.source == offer.source => {
                 self.check_data(spec, bind, data, &mount, binding)?;
                 if self.find_partial_tree(data).is_some() {
@@ -285,6 +286,7 @@ impl<'a> Staging<'a> {
             SourceContent::Data(_) => {}
             SourceContent::Nothing => self.warn_about_old_client(offer),
         }
+        self.offer_in_place(spec, bind, &mount);
         let previous_mount = past.find_mount(offer);
         let previous_directory = match previous_mount.map(|previous| &previous.kind) {
             Some(MountKind::Directory(directory)) => Some(directory),
@@ -349,7 +351,13 @@ impl<'a> Staging<'a> {
             }
             _ => "All tasks that use it run on the node that has it",
         };
-        self.staged.add_note(offer, format!("{name} is in volume {}. {place}", mount.volume));
+        let is_copy = !mount.is_in_place && !self.project.is_relocated;
+        let copy = if is_copy {
+            ". It is a copy: only an apply adds files to it, and no write comes back"
+        } else {
+            ""
+        };
+        self.staged.add_note(offer, format!("{name} is in volume {}. {place}{copy}", mount.volume));
     }
 
     /// Returns whether a volume exists and is placed on a node.
@@ -503,6 +511,6 @@ fn overlaps_tasks(service: &v1::ServiceSpec) -> bool {
         || service.update.as_ref().is_some_and(|update| update.order == Order::StartFirst.keyword())
 }
 
-fn is_global(service: &v1::ServiceSpec) -> bool {
+pub(super) fn is_global(service: &v1::ServiceSpec) -> bool {
     matches!(service.mode, Some(v1::service_spec::Mode::Global(_) | v1::service_spec::Mode::GlobalJob(_)))
 }

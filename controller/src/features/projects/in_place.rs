@@ -1,18 +1,23 @@
-//! Uses the existing data of a relative mount, such as `./data`, where it is (*in place*) instead of
-//! uploading it. This is possible if the client runs on the machine of a node, which `locate` detects by the
-//! kernel's boot id.
+//! Uses the directory of a writable relative mount, such as `./data`, where it is (*in place*) instead of a
+//! copy. This is possible if the client runs on the machine of a node, which `locate` detects.
 //!
-//! The client first calls `locate`, and writes the resulting node into the *offer* of the mount (its
-//! description in the request). `declare_in_place` then declares a volume that mounts the path on that node.
+//! 1. A first plan names the sources that can stay: its uploads, and those of `offer_in_place`.
+//! 2. The client calls `locate` for each, and writes the resulting node into the *offer* of the mount (its
+//!    description in the request).
+//! 3. `declare_in_place` then declares a volume that mounts the path on that node.
 //!
 //! The volume of such a directory is a bind mount, so it needs the same permit as any other path of a node.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::staging::{OfferedBind, Staging};
+use super::{
+    directories::is_global,
+    staging::{OfferedBind, Staging},
+};
 use crate::{
     access::{Call, refuse},
     features::volume_jobs::check_directory,
@@ -21,13 +26,18 @@ use crate::{
 use wharf_cluster::{
     access::{Privilege, check_privilege},
     directories::{Arrangement, find_inner_path, format_volume_name, has_data},
+    ids::NodeId,
     model::DirectoryMount,
     state::State,
 };
 use wharf_proto::{
     convert::{check_name, check_text},
     missing_error,
-    v1::{self, LocateDirectoryRequest, OfferedMount},
+    project::join_paths,
+    v1::{
+        self, LocateDirectoryRequest, LocateDirectoryResponse, OfferedMount, PlannedUpload,
+        offered_mount::Content, project_entry::Kind,
+    },
 };
 
 /// Option of a volume with the path that it mounts.
@@ -35,29 +45,53 @@ const DEVICE_OPTION: &str = "device";
 /// Longest wait for a node's answer. The path may be on a file server that hangs.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the name of the node that has a directory of the client, if the stack may use it there.
-pub(super) async fn locate(call: &Call, request: LocateDirectoryRequest) -> Result<Option<String>, Status> {
+/// Returns the name of the node that has a directory of the client, if the stack may use it there. That node
+/// has the client's kernel, and finds the same directory at the path. If several nodes share the kernel, it
+/// also has the client's network namespace.
+pub(super) async fn locate(
+    call: &Call,
+    request: LocateDirectoryRequest,
+) -> Result<LocateDirectoryResponse, Status> {
     let stack = request.stack;
-    let directory = request.directory.unwrap_or_default();
+    let mut directory = request.directory.unwrap_or_default();
     check_name("stack", &stack)?;
     call.rights().check_creation(&stack).map_err(refuse)?;
     check_text("directory.path", &directory.path)?;
     let state = call.published.state();
-    // Without the permit, the answer must not tell what a node has.
-    let is_permitted = call.rights().is_admin()
-        || check_privilege(&state, &stack, "the directory", &Privilege::new("bind", &directory.path)).is_ok();
-    if !is_permitted || directory.boot_id.is_empty() || is_mounted(&state, &directory.path) {
-        return Ok(None);
-    }
-    // If several agents share a kernel, the directory belongs to none of them.
     let nodes = Vec::from_iter(state.nodes().filter(|node| node.description.boot_id == directory.boot_id));
-    let [node] = nodes[..] else { return Ok(None) };
+    let is_only_node = nodes.len() == 1;
+    if directory.boot_id.is_empty() || nodes.is_empty() || (!is_only_node && directory.network == 0) {
+        return Ok(LocateDirectoryResponse::default());
+    }
+    let decline = |obstacle: String| LocateDirectoryResponse { node: String::new(), obstacle };
+    // Without the permit, the answer must not tell what a node has.
+    let privilege = Privilege::new("bind", &directory.path);
+    if !call.rights().is_admin() && check_privilege(&state, &stack, "the directory", &privilege).is_err() {
+        return Ok(decline(format!("the stack lacks the permit {privilege}")));
+    }
+    if is_only_node {
+        // A rootless agent has its own network namespace.
+        directory.network = 0;
+    }
     let sessions = require_sessions(&call.core)?;
-    // The agent checks that it sees the same directory as the client. That request needs the name of any
-    // volume of the stack.
+    // The request to an agent needs the name of any volume of the stack.
     let name = format_volume_name(&stack, ".");
-    let checked = timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name, directory)).await;
-    Ok(matches!(checked, Ok(Ok(()))).then(|| node.name.clone()))
+    let mut checks = Vec::new();
+    for node in &nodes {
+        checks
+            .push(timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name.clone(), directory.clone())));
+    }
+    let answers = join_all(checks).await;
+    let confirmed = nodes.iter().zip(answers).filter(|(_, answer)| matches!(answer, Ok(Ok(()))));
+    let names = Vec::from_iter(confirmed.map(|(node, _)| node.name.as_str()));
+    Ok(match names[..] {
+        [_] if is_mounted(&state, &directory.path) => {
+            decline("a volume or a bind mount already has this path, or one around or within it".to_owned())
+        }
+        [node] => LocateDirectoryResponse { node: node.to_owned(), obstacle: String::new() },
+        [] if is_only_node => decline("the agent of this machine does not confirm that it has it".to_owned()),
+        _ => LocateDirectoryResponse::default(),
+    })
 }
 
 /// Returns whether a volume or a writable bind mount has this path, or a path around or within it. Two stacks
@@ -69,20 +103,79 @@ fn is_mounted(state: &State, path: &str) -> bool {
     mounted.any(|other| Path::new(other).starts_with(path) || Path::new(path).starts_with(other))
 }
 
+/// Returns whether a missing source is probably a forgotten file, because it and its target are named like
+/// files. A directory in its place would be of no use.
+fn lacks_file(offer: &OfferedMount) -> bool {
+    let is_file_name = |path: &str| {
+        let name = Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        name.rsplit_once('.').is_some_and(|(stem, end)| end == "env" || (!stem.is_empty() && end != "d"))
+    };
+    offer.content() == Content::Missing && is_file_name(&offer.source) && is_file_name(&offer.target)
+}
+
 impl<'a> Staging<'a> {
-    /// Sets the node and the bind options of the volumes that are used in place, in the spec and in the
-    /// `arrangement` (the volumes of the stack's relative mounts).
+    /// Names a source in the plan if it gets a new volume, which could be used in place instead. A source
+    /// that the stack has already keeps its meaning, and `check_data` names the sources with data.
+    pub(super) fn offer_in_place(
+        &mut self,
+        spec: &v1::StackSpec,
+        bind: &OfferedBind<'a>,
+        mount: &DirectoryMount,
+    ) {
+        let offer = bind.offer;
+        let state = self.contents.state;
+        let is_new = !mount.is_in_place
+            && mount.subpath.is_empty()
+            && !self.is_mounted(&offer.source)
+            && state.volume(&mount.volume).is_none()
+            && state.nodes_with_volume_data(&mount.volume).next().is_none();
+        let is_directory = matches!(offer.content(), Content::Files | Content::Missing)
+            && !self.is_file(offer)
+            && !lacks_file(offer);
+        if !is_new || !is_directory || !bind.is_writable || self.project.is_relocated {
+            return;
+        }
+        // A global service needs its paths on each node.
+        let has_global_user = self.project.mounts.iter().any(|other| {
+            find_inner_path(&offer.source, &other.source).is_some()
+                && spec.services.get(&other.service).is_some_and(is_global)
+        });
+        if !has_global_user && self.can_stay(spec, offer) {
+            let directory = PlannedUpload {
+                source: offer.source.clone(),
+                path: bind.path.clone(),
+                volume: mount.volume.clone(),
+                node: String::new(),
+                can_stay: true,
+            };
+            self.staged.copied_directories.insert(offer.source.clone(), directory);
+        }
+    }
+
+    /// Returns the node that `locate` has found for a mount, if its source can be used in place.
+    pub(super) fn find_origin(
+        &self,
+        spec: &v1::StackSpec,
+        offer: &OfferedMount,
+    ) -> Result<Option<NodeId>, Status> {
+        if offer.node.is_empty() || !self.can_stay(spec, offer) {
+            return Ok(None);
+        }
+        let node =
+            self.contents.state.node_named(&offer.node).ok_or_else(|| missing_error("node", &offer.node))?;
+        Ok(Some(node.id))
+    }
+
+    /// Sets the bind options of the volumes that are used in place. `arrangement` has the volumes of the
+    /// stack's relative mounts.
     pub(super) fn declare_in_place(
         &self,
         spec: &mut v1::StackSpec,
         binds: &[OfferedBind<'a>],
-        arrangement: &mut Arrangement,
+        arrangement: &Arrangement,
     ) -> Result<(), Status> {
-        let state = self.contents.state;
-        let stack = self.contents.stack;
-        // Volumes that are in place already keep their options, wherever the project comes from now.
-        for (name, _) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some()) {
-            let options = state.volume(name).map(|volume| volume.spec.options.clone()).unwrap_or_default();
+        for (name, directory) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some())
+        {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
             if declared.backup.is_some() || !declared.options.is_empty() {
                 return Err(Status::failed_precondition(format!(
@@ -91,70 +184,104 @@ impl<'a> Staging<'a> {
                      node; nothing was changed"
                 )));
             }
-            declared.options = options;
-        }
-        // Then the mounts for which `locate` has found a node in this request.
-        for OfferedBind { offer, path, .. } in binds.iter().filter(|bind| !bind.offer.node.is_empty()) {
-            let name = format_volume_name(stack, &offer.source);
-            let has_own_volume =
-                arrangement.find_mount(&offer.source).is_some_and(|mount| mount.volume == name);
-            if has_own_volume && self.can_stay(spec, offer) {
-                let node = state.node_named(&offer.node).ok_or_else(|| missing_error("node", &offer.node))?;
-                arrangement.set_origin(&offer.source, node.id);
-                let options = [("type", "none"), ("o", "bind"), (DEVICE_OPTION, path.as_str())];
-                let options = BTreeMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
-                spec.volumes.entry(name).or_default().options = options;
+            if let Some(volume) =
+                self.contents.state.volume(name).filter(|volume| volume.find_origin().is_some())
+            {
+                // It keeps its path, wherever the project comes from now.
+                declared.options.clone_from(&volume.spec.options);
+            } else if let Some(bind) = binds.iter().find(|bind| bind.offer.source == directory.path) {
+                let options = [("type", "none"), ("o", "bind"), (DEVICE_OPTION, bind.path.as_str())];
+                declared.options =
+                    BTreeMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
             }
         }
         Ok(())
     }
 
-    /// Returns whether the existing data of a mount can be used in place. That is impossible in these cases:
+    /// Returns whether the source of a mount can be used in place. That is impossible in these cases:
     ///
-    /// * Its volume has settings in the Compose file, or has data already.
+    /// * Its volume, or that of a path within it, has settings in the Compose file.
+    /// * Its volume has data already.
     /// * A parent directory is mounted too.
-    /// * Only parts of the directory are data, and the other files are stored with the stack.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
-        let name = format_volume_name(self.contents.stack, &offer.source);
-        let settings = spec.volumes.get(&name).cloned().unwrap_or_default();
-        // `directory` is set by the controller, not by the user.
-        let has_settings = v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default();
-        let is_parent = |other: &OfferedMount| {
-            find_inner_path(&other.source, &offer.source).is_some_and(|rest| !rest.is_empty())
+        let stack = self.contents.stack;
+        let has_settings = |other: &OfferedMount| {
+            let settings =
+                spec.volumes.get(&format_volume_name(stack, &other.source)).cloned().unwrap_or_default();
+            // `directory` is set by the controller, not by the user.
+            v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default()
         };
-        if has_settings || self.project.mounts.iter().any(is_parent) {
-            return false;
-        }
-        self.find_partial_tree(offer).is_none()
-            && state.volume(&name).is_none_or(|volume| !has_data(state, volume))
+        let is_obstacle = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
+            Some(_) => has_settings(other),
+            None => find_inner_path(&other.source, &offer.source).is_some(),
+        };
+        !self.project.mounts.iter().any(is_obstacle)
+            && state
+                .volume(&format_volume_name(stack, &offer.source))
+                .is_none_or(|volume| !has_data(state, volume))
     }
 
-    /// Adds a note to the plan that names the path which is used in place. It is a warning the first time,
-    /// when the volume has no node yet.
-    pub(super) fn describe_in_place(
+    fn is_file(&self, offer: &OfferedMount) -> bool {
+        self.find_tree(offer)
+            .and_then(|tree| tree.entries.first())
+            .is_some_and(|root| root.kind() == Kind::File)
+    }
+
+    /// Adds a mount of a volume that is used in place to the plan: a note with its path, and the directory
+    /// that the client has to create.
+    pub(super) fn add_in_place(
         &mut self,
         spec: &v1::StackSpec,
-        offer: &OfferedMount,
+        bind: &OfferedBind<'a>,
         mount: &DirectoryMount,
-    ) {
+    ) -> Result<(), Status> {
+        let offer = bind.offer;
+        let OfferedMount { service, source, .. } = offer;
         let state = self.contents.state;
-        let path = spec.volumes.get(&mount.volume).and_then(|declared| declared.options.get(DEVICE_OPTION));
-        let place = format!("{} is used in place, in {} of", offer.source, path.map_or("", String::as_str));
-        let volume = state.volume(&mount.volume);
-        match volume.and_then(|volume| volume.nodes.keys().next().copied().or(volume.find_origin())) {
-            Some(node) => self.staged.remind(
-                &offer.service,
-                format!("{place} {}. No files from another place reach it", state.node_name(node)),
-            ),
-            None => self.staged.warn(
-                &offer.service,
-                format!(
-                    "{place} this machine, which is a node. Stop all other programs that use it. It cannot be moved or backed \
-                     up; to upload it instead, give volume {} backups or a label",
-                    mount.volume
-                ),
-            ),
+        let name = &mount.volume;
+        let device = spec.volumes.get(name).and_then(|declared| declared.options.get(DEVICE_OPTION));
+        let path = join_paths(device.map_or("", String::as_str), &mount.subpath);
+        let remedy = format!("remove the stack and volume {name}, which deletes no file");
+        if mount.subpath.is_empty() && self.is_file(offer) {
+            return Err(Status::failed_precondition(format!(
+                "services.{service}: {source} is a file, but its volume is the directory {path}; {remedy}; nothing was changed"
+            )));
         }
+        let is_same_path = bind.path == path;
+        let node = state
+            .volume(name)
+            .and_then(|volume| volume.nodes.keys().next().copied().or(volume.find_origin()));
+        // A directory that the stack has had is never created again, because its data may only be elsewhere.
+        let is_whole_volume = |other: &OfferedMount| {
+            format_volume_name(self.contents.stack, &other.source) == *name
+                && other.content() != Content::Missing
+        };
+        let is_new =
+            node.is_none() || (!self.is_mounted(source) && self.project.mounts.iter().any(is_whole_volume));
+        if is_new && is_same_path && offer.content() == Content::Missing && !lacks_file(offer) {
+            self.staged.missing_directories.insert(path.clone());
+        }
+        let place = format!("{source} is used in place, in {path} of");
+        let Some(node) = node else {
+            let text = format!(
+                "{place} this machine, which is a node. It cannot be moved or backed up, and gets no files from Git or \
+                 another machine; to upload it instead, give volume {name} backups or a label"
+            );
+            if offer.content() == Content::Data {
+                self.staged.warn(service, format!("{text}. Stop all other programs that use its data"));
+            } else {
+                self.staged.remind(service, text);
+            }
+            return Ok(());
+        };
+        let text = format!("{place} {}. No files from another place reach it", state.node_name(node));
+        if !is_same_path && self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders()) {
+            self.staged
+                .warn(service, format!("{text}. To use these files instead of that directory, {remedy}"));
+        } else {
+            self.staged.remind(service, text);
+        }
+        Ok(())
     }
 }

@@ -75,6 +75,10 @@ pub struct StagedProject {
     reminders: Vec<PlannedNote>,
     /// Existing data that no node has yet, by source. Each has the full name of a service that mounts it.
     pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
+    /// Other sources of new volumes that can be used in place, by source.
+    pub(super) copied_directories: BTreeMap<String, PlannedUpload>,
+    /// Paths that are used in place, and that the client has to create.
+    pub(super) missing_directories: BTreeSet<String>,
     /// Changed files, by the full name of their service.
     differences: BTreeMap<String, Vec<String>>,
 }
@@ -190,6 +194,8 @@ impl StagedProject {
         }
         plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
         plan.notes.extend(self.reminders);
+        plan.copied_directories.extend(self.copied_directories.into_values());
+        plan.missing_directories.extend(self.missing_directories);
         for (service, upload) in self.uploads.into_values() {
             let node = choose_upload_node(state, plan, &service, &upload.volume);
             plan.uploads.push(PlannedUpload { node: node.unwrap_or_default(), ..upload });

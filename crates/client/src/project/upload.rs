@@ -1,7 +1,7 @@
 //! Sends the existing data of a relative mount, such as a database in `./data`, to the node that will have
 //! its volume. The plan of a stack lists the uploads that are needed. Before the stack is applied:
 //!
-//! 1. [`Client::locate_uploads`] finds the uploads that can be skipped, because this machine is the node.
+//! 1. [`Client::locate_directory`] finds the uploads that can be skipped, because this machine is the node.
 //! 2. [`Upload::list_all`] lists the files of the remaining uploads.
 //! 3. [`Client::upload_directory`] streams the files. The last request marks the upload as complete, and is
 //!    only sent if no file has changed since step 2.
@@ -21,8 +21,8 @@ use wharf_proto::{
     project::{CHUNK_BYTES, CONTENT_NAME, is_git_directory},
     v1::{
         DirectoryIdentity, FileAttributes, FileBlock, FileType, FileUpdate, FileUpdates,
-        LocateDirectoryRequest, PlannedUpload, StackSpec, UploadDirectoryRequest, file_update::Update,
-        project_api_client::ProjectApiClient,
+        LocateDirectoryRequest, LocateDirectoryResponse, PlannedUpload, StackSpec, UploadDirectoryRequest,
+        file_update::Update, project_api_client::ProjectApiClient,
     },
 };
 
@@ -222,37 +222,47 @@ impl UpdateSender {
     }
 }
 
+/// Creates the `missing_directories` of a plan, which this machine's node will use in place. They belong to
+/// the user, who can then put files there. Blocks.
+///
+/// # Errors
+/// If a path is not the source of a mount in `spec`, or cannot be created.
+pub fn create_directories(spec: &StackSpec, paths: &[String]) -> Result<()> {
+    for path in paths {
+        if !has_source(spec, path) {
+            return Err(Error::failed(format!("the plan asks for {path}, which the stack does not mount")));
+        }
+        fs::create_dir_all(path).map_err(|error| {
+            Error::failed(format!(
+                "cannot create {path}: {error}; create it yourself, and apply the stack again"
+            ))
+        })?;
+    }
+    Ok(())
+}
+
 impl Client {
-    /// Asks the cluster whether a node already has the directory of an upload, because this machine is that
-    /// node. Returns a copy of `spec` in which such mounts name their node, or `None` if all uploads are
-    /// needed.
+    /// Asks the cluster whether a node has a directory of a plan, because this machine is that node. The
+    /// answer is empty if the directory cannot be used in place.
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn locate_uploads(
+    pub async fn locate_directory(
         &self,
         spec: &StackSpec,
-        uploads: &[PlannedUpload],
-    ) -> Result<Option<StackSpec>> {
-        let mut located: Option<StackSpec> = None;
-        // `can_stay` means that the volume may use the directory in place, if a node has it.
-        for planned in uploads.iter().filter(|planned| planned.can_stay && has_source(spec, &planned.path)) {
-            let Some(directory) = DirectoryIdentity::read(&planned.path) else { continue };
+        planned: &PlannedUpload,
+    ) -> Result<LocateDirectoryResponse> {
+        if planned.can_stay
+            && has_source(spec, &planned.path)
+            && let Some(directory) = DirectoryIdentity::read(&planned.path)
+        {
             let request = &LocateDirectoryRequest { stack: spec.name.clone(), directory: Some(directory) };
             let response = self.call_service(|transport| async move {
                 ProjectApiClient::new(transport).locate_directory(request.clone()).await
             });
-            let node = response.await?.node;
-            if node.is_empty() {
-                continue;
-            }
-            let project = &mut located.get_or_insert_with(|| spec.clone()).project;
-            let offers = project.iter_mut().flat_map(|project| &mut project.mounts);
-            for offer in offers.filter(|offer| offer.source == planned.source) {
-                offer.node.clone_from(&node);
-            }
+            return response.await;
         }
-        Ok(located)
+        Ok(LocateDirectoryResponse::default())
     }
 
     /// Uploads existing data for a stack that is about to be applied. `report` gets the size of each part

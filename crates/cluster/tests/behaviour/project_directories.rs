@@ -62,8 +62,7 @@ impl Shop {
                 source,
                 is_writable: *is_writable,
                 is_global: declared.replicas == 0,
-                is_file: false,
-                has_sign: false,
+                ..PathUse::default()
             })
         });
         let arrangement = arrange(&self.world.state, "shop", &Vec::from_iter(uses));

@@ -60,6 +60,7 @@ pub(crate) async fn apply<'a>(
     if has_changes(&planned) {
         confirm("Apply these changes?", args.yes).await?;
     }
+    wharf_client::project::create_directories(&spec, &planned.missing_directories)?;
     directories::upload_data(client, &spec, &planned.uploads, args.yes).await?;
     let has_directories = spec.project.as_ref().is_some_and(|project| !project.mounts.is_empty());
     let stack = spec.name.clone();

@@ -1,6 +1,6 @@
 //! Steps of `wharf apply` for writable bind mounts with relative paths, such as `./data`. The cluster keeps
-//! such a mount in a volume. These steps upload the data that the path already has on this machine, and
-//! report conflicts after an update.
+//! such a mount in a volume. These steps use the path itself if this machine is a node, or else upload the
+//! data that it already has, and report conflicts after an update.
 
 use crate::{
     client::{Client, into_volumes},
@@ -11,7 +11,58 @@ use crate::{
 };
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use wharf_client::project::Upload;
-use wharf_proto::v1::{Kind, PlannedUpload, StackSpec};
+use wharf_proto::v1::{
+    Kind, LocateDirectoryResponse, PlanStackResponse, PlannedNote, PlannedUpload, StackSpec,
+};
+
+/// If this machine is a node, changes `spec` and its `plan` so that new volumes use the project's directories
+/// in place. The plan warns about each directory that remains a copy there.
+///
+/// # Errors
+/// If a request fails.
+pub(super) async fn use_in_place(
+    client: &Client,
+    spec: &mut StackSpec,
+    plan: &mut PlanStackResponse,
+    completing_services: &[String],
+) -> Result<()> {
+    let count_unplaced = |plan: &PlanStackResponse| {
+        plan.unplaced.iter().filter(|failure| !failure.waits_only_for_dependency()).count()
+    };
+    let mut warnings = Vec::new();
+    let directories = [plan.uploads.clone(), plan.copied_directories.clone()].concat();
+    for directory in &directories {
+        let LocateDirectoryResponse { node, mut obstacle } = client.locate_directory(spec, directory).await?;
+        let source = &directory.source;
+        if !node.is_empty() {
+            // Each directory is tried alone, so that a service for another node affects only its own.
+            let mut located = spec.clone();
+            let offers = located.project.iter_mut().flat_map(|project| &mut project.mounts);
+            for offer in offers.filter(|offer| offer.source == *source) {
+                offer.node.clone_from(&node);
+            }
+            let in_place = client.plan_stack(&located, completing_services).await?;
+            if count_unplaced(&in_place) <= count_unplaced(plan) {
+                *spec = located;
+                *plan = in_place;
+                continue;
+            }
+            obstacle = format!("its tasks cannot run on {node}");
+        }
+        let mut offers = spec.project.iter().flat_map(|project| &project.mounts);
+        if !obstacle.is_empty()
+            && let Some(offer) = offers.find(|offer| offer.source == *source)
+        {
+            warnings.push(PlannedNote {
+                service: format!("{}/{}", spec.name, offer.service),
+                text: format!("{source} is a copy, not the directory on this machine, because {obstacle}"),
+                is_warning: true,
+            });
+        }
+    }
+    plan.notes.extend(warnings);
+    Ok(())
+}
 
 /// Asks for confirmation of all uploads that the plan lists, and then performs them. So a refusal leaves
 /// nothing half done.

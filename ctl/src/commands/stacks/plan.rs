@@ -1,6 +1,6 @@
 //! `wharf plan`, and the plan that `wharf apply` shows.
 
-use super::{image_names, pin, project};
+use super::{directories, image_names, pin, project};
 use crate::{
     cli::{Format, Plan},
     client::Client,
@@ -57,8 +57,8 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
 /// `completing_services` are the services that are done when their process exits with code 0, although the
 /// Compose files do not say so.
 ///
-/// It can change `spec` in two ways: existing services keep their restart policies, and a mount whose data is
-/// already on a node is tied to that node.
+/// It can change `spec` in two ways: existing services keep their restart policies, and a mount whose
+/// directory is on a node is tied to that node.
 ///
 /// # Errors
 /// If the request fails.
@@ -69,18 +69,7 @@ pub(crate) async fn request_plan(
 ) -> Result<PlanStackResponse> {
     client.keep_restart_policies(spec, completing_services).await?;
     let mut planned = client.plan_stack(spec, completing_services).await?;
-    if let Some(located) = client.locate_uploads(spec, &planned.uploads).await? {
-        // This machine is a node that already has the data. Use it in place instead of uploading it, unless
-        // that leaves more tasks without a node.
-        let in_place = client.plan_stack(&located, completing_services).await?;
-        let count_unplaced = |plan: &PlanStackResponse| {
-            plan.unplaced.iter().filter(|failure| !failure.waits_only_for_dependency()).count()
-        };
-        if count_unplaced(&in_place) <= count_unplaced(&planned) {
-            *spec = located;
-            planned = in_place;
-        }
-    }
+    directories::use_in_place(client, spec, &mut planned, completing_services).await?;
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
     // Only check the volumes that the user has named. The controllers generate the names of volumes for
@@ -268,6 +257,8 @@ mod tests {
         let plan = PlanStackResponse {
             version: 3,
             uploads: Vec::new(),
+            copied_directories: Vec::new(),
+            missing_directories: Vec::new(),
             changes: vec![
                 change("shop/api", "update", 1, &["image: a:1 -> a:2"]),
                 change("shop/db", "unchanged", 0, &[]),

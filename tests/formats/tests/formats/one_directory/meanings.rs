@@ -97,3 +97,31 @@ fn an_old_client_keeps_an_unwritten_directory() {
     assert!(matches!(mounts[0].kind, MountKind::Directory(_)) && !mounts[0].read_only, "{mounts:?}");
     assert_ne!(mounts, before, "the new page is missing");
 }
+
+#[test]
+fn a_directory_that_is_used_in_place_contains_its_inner_paths_and_stays() {
+    let mut site = Site::create(&[
+        ("web", "volumes: ['./html:/www', './shared:/shared']"),
+        ("writer", "volumes: ['./html/new:/out', './shared:/shared']"),
+    ]);
+    site.apply_with(|offer| {
+        if offer.source == "./html" {
+            "a1".clone_into(&mut offer.node);
+        }
+    });
+    let before = ["web", "writer"].map(|service| site.list_mounts(service));
+    let inner = before[1].iter().find(|mount| mount.target == "/out").unwrap();
+    let MountKind::Directory(inner) = &inner.kind else { panic!("{before:?}") };
+    assert_eq!(
+        (inner.volume.as_str(), inner.subpath.as_str(), inner.is_in_place),
+        ("shop_dir.html", "new", true)
+    );
+
+    // Only the first apply locates the directory.
+    site.write_page("second");
+    site.apply();
+    assert_eq!(["web", "writer"].map(|service| site.list_mounts(service)), before);
+    for service in ["web", "writer"] {
+        assert_eq!(site.cluster.list_tasks(service).len(), 1, "{}", site.cluster.describe());
+    }
+}
