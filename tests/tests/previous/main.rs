@@ -3,6 +3,7 @@
 
 mod agents;
 mod client;
+mod defaults;
 mod output;
 mod programs;
 mod requests;

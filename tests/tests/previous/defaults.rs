@@ -1,0 +1,59 @@
+//! The upgrade of a stack whose keys mean more to the present programs than to the previous ones.
+
+use crate::{
+    programs::{TIMEOUT, find_previous, list_containers, replace_agent, start_previous, upgrade_controllers},
+    shop::{read_file, write_file, write_project},
+};
+use wharf_tests::{Cluster, import_busybox, program_directory};
+
+const SERVICES: [&str; 4] = ["forum/web", "forum/seed", "forum/db", "forum/admin"];
+
+/// The image of `db` declares a volume. `seed` has no restart policy, and is still at work.
+const STACK: &str = "
+name: forum
+x-base: &base {image: IMAGE, command: [sleep, 1h], stop_signal: SIGKILL}
+services:
+  web: {<<: *base, restart: always, deploy: {replicas: 2, update_config: {monitor: 0s}}}
+  seed: {<<: *base}
+  db: {<<: *base, image: REGISTRY/store:1, restart: always, container_name: forum-store}
+  admin: {<<: *base, restart: always, ports: ['127.0.0.1:8090:80']}
+networks:
+  default: {driver: bridge}
+";
+
+#[test]
+fn new_defaults_restart_nothing_and_keep_the_data_of_an_image_volume() {
+    let mut cluster = start_previous(1, 2);
+    let image = import_busybox(&cluster, "1");
+    write_project(&cluster, "image", &[("Dockerfile", &format!("FROM {image}\nVOLUME /state\n"))]);
+    cluster.run_ok(&["image", "build", "--node", "a1", "-t", "store:1", &cluster.path("image")]);
+    let stack = STACK.replace("IMAGE", &image).replace("REGISTRY", &cluster.registry_address());
+    let file = write_project(&cluster, "forum", &[("compose.yaml", &stack)]);
+    cluster.run_ok(&["apply", "--yes", "-f", &file]);
+    write_file(&cluster, "forum/db", "/state/rows", "precious");
+    let containers = list_containers(&cluster, &SERVICES);
+    assert_eq!(containers.len(), 5, "{containers:?}");
+
+    upgrade_controllers(&mut cluster);
+    expect_no_change(&mut cluster, &file);
+    assert_eq!(list_containers(&cluster, &SERVICES), containers, "the controller has restarted containers");
+    for index in 0..2 {
+        replace_agent(&mut cluster, index, program_directory());
+    }
+    expect_no_change(&mut cluster, &file);
+    assert_eq!(list_containers(&cluster, &SERVICES), containers, "the agents have restarted containers");
+
+    let before = cluster.running_tasks("forum/db").remove(0);
+    cluster.run_line("restart forum/db");
+    assert_ne!(cluster.wait_for_running("forum/db", 1, TIMEOUT)[0].pid, before.pid);
+    assert_eq!(read_file(&cluster, "forum/db", "/state/rows"), "precious");
+}
+
+/// Applies the unchanged file with both clients, of which the present one stays in use.
+fn expect_no_change(cluster: &mut Cluster, file: &str) {
+    for client in [program_directory(), find_previous(), program_directory()] {
+        cluster.use_programs(client.clone());
+        let plan = cluster.run_ok(&["apply", "--yes", "-f", file]);
+        assert!(plan.contains("Nothing changes"), "the client in {}: {plan}", client.display());
+    }
+}
