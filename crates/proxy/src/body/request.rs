@@ -2,6 +2,7 @@
 //! delays the first read for `Expect: 100-continue`.
 
 use std::{
+    future::poll_fn,
     pin::Pin,
     sync::{
         Arc, OnceLock,
@@ -16,6 +17,7 @@ use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::{
+    runtime::Handle,
     sync::Notify,
     time::{Sleep, sleep, timeout},
 };
@@ -28,6 +30,9 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for a task's `100 Continue`. Some servers never send it, and curl stops waiting for it after
 /// a second.
 const CONTINUE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest time for which the rest of a refused body in HTTP/2 is read and discarded. It is short, because
+/// some clients show the response only when their upload has ended.
+const LINGER_TIME: Duration = Duration::from_secs(2);
 const INCOMPLETE: (StatusCode, &str) =
     (StatusCode::BAD_REQUEST, "the body is invalid, or the client has not sent all of it");
 const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than the limit");
@@ -112,12 +117,27 @@ impl RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
+        let Some(reading) = self.0.take().filter(|reading| !reading.incoming.is_end_stream()) else { return };
         // The connection must know about the unread rest, so that it does not take the rest for the next
         // request.
-        if let Some(reading) = self.0.as_ref().filter(|reading| !reading.incoming.is_end_stream()) {
-            reading.activity.0.has_unread_body.store(true, Relaxed);
+        reading.activity.0.has_unread_body.store(true, Relaxed);
+        // Without a reader, hyper resets the stream right behind the response. HTTP/2 allows that, but
+        // curl 7.88 then drops the response. Clients of gRPC expect the reset.
+        if reading.is_http2
+            && !reading.may_pause
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(discard_rest(reading.incoming));
         }
     }
+}
+
+/// Reads a body until the client stops sending it, or [`LINGER_TIME`] has passed.
+async fn discard_rest(mut incoming: Incoming) {
+    let reading =
+        async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut incoming).poll_frame(cx)).await {} };
+    // After the timeout, the stream is reset.
+    let _ = timeout(LINGER_TIME, reading).await;
 }
 
 impl Body for RequestBody {

@@ -8,11 +8,11 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::{Body, Frame};
 use hyper::{
     body::Incoming,
@@ -26,6 +26,11 @@ use crate::{
     body::{BodySource, RequestBody, ResponseBody},
     connection::MAX_HEADER_LINES,
 };
+
+/// Longest time after a response for which its connection gets another request. A request that meets the
+/// server's own closing of the connection is lost, and a POST cannot be repeated. Servers need not announce
+/// their timeout: gunicorn closes after 2 s without saying so.
+const MAX_REUSE_TIME: Duration = Duration::from_secs(1);
 
 /// Connection to a task.
 pub(super) struct Http1Connection {
@@ -55,16 +60,27 @@ impl Http1Connection {
     }
 }
 
-/// Takes the most recently used idle connection of this thread that is still open. Closed connections are
-/// dropped on the way.
+/// Takes the most recently used idle connection of this thread that is still open. Closed and expired
+/// connections are dropped on the way.
 fn take_idle_connection(server: &Server, thread: usize) -> Option<Http1Connection> {
     loop {
         let idle = server.use_connections(thread, |connections| connections.http1.pop());
-        let (mut connection, _last_used) = idle.flatten()?;
-        if connection.check_idle() {
+        let (mut connection, reusable_until) = idle.flatten()?;
+        if Instant::now() < reusable_until && connection.check_idle() {
             return Some(connection);
         }
     }
+}
+
+/// Returns for how long the connection of a response may get another request: at most half of the time that
+/// the server announces, as in `Keep-Alive: timeout=5, max=100`.
+fn find_reuse_time(headers: &HeaderMap) -> Duration {
+    let parameters = headers.get("keep-alive").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let seconds = parameters.split(',').find_map(|parameter| {
+        let (name, value) = parameter.split_once('=')?;
+        if name.trim().eq_ignore_ascii_case("timeout") { value.trim().parse::<u64>().ok() } else { None }
+    });
+    seconds.map_or(MAX_REUSE_TIME, |seconds| MAX_REUSE_TIME.min(Duration::from_secs(seconds) / 2))
 }
 
 /// Sets the headers that tell the container where the body of a request ends.
@@ -125,6 +141,8 @@ pub(super) async fn send(
         connection.driver.spawn();
     }
     let is_success = response.status().is_success();
+    // The time counts from the header, because the server may be done long before a slow client has the body.
+    let reusable_until = Instant::now() + find_reuse_time(response.headers());
     Ok(response.map(|incoming| {
         BodySource::Http1(Http1Body {
             incoming,
@@ -132,6 +150,7 @@ pub(super) async fn send(
             server: server.clone(),
             thread,
             is_success,
+            reusable_until,
             has_ended: false,
         })
         .into()
@@ -146,6 +165,7 @@ pub(crate) struct Http1Body {
     server: Arc<Server>,
     thread: usize,
     is_success: bool,
+    reusable_until: Instant,
     has_ended: bool,
 }
 
@@ -167,7 +187,7 @@ impl Drop for Http1Body {
         let Some(mut connection) = self.connection.take() else { return };
         if connection.check_idle() {
             self.server.use_connections(self.thread, |connections| {
-                connections.http1.push((connection, Instant::now()));
+                connections.http1.push((connection, self.reusable_until));
             });
         } else if self.is_success {
             // The container may have responded before the end of the upload. After a success, it may still

@@ -42,8 +42,8 @@ const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
 pub(super) const START_TIME: Duration = Duration::from_secs(10);
 /// Time for which other tasks are preferred after a connection has failed.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
-/// Time after which an unused connection is closed. Many servers close idle connections after 5 s, which
-/// could race with a request, so the proxy closes them first.
+/// Time after which an unused connection with HTTP/2 is closed. Many servers close idle connections after
+/// 5 s, which could race with a request, so the proxy closes them first.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// Task that gets requests.
@@ -68,7 +68,7 @@ pub(crate) struct Server {
 /// Connections of one thread to one task.
 #[derive(Default)]
 pub(super) struct Connections {
-    /// Idle connections, each with the end of its last use. The most recent one comes last.
+    /// Idle connections, each with the time until which it may get a request. The most recent one comes last.
     pub(super) http1: Vec<(Http1Connection, Instant)>,
     pub(super) http2: Vec<Http2Connection>,
 }
@@ -327,7 +327,7 @@ impl Pools {
         for pool in self.pools.values().filter_map(Weak::upgrade) {
             for connections in pool.list_servers().iter().flat_map(|server| &server.connections) {
                 let mut connections = connections.lock();
-                connections.http1.retain(|(_, used)| used.elapsed() < IDLE_TIME);
+                connections.http1.retain(|(_, reusable_until)| Instant::now() < *reusable_until);
                 connections.http2.retain(|connection| connection.is_in_use(IDLE_TIME));
             }
         }

@@ -1,6 +1,10 @@
 //! Requests and answers in HTTP/1 that pass, and requests and answers that are refused.
 
-use std::io::{Read, Write};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
 
 use wharf_routes::table::Scheme;
 
@@ -168,5 +172,37 @@ fn the_task_decides_whether_an_upload_begins() {
         assert!(head.starts_with("HTTP/1.1 100"), "{head}");
         stream.write_all(b"body").unwrap();
         assert!(read_head(&mut stream).starts_with("HTTP/1.1 204"));
+    }
+}
+
+/// Answers each request with its number within the connection, and never closes the connection. `/1`
+/// announces a timeout of one second.
+fn count_requests(mut stream: TcpStream) {
+    for number in 1..u32::MAX {
+        let head = read_head(&mut stream);
+        if head.is_empty() {
+            return;
+        }
+        let line = if head.starts_with("GET /1 ") { "Keep-Alive: max=9, timeout=1\r\n" } else { "" };
+        let answer = format!("HTTP/1.1 200 OK\r\n{line}X-Number: {number}\r\nContent-Length: 0\r\n\r\n");
+        stream.write_all(answer.as_bytes()).unwrap();
+    }
+}
+
+#[test]
+fn no_request_goes_to_a_connection_that_its_task_may_be_closing() {
+    let bench = Bench::start(Scheme::Http, count_requests);
+    // Each thread of the proxy has its own connections to the task, so all requests use one connection.
+    let mut stream = Bench::connect(bench.http_port);
+    let mut is_on_new_connection = |path: &str| {
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        let head = read_head(&mut stream);
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+        head.contains("X-Number: 1\r\n")
+    };
+    for (path, idle_millis) in [("/", 1100), ("/1", 600)] {
+        assert!((0..10).any(|_| !is_on_new_connection(path)), "{path}: no connection is reused");
+        std::thread::sleep(Duration::from_millis(idle_millis));
+        assert!(is_on_new_connection(path), "{path}: a connection is reused after {idle_millis} ms");
     }
 }

@@ -1,13 +1,19 @@
-//! Requests and answers in HTTP/2, with curl as the client.
+//! Requests and answers in HTTP/2, mostly with curl as the client.
 
-use std::{convert::Infallible, io::Write, net::TcpStream, process::Command};
+use std::{
+    convert::Infallible,
+    io::{Read, Write},
+    net::TcpStream,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use http::{Request, Response};
 use hyper::{body::Incoming, server::conn::http2::Builder, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use wharf_routes::table::Scheme;
 
-use crate::bench::{Bench, echo};
+use crate::bench::{Bench, echo, read_head};
 
 /// Returns the header and the body of the answer.
 fn fetch(bench: &Bench, target: &str, options: &[&str]) -> String {
@@ -60,4 +66,53 @@ fn answer_with_cookies(stream: TcpStream) {
 fn a_large_header_of_a_task_passes() {
     let answer = Bench::start(Scheme::H2c, answer_with_cookies).get("/", "");
     assert_eq!(answer.matches("Set-Cookie").count(), 20, "{answer:.200}");
+}
+
+/// Refuses a request before it has read the body.
+fn refuse_upload(mut stream: TcpStream) {
+    read_head(&mut stream);
+    stream
+        .write_all(
+            b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 12\r\nConnection: close\r\n\r\nlog in first",
+        )
+        .unwrap();
+    drop(std::io::copy(&mut stream, &mut std::io::sink()));
+}
+
+#[test]
+fn the_answer_to_a_refused_upload_arrives() {
+    let bench = Bench::start(Scheme::Http, refuse_upload);
+    let film = tempfile::NamedTempFile::new().unwrap();
+    film.as_file().set_len(20 << 20).unwrap();
+    for _ in 0..3 {
+        let answer = fetch(&bench, "/film", &["-T", film.path().to_str().unwrap()]);
+        assert!(answer.starts_with("HTTP/2 401") && answer.ends_with("log in first"), "{answer}");
+    }
+}
+
+#[test]
+fn a_refused_upload_that_goes_on_is_reset_after_a_while() {
+    const DATA: u8 = 0;
+    const RESET: u8 = 3;
+    let bench = Bench::start(Scheme::Http, refuse_upload);
+    let mut stream = Bench::connect(bench.http_port);
+    let started = Instant::now();
+    // Empty settings; the header of `POST http://a/`; and one byte of a body that never ends.
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    stream.write_all(b"\0\0\x06\x01\x04\0\0\0\x01\x83\x86\x84\x01\x01a").unwrap();
+    stream.write_all(b"\0\0\x01\0\0\0\0\0\x01x").unwrap();
+    let mut body = Vec::new();
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).unwrap();
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).unwrap();
+        match head[3] {
+            DATA => body.extend(payload),
+            RESET => break,
+            _ => {}
+        }
+    }
+    assert_eq!(String::from_utf8_lossy(&body), "log in first");
+    assert!(started.elapsed() > Duration::from_secs(1), "the reset came right behind the answer");
 }
