@@ -10,8 +10,7 @@ use super::SpecError;
 pub(super) fn set_isolation(container: &mut runtime::ContainerSpec, spec: &ContainerSpec) {
     let isolation = &spec.isolation;
     container.privileged = isolation.privileged;
-    // Unless the spec decides, only a privileged container may gain privileges through set-user-id programs.
-    container.no_new_privileges = isolation.no_new_privileges.unwrap_or(!isolation.privileged);
+    container.no_new_privileges = isolation.no_new_privileges.unwrap_or(false);
     container.seccomp = isolation.seccomp.clone();
     container.apparmor.clone_from(&isolation.apparmor);
     container.unmasked = isolation.has_unmasked_paths;

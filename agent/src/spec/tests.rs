@@ -173,7 +173,10 @@ fn isolation_and_limits_are_applied() {
     assert_eq!((created.resources.cpu_shares, created.resources.memory_swap), (Some(7), Some(-1)));
     assert_eq!(created.group_add, ["audio"]);
     assert_eq!(parse_mac_address(&spec), Ok(Some([2, 0x42, 0xac, 0x11, 0, 2])));
-    assert!(convert(&ContainerSpec::default()).unwrap().no_new_privileges);
+    let mut plain = ContainerSpec::default();
+    assert!(!convert(&plain).unwrap().no_new_privileges, "set-user-id programs work, as in Docker");
+    plain.isolation.no_new_privileges = Some(true);
+    assert!(convert(&plain).unwrap().no_new_privileges);
     let spec = ContainerSpec { network_mode: NetworkMode::Host, ..spec };
     assert!(parse_mac_address(&spec).unwrap_err().to_string().contains("mac_address"));
 }

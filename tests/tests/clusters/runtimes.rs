@@ -22,8 +22,8 @@ fn a_service_can_select_its_runtime() {
         let task = cluster.wait_for_running(&service, 1, 30).remove(0);
         let pid = task.pid.expect("a running task has a process");
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("read the status");
-        // The process cannot gain privileges and has a seccomp filter.
-        assert!(status.contains("NoNewPrivs:\t1"), "{runtime}: {status}");
+        // The process has a seccomp filter, although set-user-id programs work.
+        assert!(status.contains("NoNewPrivs:\t0"), "{runtime}: {status}");
         assert!(status.contains("Seccomp:\t2"), "{runtime}: {status}");
         // Docker's default capabilities.
         assert!(status.contains("CapBnd:\t00000000a80425fb"), "{runtime}: {status}");

@@ -236,6 +236,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
     } = container;
     let Isolation {
         privileged,
+        // A set-user-id program gets no more than `user: root` does, which needs no permit either.
         no_new_privileges: _,
         seccomp,
         apparmor,

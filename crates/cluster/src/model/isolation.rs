@@ -27,14 +27,14 @@ pub const APPARMOR_DEFAULT: &str = "wharf-default";
 /// Name that stands for no AppArmor profile.
 pub const APPARMOR_UNCONFINED: &str = "unconfined";
 
-/// Isolation of a container from its node. The defaults are Docker's, except for `no_new_privileges`.
+/// Isolation of a container from its node. The defaults are Docker's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Isolation {
     /// True if the container has every capability and device, and no system call filter, masked path or
     /// read-only kernel file.
     pub privileged: bool,
-    /// True if set-user-id programs gain no privileges; `None` means yes, unless the container is privileged.
+    /// True if set-user-id programs and file capabilities give no privileges; `None` means false.
     pub no_new_privileges: Option<bool>,
     /// System call filter.
     pub seccomp: Seccomp,

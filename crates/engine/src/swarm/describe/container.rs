@@ -79,8 +79,7 @@ fn convert_privileges(isolation: Option<&v1::Isolation>) -> Option<Privileges> {
         None => Seccomp { mode: "unconfined".to_owned(), profile: String::new() },
         Some(profile) => Seccomp { mode: "custom".to_owned(), profile: BASE64_STANDARD.encode(profile) },
     });
-    // Wharf's default is true, except for privileged containers.
-    let no_new_privileges = isolation.no_new_privileges.unwrap_or(!isolation.privileged);
+    let no_new_privileges = isolation.no_new_privileges.unwrap_or(false);
     let app_armor =
         (isolation.apparmor == APPARMOR_UNCONFINED).then(|| AppArmor { mode: "disabled".to_owned() });
     let privileges = Privileges { seccomp, app_armor, no_new_privileges, ..Privileges::default() };

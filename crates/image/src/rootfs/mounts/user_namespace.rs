@@ -16,6 +16,9 @@ use walkdir::WalkDir;
 #[cfg(target_os = "linux")]
 use wharf_files::set_mount_attributes;
 
+/// Extended attribute with the capabilities of a program.
+const CAPABILITIES: &str = "security.capability";
+
 /// User namespace that maps the IDs from 0 on to a range of host IDs.
 #[derive(Debug, Clone)]
 pub struct UserNamespace {
@@ -97,7 +100,7 @@ impl UserNamespace {
     }
 
     /// Changes the owners of everything in a directory to the host's IDs, for file systems without ID-mapped
-    /// mounts. File capabilities are lost.
+    /// mounts.
     ///
     /// If the directory is an overlay, `upper` is its upper directory. The overlay is mounted again after a
     /// restart of the machine, and then the files in `upper` have the host's IDs already.
@@ -138,8 +141,15 @@ impl UserNamespace {
             if metadata.nlink() > 1 && !metadata.is_dir() {
                 changed_links.insert((file, uid, gid));
             }
+            // A file system without extended attributes has no capabilities, so an error does not matter.
+            let capabilities =
+                if metadata.is_file() { xattr::get(entry.path(), CAPABILITIES).ok().flatten() } else { None };
             lchown(entry.path(), Some(uid), Some(gid))?;
-            // Changing the owner clears the set-user-ID and set-group-ID bits, so the mode is restored.
+            // Changing the owner clears the capabilities and the set-user-ID and set-group-ID bits, so they
+            // are restored.
+            if let Some(capabilities) = capabilities {
+                xattr::set(entry.path(), CAPABILITIES, &capabilities)?;
+            }
             if metadata.mode() & 0o6000 != 0 && metadata.is_file() {
                 fs::set_permissions(entry.path(), fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
             }
@@ -233,7 +243,11 @@ mod tests {
         assert_eq!(owner(&target.join("user")), (500_033, 500_034));
         assert_eq!(owner(&source.join("root")), (0, 0));
         rustix::mount::unmount(&target, rustix::mount::UnmountFlags::DETACH).unwrap();
+        // `cap_net_bind_service=ep` in the kernel's format.
+        let capabilities = b"\x01\0\0\x02\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+        xattr::set(source.join("user"), CAPABILITIES, capabilities).unwrap();
         namespace.change_owners(&source, None).unwrap();
+        assert_eq!(xattr::get(source.join("user"), CAPABILITIES).unwrap().unwrap(), capabilities);
         assert_eq!(owner(&source.join("user")), (500_033, 500_034));
         assert_eq!(namespace.to_host(70_000), 70_000);
     }
