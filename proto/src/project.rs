@@ -97,6 +97,48 @@ pub fn join_paths(directory: &str, path: &str) -> String {
     }
 }
 
+/// Extensions of names that usually belong to files.
+const FILE_EXTENSIONS: [&str; 27] = [
+    "cfg",
+    "cnf",
+    "conf",
+    "config",
+    "crt",
+    "env",
+    "htpasswd",
+    "ini",
+    "js",
+    "json",
+    "key",
+    "lua",
+    "pem",
+    "php",
+    "properties",
+    "py",
+    "rules",
+    "sh",
+    "sock",
+    "socket",
+    "sql",
+    "template",
+    "toml",
+    "txt",
+    "xml",
+    "yaml",
+    "yml",
+];
+
+/// Returns whether the source and the target of a mount both have names that usually belong to files. An
+/// empty directory in place of such a source would be of no use.
+#[must_use]
+pub fn has_file_names(source: &Path, target: &Path) -> bool {
+    [source, target].into_iter().all(|path| {
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+        FILE_EXTENSIONS.contains(&extension.to_ascii_lowercase().as_str())
+    })
+}
+
 /// Returns whether some file system would treat a name as `.git`. Such a directory is dangerous, because Git
 /// runs commands that its settings name.
 #[must_use]

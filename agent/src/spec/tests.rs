@@ -15,6 +15,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         namespace_owners: BTreeMap::new(),
         devices: Vec::new(),
         blocks_metadata: false,
+        creates_read_only_sources: false,
         is_awaited: false,
         follows_compose: false,
         awaits_release: false,

@@ -15,6 +15,7 @@ mod lifecycle;
 mod log_options;
 mod logs;
 mod machine;
+mod missing_sources;
 mod network_plan;
 mod nodes;
 mod plugins;

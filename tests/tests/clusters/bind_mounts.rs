@@ -86,7 +86,13 @@ services:
   web:
     image: {image}
     command: ["sleep", "1000000"]
-    volumes: ["stuff:/data", "{directory}/{{{{.Node.Hostname}}}}:/files:ro"]
+    volumes:
+      - stuff:/data
+      - type: bind
+        source: "{directory}/{{{{.Node.Hostname}}}}"
+        target: /files
+        read_only: true
+        bind: {{ create_host_path: false }}
     deploy: {{ placement: {{ constraints: ["{constraint}"] }} }}
 volumes: {{ stuff: }}
 "#

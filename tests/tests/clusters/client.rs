@@ -79,7 +79,7 @@ const CAUSES: [(&str, &str, &str); 15] = [
     ),
     ("depends_on: [s0]", "pending", "waiting for s0"),
     ("healthcheck: {test: 'false', start_period: 1h}", "starting", ""),
-    ("restart: 'no', volumes: ['/nothing/here:/here:ro']", "rejected", "/nothing/here does not exist"),
+    ("restart: 'no', volumes: ['/nothing/here:/etc/passwd:ro']", "rejected", "/nothing/here does not exist"),
     ("restart: 'no', command: [sh, -c, 'exit 3']", "failed", "exit code 3"),
     ("restart: 'no', image: 'IMAGE-missing'", "failed", "cannot pull image"),
     ("restart: 'no', command: [nothing], init: false", "failed", "executable file not found"),

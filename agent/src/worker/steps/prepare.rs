@@ -36,7 +36,7 @@ use crate::worker::storage::mounts::Fill;
 use crate::worker::storage::project_directories::TaskDirectoryMounts;
 use crate::worker::{
     FailureCause, PreparedContainer, Worker,
-    storage::{mounted_volumes, mounts, volume_limits},
+    storage::{bind_mounts, mounted_volumes, mounts, volume_limits},
 };
 
 /// Interval at which the progress of a pull is reported. Each report becomes an entry in the controllers'
@@ -55,12 +55,12 @@ pub(in crate::worker) struct MountedRoot {
 }
 
 /// Settings of a container that were checked before anything was created for it.
-struct CheckedSettings {
+pub(super) struct CheckedSettings {
     stop_signal: i32,
     mac_address: Option<[u8; 6]>,
     log: LogOptions,
-    user_namespace: Option<UserNamespace>,
-    mounts: Vec<MountRequest>,
+    pub(super) user_namespace: Option<UserNamespace>,
+    pub(super) mounts: Vec<MountRequest>,
 }
 
 impl Runner {
@@ -85,7 +85,8 @@ impl Runner {
             return;
         }
         let Some(image) = self.pull_image(spec).await else { return };
-        if image.is_ok() && !self.wait_for_volumes(task, spec).await {
+        let is_postponed = self.must_postpone(task, spec);
+        if image.is_ok() && !is_postponed && !self.wait_for_volumes(task).await {
             return;
         }
 
@@ -96,6 +97,7 @@ impl Runner {
             return;
         }
         match image {
+            Ok(image) if is_postponed => Box::pin(self.postpone(task, spec, &image)).await,
             Ok(image) => self.create_resources(task, spec, &image).await,
             Err(error) => self.report_failure(error.into()).await,
         }
@@ -175,24 +177,8 @@ impl Runner {
         }
     }
 
-    /// Waits until the task may use its volumes. Returns false if the preparation ends here: the task has to
-    /// stop, or the rest is postponed until its start.
-    async fn wait_for_volumes(&mut self, task: &TaskAssignment, spec: &ContainerSpec) -> bool {
-        // A task can be prepared in advance, while the slot's previous task still runs. Some volumes do not
-        // allow that, so the task is reported as ready without a `PreparedContainer`, and `start` sends it
-        // back here:
-        // * A plugin may attach a volume to only one node, and the previous task may be on another node.
-        // * A volume with a standby may only be used on the node that is its writer at present.
-        // * The new files of a project directory must not reach the previous task.
-        let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
-        let is_prepared_late = !task.plugin_volumes.is_empty()
-            || !task.standby_volumes.is_empty()
-            || spec.directory_mounts().next().is_some();
-        if waits_for_start && is_prepared_late {
-            self.observed.is_prepared = true;
-            self.report(Status::new(TaskState::Ready, ""));
-            return false;
-        }
+    /// Waits until the task may use its volumes. Returns false if it has to stop meanwhile.
+    async fn wait_for_volumes(&mut self, task: &TaskAssignment) -> bool {
         // A task that writes to volumes waits here until the slot's previous task has ended. A task that is
         // only prepared in advance waits when it starts.
         if self.should_start_now() && !self.claim_slot(task).await {
@@ -314,7 +300,7 @@ impl Worker {
     }
 
     /// Checks everything that can be rejected before anything is created.
-    fn check_settings(
+    pub(super) fn check_settings(
         &self,
         task: &TaskAssignment,
         spec: &ContainerSpec,
@@ -335,13 +321,17 @@ impl Worker {
             node_id: &node_config.id,
             node_name: &node_config.name,
         };
+        // A mount of the cluster's Docker API gets this agent's own socket as its source.
+        let mut mounts = spec::replace_cluster_socket(mounts, &node_config.cluster_socket);
+        if !task.creates_read_only_sources {
+            bind_mounts::require_read_only_sources(&mut mounts);
+        }
         Ok(CheckedSettings {
             stop_signal: spec::find_stop_signal(spec, &image.config)?,
             mac_address: spec::parse_mac_address(spec)?,
             log: spec::create_log_options(task, spec, &log_context, self.choose_default_log_driver(task))?,
             user_namespace,
-            // A mount of the cluster's Docker API gets this agent's own socket as its source.
-            mounts: spec::replace_cluster_socket(mounts, &node_config.cluster_socket),
+            mounts,
         })
     }
 

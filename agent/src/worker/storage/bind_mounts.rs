@@ -6,41 +6,10 @@ use std::path::Path;
 
 use rustix::fs::OFlags;
 use wharf_image::open_in_root;
+use wharf_proto::project::has_file_names;
 
 use super::mounts::MountError;
-
-/// Extensions of names that usually belong to files. They matter only if the image does not show whether the
-/// target of a mount is a file or a directory. If both the source and the target then have such a name, a
-/// missing source is not created, because an empty directory in place of the file would be of no use.
-const FILE_EXTENSIONS: [&str; 27] = [
-    "cfg",
-    "cnf",
-    "conf",
-    "config",
-    "crt",
-    "env",
-    "htpasswd",
-    "ini",
-    "js",
-    "json",
-    "key",
-    "lua",
-    "pem",
-    "php",
-    "properties",
-    "py",
-    "rules",
-    "sh",
-    "sock",
-    "socket",
-    "sql",
-    "template",
-    "toml",
-    "txt",
-    "xml",
-    "yaml",
-    "yml",
-];
+use crate::spec::{MountRequest, MountSource};
 
 /// Content of the image that a bind mount covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +26,6 @@ pub(super) struct BindMount<'a> {
     pub(in crate::worker) path: &'a Path,
     /// Path in the container.
     pub(in crate::worker) target: &'a Path,
-    pub(in crate::worker) read_only: bool,
     /// Allows creating a missing directory.
     pub(in crate::worker) create: bool,
     /// The root filesystem, unless another mount covers its content at the target.
@@ -67,17 +35,17 @@ pub(super) struct BindMount<'a> {
 }
 
 impl BindMount<'_> {
-    /// Checks the source. A missing source is created as an empty directory if `create` is set, the mount is
-    /// writable, and the source is not expected to be a file. Any other missing source is an error.
+    /// Checks the source. A missing source is created as an empty directory if `create` is set, and the
+    /// source is not expected to be a file. Any other missing source is an error.
     ///
     /// Docker creates a directory for every missing source. But a node of a cluster lacks the files beside
-    /// the Compose file, and an empty directory in their place would be noticed late.
+    /// the Compose file, and an empty directory in place of a file would be noticed late.
     pub(in crate::worker) fn prepare(&self) -> Result<(), MountError> {
         let covered = self.find_covered();
         match fs::metadata(self.path) {
             Ok(metadata) => self.check(metadata.is_dir(), covered),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !self.create || self.read_only || self.expects_file(covered) {
+                if !self.create || self.expects_file(covered) {
                     return Err(self.reject(format!(
                         "{} does not exist, and cannot be mounted at {}. Bind mounts use the node's own disk, not that of the machine \
                          with the Compose file: create it on the node, use configs, or mount a file of the project by its relative path",
@@ -95,6 +63,11 @@ impl BindMount<'_> {
     /// use.
     pub(super) fn needs_file(&self) -> bool {
         self.expects_file(self.find_covered())
+    }
+
+    /// Checks that a source, which is a directory or else a file, fits the image's content at the target.
+    pub(super) fn check_kind(&self, is_dir: bool) -> Result<(), MountError> {
+        self.check(is_dir, self.find_covered())
     }
 
     fn find_covered(&self) -> CoveredContent {
@@ -124,21 +97,46 @@ impl BindMount<'_> {
 
     /// Returns whether a missing source should be a file, by the image's content or by the names.
     fn expects_file(&self, covered: CoveredContent) -> bool {
-        let has_file_name = |path: &Path| {
-            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-            FILE_EXTENSIONS.contains(&extension.to_ascii_lowercase().as_str())
-        };
         match covered {
             CoveredContent::File => true,
             CoveredContent::Directory => false,
-            CoveredContent::Nothing => has_file_name(self.path) && has_file_name(self.target),
+            CoveredContent::Nothing => has_file_names(self.path, self.target),
         }
     }
 
     /// Returns an error that a retry would not solve, so the task becomes `rejected`.
     fn reject(&self, reason: String) -> MountError {
         MountError::Rejected { reason, node: self.node.to_owned(), is_permanent: true }
+    }
+}
+
+/// Checks the sources of a container's bind mounts, and creates missing ones. Blocks.
+pub(in crate::worker) fn prepare_sources(
+    requests: &[MountRequest],
+    rootfs: &Path,
+    node: &str,
+) -> Result<(), MountError> {
+    for request in requests {
+        if let MountSource::Bind { path, create, .. } = &request.source {
+            let target = request.target.as_path();
+            let rootfs = (!is_covered(target, requests)).then_some(rootfs);
+            BindMount { path, target, create: *create, rootfs, node }.prepare()?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether another mount contains `target`, so that the image's content there is not visible.
+pub(super) fn is_covered(target: &Path, requests: &[MountRequest]) -> bool {
+    requests.iter().any(|other| other.target != target && target.starts_with(&other.target))
+}
+
+/// Keeps the node from creating the missing sources of read-only mounts.
+pub(in crate::worker) fn require_read_only_sources(requests: &mut [MountRequest]) {
+    for request in requests.iter_mut().filter(|request| request.read_only) {
+        if let MountSource::Bind { create, .. } = &mut request.source {
+            *create = false;
+        }
     }
 }
 
@@ -159,39 +157,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_directories_are_created_for_services_that_write_and_files_never() {
+    fn missing_directories_are_created_and_files_never() {
         let dir = tempfile::tempdir().unwrap();
         let rootfs = dir.path().join("rootfs");
         fs::create_dir_all(rootfs.join("etc/conf.d")).unwrap();
         fs::write(rootfs.join("etc/passwd"), "").unwrap();
-        let bind = |source: &str, target: &str, read_only, create| {
+        let bind = |source: &str, target: &str, create| {
             let path = dir.path().join(source);
             let target = Path::new(target);
             let rootfs = Some(rootfs.as_path());
-            let made = BindMount { path: &path, target, read_only, create, rootfs, node: "a1" }.prepare();
+            let made = BindMount { path: &path, target, create, rootfs, node: "a1" }.prepare();
             assert_eq!(path.exists(), made.is_ok(), "{source}");
             made.map_err(|error| {
                 assert!(error.is_permanent());
                 error.to_string()
             })
         };
-        // Source, target, whether the mount is read-only, and whether the spec allows creating a missing
-        // directory.
-        bind("data", "/data", false, true).unwrap();
+        // Source, target, and whether a missing directory may be created.
+        bind("data", "/data", true).unwrap();
         // `com` is no extension of files.
-        bind("site.com", "/var/www/site.com", false, true).unwrap();
-        bind("conf.d", "/etc/conf.d", false, true).unwrap();
+        bind("site.com", "/var/www/site.com", true).unwrap();
+        bind("conf.d", "/etc/conf.d", true).unwrap();
         // The image has a directory at the target, so the source should be one, too.
-        bind("app.conf", "/etc/conf.d", false, true).unwrap();
-        let missing = bind("users", "/etc/passwd", false, true).unwrap_err();
+        bind("app.conf", "/etc/conf.d", true).unwrap();
+        let missing = bind("users", "/etc/passwd", true).unwrap_err();
         let path = dir.path().join("users");
         let expected =
             format!("node a1: {} does not exist, and cannot be mounted at /etc/passwd.", path.display());
         assert!(missing.starts_with(&expected) && missing.contains("configs"), "{missing}");
-        // Both names are the names of files, the mount is read-only, or the spec does not allow it.
-        bind("app.yml", "/app/app.yml", false, true).unwrap_err();
-        bind("site", "/usr/share/site", true, true).unwrap_err();
-        bind("other", "/data", false, false).unwrap_err();
+        // Both names are the names of files, or the spec does not allow it.
+        bind("app.yml", "/app/app.yml", true).unwrap_err();
+        bind("other", "/data", false).unwrap_err();
     }
 
     #[test]
@@ -204,7 +200,7 @@ mod tests {
         fs::create_dir(&empty).unwrap();
         let bind = |path: &Path, target: &str, rootfs| {
             let target = Path::new(target);
-            BindMount { path, target, read_only: true, create: true, rootfs, node: "a1" }.prepare()
+            BindMount { path, target, create: true, rootfs, node: "a1" }.prepare()
         };
         let rejected = |path, target| bind(path, target, Some(rootfs.as_path())).unwrap_err().to_string();
         assert!(rejected(&empty, "/file").contains("/file in the image is a file. It is empty"));

@@ -18,8 +18,7 @@ use wharf_image::rootfs::file_copy::{FileHandle, IdMaps, fill_if_empty};
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_runtime::spec::{Mount, MountKind};
 
-use super::bind_mounts::BindMount;
-use super::tmpfs_modes;
+use super::{bind_mounts, tmpfs_modes};
 use crate::error::format_error;
 use crate::spec::{MountRequest, MountSource};
 
@@ -113,19 +112,7 @@ pub(in crate::worker) fn create(
     fill: Fill,
 ) -> Result<Vec<Mount>, MountError> {
     unmount(task_dir).map_err(MountError::io("unmount earlier mounts in", task_dir))?;
-    let targets: Vec<PathBuf> = requests.iter().map(|request| request.target.clone()).collect();
-    // Check the sources of all bind mounts first, and create missing ones.
-    for request in &requests {
-        if let MountSource::Bind { path, create, .. } = &request.source {
-            let target = request.target.as_path();
-            let read_only = request.read_only;
-            let create = *create;
-            // If another mount contains the target, the image's content at the target is not visible.
-            let is_covered = targets.iter().any(|other| other != target && target.starts_with(other));
-            let rootfs = (!is_covered).then_some(rootfs);
-            BindMount { path, target, read_only, create, rootfs, node }.prepare()?;
-        }
-    }
+    bind_mounts::prepare_sources(&requests, rootfs, node)?;
     let ids = user_namespace.map_or_else(IdMaps::default, |user_namespace| {
         IdMaps::of_range(user_namespace.first_host_id(), user_namespace.count())
     });

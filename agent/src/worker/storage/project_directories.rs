@@ -21,9 +21,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerSpec, DirectoryMount, MountKind, TaskState};
+use wharf_proto::v1::{ProjectEntry, project_entry::Kind};
 use wharf_runtime::spec as runtime;
 
-use super::bind_mounts::BindMount;
+use super::bind_mounts::{BindMount, is_covered};
 use super::mounts::MountError;
 use super::named_volumes::mark_removed;
 use super::project_mounts::{find_source, find_user};
@@ -101,48 +102,68 @@ impl TaskDirectoryMounts {
         let mut merged = self.directories.merged.lock();
         merged.insert(self.task, self.mounts.iter().map(|mount| mount.directory.clone()).collect());
         for mount in &self.mounts {
-            let DirectoryMount { source, volume, subpath, version, .. } = &mount.directory;
-            let volume_error = |source, is_permanent| MountError::Volume {
-                node: self.node.clone(),
-                name: volume.clone(),
-                source,
-                is_permanent,
-            };
-            let reject = |error: anyhow::Error| volume_error(error, /* is_permanent */ true);
-            let fail_for_now = |error: anyhow::Error| volume_error(error, /* is_permanent */ false);
-            if self.mounted.contains(volume) {
-                return Err(reject(anyhow!("it has a driver or driver_opts, so it cannot be {source}")));
-            }
+            self.check_mount(mount, requests, rootfs)?;
+            let DirectoryMount { source, volume, .. } = &mount.directory;
             let copy = DirectoryCopy::new(&self.volumes_dir, volume);
-            let path = Path::new(source);
-            let target = mount.target.as_path();
-            // If another mount contains the target, the image's content at the target is not visible.
-            let is_covered = targets().any(|other| other != target && target.starts_with(other));
-            // This only serves to ask whether the container expects a file at the target.
-            let bind = BindMount {
-                path,
-                target,
-                read_only: false,
-                create: true,
-                rootfs: (!is_covered).then_some(rootfs),
-                node: &self.node,
-            };
-            // An empty version means that the project lacks the path. Unless the copy has it, it would become
-            // an empty directory.
-            let is_missing = version.is_empty() && !copy.contains(&DirectoryCopy::locate_content(subpath));
-            if is_missing && bind.needs_file() {
-                let error = anyhow!(
-                    "{source} does not exist in the project, and {} needs a file: add it",
-                    target.display()
-                );
-                return Err(reject(error));
-            }
             copy.create(self.placed.contains(volume))
                 .and_then(|()| self.merge(&copy, mount, &Vec::from_iter(targets()), user))
                 .with_context(|| format!("cannot bring the files of {source}"))
-                .map_err(fail_for_now)?;
+                .map_err(|error| self.describe_error(volume, error, /* is_permanent */ false))?;
         }
         Ok(())
+    }
+
+    /// Fails if `merge_files` would reject a mount, and changes nothing. Blocks.
+    pub(in crate::worker) fn check(
+        &self,
+        requests: &[MountRequest],
+        rootfs: &Path,
+    ) -> Result<(), MountError> {
+        self.mounts.iter().try_for_each(|mount| self.check_mount(mount, requests, rootfs))
+    }
+
+    /// Fails if no container can have a mount. Blocks.
+    fn check_mount(
+        &self,
+        mount: &PlannedMount,
+        requests: &[MountRequest],
+        rootfs: &Path,
+    ) -> Result<(), MountError> {
+        let DirectoryMount { source, volume, subpath, version, .. } = &mount.directory;
+        let reject = |error: anyhow::Error| self.describe_error(volume, error, /* is_permanent */ true);
+        if self.mounted.contains(volume) {
+            return Err(reject(anyhow!("it has a driver or driver_opts, so it cannot be {source}")));
+        }
+        let target = mount.target.as_path();
+        // This only serves to ask what the container expects at the target.
+        let bind = BindMount {
+            path: Path::new(source),
+            target,
+            create: true,
+            rootfs: (!is_covered(target, requests)).then_some(rootfs),
+            node: &self.node,
+        };
+        if !version.is_empty() {
+            // The merge reports a listing that cannot be read.
+            let listing = self.secrets.project_files().read_listing(version).unwrap_or_default();
+            return match listing.entries.first().map(ProjectEntry::kind) {
+                Some(kind @ (Kind::File | Kind::Directory)) => bind.check_kind(kind == Kind::Directory),
+                _ => Ok(()),
+            };
+        }
+        // The project lacks the path. Unless the copy has it, it would become an empty directory.
+        let copy = DirectoryCopy::new(&self.volumes_dir, volume);
+        if !copy.contains(&DirectoryCopy::locate_content(subpath)) && bind.needs_file() {
+            let target = target.display();
+            return Err(reject(anyhow!(
+                "{source} does not exist in the project, and {target} needs a file: add it"
+            )));
+        }
+        Ok(())
+    }
+
+    fn describe_error(&self, volume: &str, source: anyhow::Error, is_permanent: bool) -> MountError {
+        MountError::Volume { node: self.node.clone(), name: volume.to_owned(), source, is_permanent }
     }
 
     /// Merges the files of one mount into its copy. `targets` are the targets of all mounts of the container,

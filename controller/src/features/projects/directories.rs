@@ -37,6 +37,7 @@ use wharf_cluster::{
     level::Level,
     model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind, Order},
 };
+use wharf_proto::project::has_file_names;
 use wharf_proto::v1::{
     self, OfferedMount, ProjectLayout, mount,
     offered_mount::{Content, Meaning},
@@ -351,13 +352,23 @@ impl<'a> Staging<'a> {
             }
             _ => "All tasks that use it run on the node that has it",
         };
-        let is_copy = !mount.is_in_place && !self.project.is_relocated;
-        let copy = if is_copy {
-            ". It is a copy: only an apply adds files to it, and no write comes back"
-        } else {
-            ""
-        };
-        self.staged.add_note(offer, format!("{name} is in volume {}. {place}{copy}", mount.volume));
+        let mut text = format!("{name} is in volume {}. {place}", mount.volume);
+        if !mount.is_in_place && !self.project.is_relocated {
+            text.push_str(". It is a copy: only an apply adds files to it, and no write comes back");
+        }
+        // Only the node knows whether the image has a file at the target. Here, the names give a hint.
+        if matches!(content, SourceContent::Nothing) && !mount.is_in_place && !self.has_node(&mount.volume) {
+            let OfferedMount { source, target, .. } = offer;
+            if has_file_names(Path::new(source), Path::new(target)) {
+                let warning = format!(
+                    "{source} does not exist in the project, and {target} seems to need a file: add it, or new tasks are rejected"
+                );
+                self.staged.warn(&offer.service, warning);
+            } else {
+                text.push_str(". The project has no files there, so it begins as an empty directory");
+            }
+        }
+        self.staged.add_note(offer, text);
     }
 
     /// Returns whether a volume exists and is placed on a node.

@@ -41,7 +41,7 @@ use wharf_proto::{
     project::join_paths,
     v1::{
         self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
-        ProjectMount, mount, project_entry::Kind,
+        ProjectMount, mount, offered_mount::Content, project_entry::Kind,
     },
 };
 
@@ -466,6 +466,16 @@ impl<'a> Staging<'a> {
             Decision::KeepOnNode { path, initial, note } => {
                 if let Some(mount::Kind::Bind(bind)) = &mut mount.kind {
                     path.clone_into(&mut bind.source);
+                    // A read-only path that the project lacks is probably mistyped or forgotten. If a node
+                    // created it, it would remain an empty path of the node after the files are added. A
+                    // mount that the service has already keeps its setting, so that its tasks stay.
+                    let was_created = matches!(
+                        past.find_mount(offer).map(|previous| &previous.kind),
+                        Some(MountKind::Bind { source, create_host_path: true, .. }) if source == path
+                    );
+                    if mount.read_only && offer.content() == Content::Missing && !was_created {
+                        bind.create_host_path = false;
+                    }
                 }
                 // A node that lacks the path creates it with these initial files.
                 let version = match initial {

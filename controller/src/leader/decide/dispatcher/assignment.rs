@@ -14,7 +14,7 @@ use wharf_cluster::{
     expand::{self, TaskContext},
     ids::{NodeId, TaskId, to_millis},
     model::{
-        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
+        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, MountKind, PortMode,
         RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate,
     },
     planted_bugs::{self, Bug},
@@ -235,6 +235,7 @@ impl Assignment {
             } else {
                 0
             },
+            creates_read_only_sources: may_create_read_only_sources(state, service, task, &container),
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
             // Requests may wait for a task of a service that scales to zero, so the agent checks its health
@@ -293,11 +294,34 @@ fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSour
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
 /// Tasks of non-admin users need the permit `host-network`, with which they could reach that service anyway.
 fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
+    is_permitted(state, service, task, &Privilege::new("host-network", ""))
+}
+
+/// Returns whether the node creates the missing sources of a task's read-only mounts, as Docker does. That
+/// changes the node's files, which the permit `bind-ro` does not allow.
+fn may_create_read_only_sources(
+    state: &State,
+    service: &Service,
+    task: &Task,
+    container: &ContainerSpec,
+) -> bool {
+    let mut mounts = container.mounts.iter().filter(|mount| mount.read_only);
+    state.follows_compose(service)
+        && mounts.all(|mount| match &mount.kind {
+            MountKind::Bind { source, create_host_path: true, .. } => {
+                is_permitted(state, service, task, &Privilege::new("bind", source))
+            }
+            _ => true,
+        })
+}
+
+/// Returns whether an admin has written the template of a task, or its stack has a permit for `privilege`.
+fn is_permitted(state: &State, service: &Service, task: &Task, privilege: &Privilege) -> bool {
     // Only non-admin users are recorded as authors.
     let is_of_admin =
         service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
     let stack = find_service_owner(&service.name, &service.spec);
-    is_of_admin || check_privilege(state, stack, "the task", &Privilege::new("host-network", "")).is_ok()
+    is_of_admin || check_privilege(state, stack, "the task", privilege).is_ok()
 }
 
 /// Returns what the node stores with the measurements and the log of a task.
