@@ -183,6 +183,17 @@ pub trait ImageSource: Send + Sync + 'static {
     /// Removes the root filesystem of a task, if it has one.
     async fn remove(&self, task: TaskId) -> Result<(), ImageError>;
 
+    /// Gives the root filesystem of the task `from`, if it has one, to the task `to` in place of its own.
+    async fn hand_over(&self, from: TaskId, to: TaskId) -> Result<(), ImageError>;
+
+    /// Removes the root filesystem of a task if it was created for another image or user namespace.
+    async fn remove_outdated(
+        &self,
+        task: TaskId,
+        image: &ImageRecord,
+        user_namespace: Option<UserNamespace>,
+    ) -> Result<(), ImageError>;
+
     /// Lists the tasks that have a root filesystem, and whether it is mounted.
     async fn prepared(&self) -> Result<Vec<(TaskId, bool)>, ImageError>;
 
@@ -308,6 +319,21 @@ impl ImageSource for NodeImages {
 
     async fn remove(&self, task: TaskId) -> Result<(), ImageError> {
         self.images.remove_snapshot(&build_snapshot_key(task)).await.map(drop).map_err(ImageError::Prepare)
+    }
+
+    async fn hand_over(&self, from: TaskId, to: TaskId) -> Result<(), ImageError> {
+        let (from, to) = (build_snapshot_key(from), build_snapshot_key(to));
+        self.images.rename_snapshot(&from, &to).await.map_err(ImageError::Prepare)
+    }
+
+    async fn remove_outdated(
+        &self,
+        task: TaskId,
+        image: &ImageRecord,
+        user_namespace: Option<UserNamespace>,
+    ) -> Result<(), ImageError> {
+        let key = build_snapshot_key(task);
+        self.images.remove_outdated_snapshot(&key, image, user_namespace).await.map_err(ImageError::Prepare)
     }
 
     async fn prepared(&self) -> Result<Vec<(TaskId, bool)>, ImageError> {

@@ -22,6 +22,8 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         release_timeout: std::time::Duration::ZERO,
         drain: std::time::Duration::ZERO,
         restart: None,
+        keeps_files: false,
+        predecessors: Vec::new(),
         moving: None,
         origin: None,
         allowed_sources: wharf_cluster::model::AllowedSources::default(),

@@ -91,6 +91,11 @@ pub struct TaskAssignment {
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
     /// not.
     pub restart: Option<RestartPolicy>,
+    /// Set if the root filesystem stays when the task ends, for its restart. May change when it has to stop.
+    pub keeps_files: bool,
+    /// Earlier tasks of the slot, the oldest first. The task continues with the root filesystem of the first
+    /// that has one. May change until the task starts.
+    pub predecessors: Vec<TaskId>,
     /// Present during a live migration of the task from or to this node.
     pub moving: Option<AssignedMove>,
     /// Facts for measurements and logs that outlive the task. Older controllers do not send them.
@@ -212,6 +217,8 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             drain: std::time::Duration::from_millis(message.drain),
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
+            keeps_files: message.keeps_files,
+            predecessors: message.predecessors.iter().filter_map(|id| id.parse().ok()).collect(),
             moving: message.moving.map(AssignedMove::from),
             origin: message.origin,
             allowed_sources,

@@ -42,6 +42,8 @@ pub(super) struct TaskEntry {
     /// Slot of the task. Present while a process of the task that writes to volumes may be running: no other
     /// task of the slot may start then.
     pub(super) writer: Option<SlotWriter>,
+    /// Set from the task's preparation until its clean-up: no other task may take its root filesystem then.
+    pub(super) uses_root: bool,
     /// Present while the task has no runner. `runner::start_if_idle` takes it.
     pub(super) idle: Option<IdleTask>,
     /// Requests of users to a standalone container.
@@ -72,6 +74,7 @@ impl TaskEntry {
             pauses: watch::Sender::default(),
             log_readers: watch::Sender::default(),
             writer: None,
+            uses_root: observed.has_leftovers,
             clients: Clients::new(observed.container == ObservedContainer::Running),
             idle: Some(IdleTask { observed, started, is_new: false, requests: receiver }),
             is_ended_by_user: false,

@@ -3,6 +3,7 @@
 //!
 //! * `hooks`: runs a service's commands after the start and before the stop
 //! * `command`: starts a task that is only a command in another task's container
+//! * `own_files`: passes the root filesystem of an ended task to its restart
 //! * `postpone`: checks a task that cannot be prepared before its start
 //! * `at_most_once`: keeps a task that must not be restarted from starting twice
 //! * `fixed_address`: lets other nodes learn of a task with a fixed address before it starts
@@ -14,6 +15,7 @@ pub(super) mod drain;
 mod fixed_address;
 pub(super) mod hooks;
 pub(super) mod monitor;
+mod own_files;
 mod postpone;
 pub(super) mod prepare;
 pub(super) mod start;

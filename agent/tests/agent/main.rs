@@ -18,6 +18,7 @@ mod machine;
 mod missing_sources;
 mod network_plan;
 mod nodes;
+mod own_files;
 mod plugins;
 mod reset;
 mod router;

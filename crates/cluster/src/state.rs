@@ -13,6 +13,7 @@
 //! * `load`, `device_needs`, `dependents`: indexes
 //! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
 //! * `slot_claims`: tasks of a slot that must not run at the same time
+//! * `own_files`: tasks that continue with the root filesystem of an earlier task
 //! * [`dependency`]: unmet conditions of `depends_on`; [`change`]: services that are rolled back together
 
 pub(crate) mod access;
@@ -42,6 +43,7 @@ pub(crate) mod networks;
 mod node_trust;
 mod nodes;
 pub(crate) mod notify;
+mod own_files;
 mod priorities;
 pub(crate) mod projects;
 pub(crate) mod proxy;

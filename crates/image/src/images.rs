@@ -286,6 +286,36 @@ impl Images {
         .await
     }
 
+    /// Gives the root filesystem of `from` to `to`, in place of its own. Does nothing if `from` has none. No
+    /// container may run on either.
+    pub async fn rename_snapshot(&self, from: &SnapshotKey, to: &SnapshotKey) -> Result<(), ImagesError> {
+        let (from, to) = (from.clone(), to.clone());
+        self.run_blocking(move |inner| {
+            let snapshots = inner.require_snapshots()?;
+            let Some(snapshot) = snapshots.find(&from)? else { return Ok(()) };
+            // A garbage collection that lists the snapshots meanwhile could miss both keys.
+            let mut pinned = inner.pins.new_guard();
+            pinned.add(snapshot.layers);
+            Ok(snapshots.rename(&from, &to)?)
+        })
+        .await
+    }
+
+    /// Deletes a root filesystem unless it was created for the layers of `image` and for this user namespace.
+    pub async fn remove_outdated_snapshot(
+        &self,
+        key: &SnapshotKey,
+        image: &ImageRecord,
+        user_namespace: Option<UserNamespace>,
+    ) -> Result<(), ImagesError> {
+        let key = key.clone();
+        let chain_ids = image.chain_ids.clone();
+        self.run_blocking(move |inner| {
+            Ok(inner.require_snapshots()?.remove_if_outdated(&key, &chain_ids, user_namespace.as_ref())?)
+        })
+        .await
+    }
+
     /// Lists all root filesystems, mounted or not, including the root filesystems of a previous agent
     /// process.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, ImagesError> {

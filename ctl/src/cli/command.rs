@@ -141,9 +141,11 @@ Examples:
     Inspect(Inspect),
     /// Restart tasks, services or stacks
     ///
-    /// Stops each task and starts a new one from the same image and spec, with a new root file system, on the
-    /// same node or on another one. The tasks of a service are replaced according to its update_config, as by
-    /// wharf rollout restart. A container of docker run keeps its root file system and its node.
+    /// Stops each task and starts a new one from the same image and spec, on the same node if possible.
+    ///
+    /// There, it keeps the root file system, except in jobs, in services of Swarm, and with start-first.
+    ///
+    /// The tasks of a service are replaced according to its update_config, as by wharf rollout restart.
     ///
     /// A job with a schedule runs now if you name it, but not if you name its stack.
     Restart(Restart),

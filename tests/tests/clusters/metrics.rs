@@ -40,7 +40,7 @@ x-common: &common {{image: "{image}", stop_signal: SIGKILL}}
 services:
   web:
     <<: *common
-    command: [sh, -c, "mkdir /www && echo orders_total 7 >/www/counters && exec httpd -f -p 8080 -h /www"]
+    command: [sh, -c, "mkdir -p /www && echo orders_total 7 >/www/counters && exec httpd -f -p 8080 -h /www"]
     labels: {{prometheus.io/port: "8080", prometheus.io/path: /counters}}
     ports: [{{target: 8080, mode: host}}]
     deploy: {{resources: {{limits: {{cpus: "0.5", memory: 64M}}}}}}

@@ -22,7 +22,7 @@ services:
   web:
     image: IMAGE
     user: "65534:65534"
-    command: ["/bin/sh", "-c", "mkdir /tmp/www && id -u > /tmp/www/index.html && echo up; exec httpd -f -p 8080 -h /tmp/www"]
+    command: ["/bin/sh", "-c", "mkdir -p /tmp/www && id -u > /tmp/www/index.html && echo up; exec httpd -f -p 8080 -h /tmp/www"]
     ports: [{ target: 8080, published: 8088, mode: host }]
     stop_grace_period: 1s
     deploy: { restart_policy: { condition: any, delay: 500ms } }

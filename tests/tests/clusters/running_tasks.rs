@@ -318,10 +318,12 @@ fn a_task_can_be_inspected_and_restarted() {
             .to_owned()
     };
     let first = id();
+    let changes = cluster.run_ok(&["diff", TASK]);
     cluster.run_ok(&["restart", TASK]);
     let second = id();
     assert_ne!(first, second);
-    assert_eq!(cluster.run_ok(&["diff", TASK]), "", "the new task has changes of the previous one");
+    assert!(changes.contains("/new/deep/file"), "{changes}");
+    assert_eq!(cluster.run_ok(&["diff", TASK]), changes, "a restart keeps the changes");
     cluster.run_ok(&["restart", "box/main"]);
     assert_ne!(id(), second);
     let (code, error) = cluster.run_err(&["restart", &first]);

@@ -15,7 +15,8 @@ use crate::worker::storage::{mounts, remove_dir};
 const LOG_READERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Worker {
-    /// Removes what an ended task does not need: container, network, root filesystem and files.
+    /// Removes what an ended task does not need: container, network, root filesystem and files. The root
+    /// filesystem stays if a restart may need it.
     pub(in crate::worker) async fn clean_up(&self, id: TaskId) -> Result<()> {
         // `acquire` fails only if the semaphore is closed, which never happens.
         let mut permit = self.cleanup_permits.acquire().await.ok();
@@ -29,7 +30,7 @@ impl Worker {
         // No process of the task is left, so its successor may write to the same volumes.
         self.release_slot(id);
         components.network.detach(id).await?;
-        components.images.remove(id).await?;
+        self.release_root(id).await?;
         components.secrets.remove_task_files(id).context("cannot remove its secrets and configs")?;
         let directory = components.node_config.task_dir(id);
         mounts::unmount(&directory).context("cannot unmount its volumes")?;
@@ -51,6 +52,8 @@ impl Worker {
             let _ = timeout(LOG_READERS_TIMEOUT, readers.closed()).await;
         }
         self.keep_or_delete_log(id).await?;
+        // No successor has taken over the task's files.
+        components.images.remove(id).await?;
         let directories =
             [anonymous_volumes_dir(&components.node_config.volumes_dir, id), self.checkpoints_dir(id)];
         for directory in directories.into_iter().filter(|directory| directory.exists()) {

@@ -63,7 +63,7 @@ impl Worker {
         let node_config = &self.components.node_config;
         let CheckedSettings { user_namespace, mut mounts, .. } = self.check_settings(task, spec, image)?;
         let root_id = user_namespace.as_ref().map_or(0, UserNamespace::first_host_id);
-        let rootfs = self.components.images.prepare(task.id, image, user_namespace).await?;
+        let rootfs = self.prepare_root(task, image, user_namespace).await?;
 
         let task_dir = node_config.task_dir(task.id);
         let context = NodeContext {
@@ -86,13 +86,13 @@ impl Worker {
         Box::pin(self.create_project_files(task.id, spec, &rootfs, user, root_id, &mut mounts))
             .await
             .map_err(PreparationFailure::temporary)?;
-        // A standby has the files of a directory only once it has become the writer.
-        let directories =
-            if self.find_lease(task).is_ok() { self.plan_directories(task, spec, user) } else { None };
+        let directories = self.plan_directories(task, spec, user);
+        // A node may have the files of such a volume only once it has become its writer.
+        let skipped = task.standby_volumes.clone();
         let node = node_config.name.clone();
         let checked = tokio::task::spawn_blocking(move || {
             if let Some(directories) = directories {
-                directories.check(&mounts, &rootfs)?;
+                directories.check(&mounts, &rootfs, &skipped)?;
             }
             bind_mounts::prepare_sources(&mounts, &rootfs, &node)
         });

@@ -18,6 +18,7 @@ use wharf_runtime::api::{LogDriver, LogOptions};
 use wharf_runtime::logs::has_local_files;
 use wharf_runtime::spec::{IdRange, create_mount_point};
 
+use super::own_files::Handover;
 use crate::error::format_error;
 use crate::host::cdi::DeviceCatalogue;
 use crate::images::{ImageError, PullProgress};
@@ -75,6 +76,9 @@ impl Runner {
             self.observed.is_prepared = true;
             return self.report(Status::new(TaskState::Ready, ""));
         }
+        // This comes before all steps that can fail. The files then stay with the slot's newest task, however
+        // many attempts fail, while the records of older tasks are deleted.
+        let Some(handover) = Box::pin(self.take_over_files(task)).await else { return };
         if !self.download_project_files(spec).await {
             return;
         }
@@ -85,7 +89,7 @@ impl Runner {
             return;
         }
         let Some(image) = self.pull_image(spec).await else { return };
-        let is_postponed = self.must_postpone(task, spec);
+        let is_postponed = handover == Handover::Later || self.must_postpone(task, spec);
         if image.is_ok() && !is_postponed && !self.wait_for_volumes(task).await {
             return;
         }
@@ -387,7 +391,7 @@ impl Worker {
         let node_config = &self.components.node_config;
         let settings = self.check_settings(task, spec, image)?;
         let CheckedSettings { stop_signal, mac_address, log, user_namespace, mounts: requests } = settings;
-        let rootfs = components.images.prepare(task.id, image, user_namespace.clone());
+        let rootfs = self.prepare_root(task, image, user_namespace.clone());
         let attached = self.attach(task, spec, image, mac_address);
         // The root filesystem and the network are created in parallel, as they are independent. If one of
         // them fails, the clean-up removes both.

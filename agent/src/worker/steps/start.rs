@@ -57,6 +57,7 @@ impl Runner {
             Ok(started) => {
                 self.started = Some(started);
                 self.observed.container = ObservedContainer::Running;
+                self.worker.discard_earlier_files(task);
             }
             // An earlier agent ended before it learned the result of its attempt. A container that has
             // started is taken over. A failed attempt is repeated, because the agent's end may have caused

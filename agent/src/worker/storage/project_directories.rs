@@ -113,13 +113,15 @@ impl TaskDirectoryMounts {
         Ok(())
     }
 
-    /// Fails if `merge_files` would reject a mount, and changes nothing. Blocks.
+    /// Fails if `merge_files` would reject a mount of a volume other than `skipped`. Changes nothing. Blocks.
     pub(in crate::worker) fn check(
         &self,
         requests: &[MountRequest],
         rootfs: &Path,
+        skipped: &[String],
     ) -> Result<(), MountError> {
-        self.mounts.iter().try_for_each(|mount| self.check_mount(mount, requests, rootfs))
+        let mut mounts = self.mounts.iter().filter(|mount| !skipped.contains(&mount.directory.volume));
+        mounts.try_for_each(|mount| self.check_mount(mount, requests, rootfs))
     }
 
     /// Fails if no container can have a mount. Blocks.

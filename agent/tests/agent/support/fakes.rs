@@ -305,9 +305,19 @@ pub struct FakeImages {
     pub pulls_allowed: watch::Sender<bool>,
     /// Tasks that have a root filesystem, and whether it is mounted.
     prepared: Mutex<BTreeMap<TaskId, bool>>,
+    /// For each root filesystem that a task has got from another: the task that it was created for.
+    origins: Mutex<BTreeMap<TaskId, TaskId>>,
     /// Root filesystem of all containers.
     rootfs: OnceLock<TempDir>,
     pub config: Mutex<ImageConfig>,
+}
+
+impl FakeImages {
+    /// Lists the tasks that have a root filesystem, each with the task that it was created for.
+    pub fn list_roots(&self) -> Vec<(u64, u64)> {
+        let origins = self.origins.lock().clone();
+        self.prepared.lock().keys().map(|task| (task.0, origins.get(task).unwrap_or(task).0)).collect()
+    }
 }
 
 #[async_trait]
@@ -376,6 +386,27 @@ impl ImageSource for FakeImages {
 
     async fn remove(&self, task: TaskId) -> Result<(), ImageError> {
         self.prepared.lock().remove(&task);
+        self.origins.lock().remove(&task);
+        Ok(())
+    }
+
+    async fn hand_over(&self, from: TaskId, to: TaskId) -> Result<(), ImageError> {
+        let mut prepared = self.prepared.lock();
+        if let Some(is_mounted) = prepared.remove(&from) {
+            prepared.insert(to, is_mounted);
+            let mut origins = self.origins.lock();
+            let origin = origins.remove(&from).unwrap_or(from);
+            origins.insert(to, origin);
+        }
+        Ok(())
+    }
+
+    async fn remove_outdated(
+        &self,
+        _: TaskId,
+        _: &ImageRecord,
+        _: Option<UserNamespace>,
+    ) -> Result<(), ImageError> {
         Ok(())
     }
 

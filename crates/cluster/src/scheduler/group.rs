@@ -4,7 +4,7 @@
 //!
 //! 1. the capacity that an earlier preemption has freed for it (`claims`)
 //! 2. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
-//!    project
+//!    project, or if the task restarts it and so takes over its files
 //! 3. the best suitable node (`node_queue`)
 //! 4. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
 //!
@@ -22,11 +22,12 @@ use crate::{
     feasibility::Candidate,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{Service, Slot, Task, TaskState, TaskTemplate},
+    model::{Mode, Service, Slot, Task, TaskState, TaskTemplate},
     sleep,
     state::{State, dependency},
 };
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -138,6 +139,7 @@ impl<'a> Group<'a> {
         let placed_by_claim = claims::take_claimed_capacity(self, view, decisions);
         let must_take_turns = neighbours::must_take_turns(self);
         let mut shared_queue: Option<NodeQueue<'_>> = None;
+        let even_share = OnceCell::new();
         let mut unplaced_tasks = Vec::new();
         for task in
             successors.iter().copied().chain(others).filter(|task| !placed_by_claim.contains(&task.id))
@@ -149,6 +151,17 @@ impl<'a> Group<'a> {
             let previous_node =
                 self.find_node_with_possible_writes(task).filter(|node| !avoided.contains(node));
             let mut node = previous_node.and_then(|node| view.place_task_on(node, task.id, candidate));
+            if node.is_none()
+                && self.has_replacements
+                && let Some(home) = self.find_node_with_files(view, task, &even_share)
+                && !avoided.contains(&home)
+            {
+                node = view.place_task_on(home, task.id, candidate);
+                if node.is_some() {
+                    // The queue does not know the node's new load.
+                    shared_queue = None;
+                }
+            }
             if node.is_none() {
                 node = match task.slot {
                     Slot::Node(node) => view.place_task_on(node, task.id, candidate),
@@ -188,6 +201,31 @@ impl<'a> Group<'a> {
         }
         let earlier = self.state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
         earlier.filter_map(|other| other.node).last()
+    }
+
+    /// Returns the node of the task that `task` restarts, where its files are.
+    ///
+    /// A restart of the whole service is also the way to spread its tasks again, so it leaves only an even
+    /// share of them on a node. `even_share` caches that number.
+    fn find_node_with_files(
+        &self,
+        view: &ClusterView<'_>,
+        task: &Task,
+        even_share: &OnceCell<usize>,
+    ) -> Option<NodeId> {
+        let Mode::Replicated { replicas } = self.service.spec.mode else { return None };
+        let previous = self.state.find_restarted_task(task)?;
+        let node = previous.node?;
+        if previous.template_version == self.version {
+            return Some(node);
+        }
+        // New placement rules may prefer another node.
+        if self.state.template_of(previous)?.placement != self.template.placement {
+            return None;
+        }
+        let tasks = view.entries()[view.find(node)?].load.count_wanted_tasks(self.service.id) as usize;
+        let find_share = || (replicas as usize).div_ceil(self.count_suitable_nodes(view).max(1));
+        (tasks == 0 || tasks < *even_share.get_or_init(find_share)).then_some(node)
     }
 
     /// Returns whether the suitable nodes of a task depend on its slot: each slot has its own volumes or

@@ -46,6 +46,7 @@ mod network_connections;
 mod networks;
 mod node_trouble;
 mod nodes;
+mod own_files;
 mod owners_and_issuers;
 mod placeholders;
 mod placement;

@@ -287,6 +287,32 @@ impl Snapshots {
         Ok(true)
     }
 
+    /// Gives the root filesystem of `from` to `to`, whose own one is deleted. No container may run on either.
+    /// A mounted root filesystem stays mounted. After a crash, exactly one of the keys has the files.
+    pub(crate) fn rename(&self, from: &SnapshotKey, to: &SnapshotKey) -> Result<(), SnapshotError> {
+        self.remove(to)?;
+        let directory = self.container_path(from);
+        Ok(fs::rename(&directory, self.container_path(to)).context("move", &directory)?)
+    }
+
+    /// Deletes a root filesystem that was created for other layers, or for another user namespace.
+    pub(crate) fn remove_if_outdated(
+        &self,
+        key: &SnapshotKey,
+        chain_ids: &[Digest],
+        user_namespace: Option<&UserNamespace>,
+    ) -> Result<(), SnapshotError> {
+        let directory = self.container_path(key);
+        let Some(layers) = read_layer_list(&directory)? else { return Ok(()) };
+        // `create_and_mount` lets the first group of a user namespace pass through the directory.
+        let metadata = fs::metadata(&directory).context("inspect", &directory)?;
+        let first_host_id = (metadata.mode() & 0o010 != 0).then(|| metadata.gid());
+        if layers != chain_ids || first_host_id != user_namespace.map(UserNamespace::first_host_id) {
+            self.remove(key)?;
+        }
+        Ok(())
+    }
+
     /// Unmounts a container's root filesystem and converts the data written to it to the layer `chain_id`.
     pub(crate) fn convert_to_layer(&self, key: &SnapshotKey, chain_id: &Digest) -> Result<(), SnapshotError> {
         let directory = self.container_path(key);

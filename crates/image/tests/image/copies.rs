@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tar::EntryType;
-use wharf_image::rootfs::mounts::{CopyMounter, KernelMounter, Mounter, try_overlay};
-use wharf_image::{Images, PullOptions};
+use wharf_image::rootfs::mounts::{CopyMounter, KernelMounter, Mounter, UserNamespace, try_overlay};
+use wharf_image::{Images, PullOptions, SnapshotKey};
 
 use crate::support::archive::header;
 use crate::support::{Archive, Registry, TestDirectory, TestImage, amd64, new_options};
@@ -108,6 +108,46 @@ async fn copies_have_the_same_files_as_overlays() {
         assert!(!prepared.rootfs.exists());
     }
     assert_eq!(listings[0], listings[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_root_filesystem_keeps_its_files_while_its_image_and_users_stay() {
+    let registry = Registry::start().await;
+    let directory = TestDirectory::new();
+    TestImage::new().layer(Archive::new().file("gone", b"1")).publish(&registry, "app", "latest");
+    TestImage::new().layer(Archive::new().file("other", b"2")).publish(&registry, "other", "latest");
+    let [first, second] = ["first", "second"].map(|name| name.parse::<SnapshotKey>().unwrap());
+    for (name, mounter) in
+        [("overlay", Arc::new(KernelMounter) as Arc<dyn Mounter>), ("copy", Arc::new(CopyMounter))]
+    {
+        let mut options = new_options(&directory);
+        options.root = directory.join(name);
+        options.mounter = mounter;
+        let images = Images::open(options).unwrap();
+        let image = images.pull(&registry.name("app"), &amd64(), &PullOptions::default()).await.unwrap();
+        let other = images.pull(&registry.name("other"), &amd64(), &PullOptions::default()).await.unwrap();
+        let rootfs = images.prepare(&first, &image).await.unwrap().rootfs;
+        fs::write(rootfs.join("written"), "1").unwrap();
+        fs::remove_file(rootfs.join("gone")).unwrap();
+        images.prepare(&second, &image).await.unwrap();
+        // The second call is that of an agent which has crashed after the first.
+        for _ in 0..2 {
+            images.rename_snapshot(&first, &second).await.unwrap();
+        }
+        images.remove_outdated_snapshot(&second, &image, None).await.unwrap();
+        let found = images.snapshots().await.unwrap();
+        assert!(found.len() == 1 && found[0].key == second && found[0].mounted, "{name}: {found:?}");
+        let rootfs = images.prepare(&second, &image).await.unwrap().rootfs;
+        assert!(rootfs.join("written").exists() && !rootfs.join("gone").exists(), "{name}");
+        fs::write(rootfs.join("gone"), "again").unwrap();
+
+        let users = UserNamespace::new(500_000, 65_536).unwrap();
+        for (changed_image, changed_users) in [(&other, None), (&image, Some(users))] {
+            images.prepare(&second, &image).await.unwrap();
+            images.remove_outdated_snapshot(&second, changed_image, changed_users).await.unwrap();
+            assert!(images.snapshots().await.unwrap().is_empty(), "{name}");
+        }
+    }
 }
 
 #[test]

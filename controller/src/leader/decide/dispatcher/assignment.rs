@@ -98,9 +98,15 @@ impl Assignment {
     pub(super) fn build_difference(
         &mut self,
         state: &State,
-        changed: BTreeSet<TaskId>,
+        mut changed: BTreeSet<TaskId>,
         draining: &DrainingTasks,
     ) -> Option<AssignmentDifference> {
+        // The agent takes files only from a task that it may not start again. A report of the task's end
+        // sends nothing by itself, so the task is checked with its successor.
+        let successors = changed.iter().filter_map(|id| state.task(*id));
+        let predecessors = successors.flat_map(|task| state.list_predecessors(task));
+        let predecessors: Vec<TaskId> = predecessors.map(|task| task.id).collect();
+        changed.extend(predecessors);
         let mut tasks = Vec::new();
         let mut removed = Vec::new();
         for id in changed {
@@ -243,6 +249,9 @@ impl Assignment {
             is_awaited: service.spec.can_sleep(),
             follows_compose: state.follows_compose(service),
             origin: Some(describe_origin(service, task)),
+            // These two matter when the task stops or starts, and are sent again with each desired state.
+            keeps_files: state.keeps_files(task),
+            predecessors: state.list_predecessors(task).iter().map(|other| other.id.to_string()).collect(),
             moving: task.moving.as_ref().map(|moving| TaskMove {
                 number: moving.number,
                 arriving,

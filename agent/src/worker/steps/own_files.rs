@@ -1,0 +1,183 @@
+//! Passes the root filesystem of an ended task to the task that restarts it, so that a container keeps the
+//! files that it has written outside of its volumes.
+//!
+//! The controllers say which tasks keep their files, and from which *predecessors* a task takes them. A kept
+//! root filesystem stays mounted under the id of its ended task. It is deleted when that task is no longer
+//! assigned, or when a later task of the slot has started without it. The handover is one rename, so nothing
+//! else has to be stored.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::{DesiredState, TaskState};
+use wharf_image::ImageRecord;
+use wharf_image::rootfs::mounts::UserNamespace;
+
+use crate::host::disk::is_disk_full;
+use crate::images::ImageError;
+use crate::tasks::task::{Status, TaskAssignment};
+use crate::worker::Worker;
+use crate::worker::runner::Runner;
+
+/// Time after which a task reports that it waits. The usual wait for a clean-up is much shorter.
+const SILENT_WAIT: Duration = Duration::from_secs(1);
+
+/// Time at which a task gets the files of its predecessors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    Now,
+    /// At its start, because a predecessor still runs.
+    Later,
+    /// It has no predecessors, or starts while one of them continues.
+    Never,
+}
+
+/// Progress of a predecessor towards its end, in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Progress {
+    /// It should run. Even if it has ended, the node may start it again without controllers.
+    Wanted,
+    Stopping,
+    CleaningUp,
+    /// None of its processes is left, and it never starts again.
+    Released,
+}
+
+/// Decides by the predecessor with the least progress. Returns `None` if the task has to wait.
+fn choose_handover(progress: Progress, starts_now: bool) -> Option<Handover> {
+    match progress {
+        Progress::Released => Some(Handover::Now),
+        Progress::Wanted | Progress::Stopping if !starts_now => Some(Handover::Later),
+        Progress::Wanted => Some(Handover::Never),
+        Progress::Stopping | Progress::CleaningUp => None,
+    }
+}
+
+impl Runner {
+    /// Takes over the root filesystem of the task's predecessors, if that is possible now. Returns `None` if
+    /// the task has failed or is to stop.
+    pub(super) async fn take_over_files(&mut self, task: &TaskAssignment) -> Option<Handover> {
+        // A task that the node starts again by itself has its own files.
+        if task.predecessors.is_empty() || self.is_restarting {
+            return Some(Handover::Never);
+        }
+        let handover = self.wait_for_predecessors(task).await?;
+        if handover == Handover::Now {
+            self.observed.has_leftovers = true;
+            self.worker.set_uses_root(self.id, true);
+            let images = self.worker.components.images.clone();
+            // The oldest has the files that were written, and later ones at most an unused root filesystem.
+            // Each replaces the one before, so this order also gives the right result if it is interrupted
+            // and repeated.
+            for predecessor in task.predecessors.iter().rev() {
+                // The files of a task that is no longer assigned are being deleted, and it may still run.
+                if self.worker.assignment(*predecessor).is_some()
+                    && let Err(error) = images.hand_over(*predecessor, self.id).await
+                {
+                    self.report_failure(error.into()).await;
+                    return None;
+                }
+            }
+        }
+        Some(handover)
+    }
+
+    /// Waits until the handover can be decided. Returns `None` if the task is to stop.
+    async fn wait_for_predecessors(&mut self, task: &TaskAssignment) -> Option<Handover> {
+        let worker = self.worker.clone();
+        let starts_now = self.should_start_now();
+        let decide = || choose_handover(worker.find_least_progress(&task.predecessors), starts_now);
+        if let Ok(handover) = timeout(SILENT_WAIT, worker.wait_until(decide)).await {
+            return Some(handover);
+        }
+        let text = "waiting for the previous task to end, to take over its files";
+        self.set_status(Status::new(self.observed.state.unwrap_or(TaskState::Preparing), text));
+        let mut assignment = self.assignment.clone();
+        tokio::select! {
+            handover = worker.wait_until(decide) => Some(handover),
+            () = Self::wait_until_stopping(&mut assignment) => None,
+        }
+    }
+}
+
+impl Worker {
+    /// Returns the least progress among those of `predecessors` that are assigned.
+    fn find_least_progress(&self, predecessors: &[TaskId]) -> Progress {
+        let tasks = self.tasks.lock();
+        let all = predecessors.iter().filter_map(|id| {
+            let entry = tasks.get(id)?;
+            let desired = entry.assignment.borrow().desired()?;
+            Some(if desired <= DesiredState::Running {
+                Progress::Wanted
+            } else if !self.status(*id).is_some_and(|status| status.state.is_final()) {
+                Progress::Stopping
+            } else if entry.uses_root {
+                Progress::CleaningUp
+            } else {
+                Progress::Released
+            })
+        });
+        all.min().unwrap_or(Progress::Released)
+    }
+
+    fn set_uses_root(&self, id: TaskId, uses_root: bool) {
+        if let Some(entry) = self.tasks.lock().get_mut(&id) {
+            entry.uses_root = uses_root;
+        }
+    }
+
+    /// Mounts the root filesystem of a task. Files that it has kept or taken over are dropped if its tag
+    /// names another image by now, or if the node maps users differently.
+    pub(super) async fn prepare_root(
+        &self,
+        task: &TaskAssignment,
+        image: &ImageRecord,
+        user_namespace: Option<UserNamespace>,
+    ) -> Result<PathBuf, ImageError> {
+        let images = &self.components.images;
+        self.set_uses_root(task.id, true);
+        // A task that arrives from another node has just got its files from there.
+        if task.keeps_files && task.moving.is_none() {
+            images.remove_outdated(task.id, image, user_namespace.clone()).await?;
+        }
+        images.prepare(task.id, image, user_namespace).await
+    }
+
+    /// Deletes the root filesystem of a task that has no processes any more, or keeps it for a restart.
+    pub(super) async fn release_root(&self, id: TaskId) -> Result<(), ImageError> {
+        // The files may be what has made the container unhealthy, or has filled the disk.
+        let is_kept = self.assignment(id).is_some_and(|task| task.keeps_files)
+            && !self.status(id).is_some_and(|status| status.unhealthy)
+            && !is_disk_full(&self.components.node_config.data_dir).await;
+        if !is_kept {
+            self.components.images.remove(id).await?;
+        }
+        self.set_uses_root(id, false);
+        self.task_changed.notify_waiters();
+        Ok(())
+    }
+
+    /// Deletes, in the background, the files that earlier tasks of a slot have kept. `task` has started, so
+    /// no restart returns to them.
+    pub(super) fn discard_earlier_files(&self, task: &TaskAssignment) {
+        let has_kept_files = |other: &TaskAssignment| {
+            other.keeps_files
+                && other.desired > DesiredState::Running
+                && other.slot == task.slot
+                && other.service_id == task.service_id
+        };
+        for (id, entry) in self.tasks.lock().range(..task.id) {
+            if !entry.uses_root && entry.assignment.borrow().task.as_deref().is_some_and(has_kept_files) {
+                let (images, id) = (self.components.images.clone(), *id);
+                tokio::spawn(async move {
+                    // The removal of the task tries again.
+                    if let Err(error) = images.remove(id).await {
+                        tracing::warn!(task = %id, %error, "cannot delete the files of an ended task");
+                    }
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Decides which tasks continue with the files that an earlier task has written to its root filesystem.
+//!
+//! Docker restarts the same container, which keeps these files. Here a restart is a new task, which takes
+//! them over if its settings and its node are the same. Nothing of this is stored, and no event depends on
+//! it: the scheduler and the assignments of agents use it.
+
+use super::State;
+use crate::model::{DesiredState, StopReason, Task};
+
+impl State {
+    /// Returns whether a task's root filesystem stays when it ends, because a restart may need it.
+    #[must_use]
+    pub fn keeps_files(&self, task: &Task) -> bool {
+        let Some(service) = self.service(task.service) else { return false };
+        if service.is_run() || service.spec.mode.is_job() || !self.follows_compose(service) {
+            return false;
+        }
+        if task.desired <= DesiredState::Running && !task.is_final() {
+            return true;
+        }
+        let may_be_restarted = matches!(
+            task.stop_reason,
+            None | Some(
+                StopReason::Restarted
+                    | StopReason::NodeShutDown
+                    | StopReason::NodeLost
+                    | StopReason::NodeTroubled
+                    | StopReason::VolumeHeld
+                    | StopReason::NamespacesLost
+            )
+        );
+        let has_taken_over =
+            |other: &Task| other.id > task.id && other.is_wanted() && other.status.has_started();
+        may_be_restarted
+            && task.desired != DesiredState::Remove
+            && !task.status.unhealthy
+            && !self.slot_tasks(task.service, task.slot).any(|other| has_taken_over(other))
+    }
+
+    /// Returns the task that `task` restarts: the last one that has run in its slot, if that has the same
+    /// settings and keeps its files.
+    pub(crate) fn find_restarted_task(&self, task: &Task) -> Option<&Task> {
+        self.find_last_started(task).filter(|last| self.can_pass_files(last, task))
+    }
+
+    /// Returns the earlier tasks on the node of `task` whose files it takes over, the oldest first. Besides
+    /// the task that it restarts, these are the later attempts that have not started, because one of them may
+    /// have taken the files already.
+    #[must_use]
+    pub fn list_predecessors(&self, task: &Task) -> Vec<&Task> {
+        if !task.is_wanted() || task.status.has_started() {
+            return Vec::new();
+        }
+        let last = self.find_last_started(task).map(|last| last.id);
+        let may_have_files =
+            |other: &Task| Some(other.id) == last || (Some(other.id) > last && !other.status.has_started());
+        self.list_earlier_tasks(task)
+            .into_iter()
+            .filter(|other| {
+                other.node == task.node && may_have_files(other) && self.can_pass_files(other, task)
+            })
+            .collect()
+    }
+
+    fn list_earlier_tasks(&self, task: &Task) -> Vec<&Task> {
+        let tasks = self.slot_tasks(task.service, task.slot).map(|other| &**other);
+        tasks.filter(|other| other.id < task.id).collect()
+    }
+
+    /// Returns the earlier task of the slot that has run last. That need not be the newest: an update can
+    /// fail while the old task continues, and a lost task can get its slot back.
+    fn find_last_started(&self, task: &Task) -> Option<&Task> {
+        let earlier = self.list_earlier_tasks(task).into_iter();
+        earlier
+            .filter(|other| other.status.has_started() && !other.has_yielded_slot())
+            .max_by_key(|other| (!other.is_final() && !other.lost, other.status.since, other.id))
+    }
+
+    fn can_pass_files(&self, from: &Task, to: &Task) -> bool {
+        let has_same_settings = || match (self.template_of(from), self.template_of(to)) {
+            (Some(old), Some(new)) => old.has_same_settings(new),
+            _ => false,
+        };
+        self.keeps_files(from) && (from.template_version == to.template_version || has_same_settings())
+    }
+}
