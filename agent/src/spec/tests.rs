@@ -21,6 +21,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         awaits_release: false,
         release_timeout: std::time::Duration::ZERO,
         drain: std::time::Duration::ZERO,
+        survives_unhealthy_start: false,
         restart: None,
         keeps_files: false,
         predecessors: Vec::new(),

@@ -58,10 +58,10 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Runs checks until `on_change` returns `Some`, and returns that value. `on_change` is called when the
-    /// container becomes healthy or unhealthy. Its second argument is the reason why the last check has
-    /// failed, or empty.
-    pub async fn run<T>(mut self, mut on_change: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
+    /// Runs checks until `on_result` returns `Some`, and returns that value. `on_result` is called when the
+    /// container becomes healthy, and after each check that leaves it unhealthy. Its second argument is the
+    /// reason why the check has failed, or empty.
+    pub async fn run<T>(mut self, mut on_result: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
         let mut tracker = HealthTracker::new(&self.check, self.health);
         if self.is_awaited {
             tracker.check_early();
@@ -98,8 +98,9 @@ impl HealthMonitor {
             if let Some(reason) = &failure {
                 tracing::debug!(task = self.id, reason, "a health check failed");
             }
-            if health != previous_health
-                && let Some(result) = on_change(health, &failure.unwrap_or_default())
+            let reason = failure.map(|failure| add_hint(&self.check.test, failure)).unwrap_or_default();
+            if (health != previous_health || health == ContainerHealth::Unhealthy)
+                && let Some(result) = on_result(health, &reason)
             {
                 return result;
             }
@@ -151,6 +152,21 @@ fn describe_failure(result: &ExecOutput, timeout: Duration) -> Option<String> {
         (Some(code), true) => Some(format!("the check failed with exit code {code}")),
         (None, true) => Some(format!("the check did not end within {timeout}")),
         (None, false) => Some(format!("the check did not end within {timeout}: {output}")),
+    }
+}
+
+/// Adds a hint to the failure of a check whose connection to `localhost` was refused. Some clients, such as
+/// Alpine's `wget`, try only `::1`, and many servers listen only on IPv4.
+fn add_hint(test: &HealthTest, failure: String) -> String {
+    let names_localhost = match test {
+        HealthTest::Exec(words) => words.iter().any(|word| word.contains("localhost")),
+        HealthTest::Shell(line) => line.contains("localhost"),
+        HealthTest::Disabled | HealthTest::Image => false,
+    };
+    if names_localhost && failure.to_lowercase().contains("refused") {
+        format!("{failure}; localhost can mean ::1, so try 127.0.0.1 in the check")
+    } else {
+        failure
     }
 }
 

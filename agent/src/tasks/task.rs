@@ -28,7 +28,8 @@ pub fn choose_release_timeout(task: &v1::AssignedTask) -> std::time::Duration {
 }
 
 /// A task as a controller assigned it. Only `desired`, `awaits_release`, `release_timeout`, `drain`,
-/// `moving`, `allowed_sources`, the names and the networks in `container` may change later.
+/// `moving`, `allowed_sources`, `survives_unhealthy_start`, the names and the networks in `container` may
+/// change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -88,6 +89,8 @@ pub struct TaskAssignment {
     pub release_timeout: std::time::Duration,
     /// Time for which the task may finish the requests of proxies after its release.
     pub drain: std::time::Duration,
+    /// Set if the container goes on when it is unhealthy before any check has passed.
+    pub survives_unhealthy_start: bool,
     /// Policy by which this node restarts the task's program while no controller answers. `None` if it must
     /// not.
     pub restart: Option<RestartPolicy>,
@@ -215,6 +218,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             awaits_release: message.awaits_release,
             release_timeout,
             drain: std::time::Duration::from_millis(message.drain),
+            survives_unhealthy_start: message.survives_unhealthy_start,
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             keeps_files: message.keeps_files,
@@ -272,9 +276,13 @@ pub struct Status {
     /// Set if the task failed because of its node: the disk was full, or the machine shut down.
     #[serde(default)]
     pub node_trouble: bool,
-    /// Set if the agent stopped the task because it failed its health check.
+    /// Set if the task fails its health check: the agent has stopped it, or it is `Starting` and goes on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unhealthy: bool,
+    /// Part of `message` that says why a task that goes on is unhealthy. The next agent process continues
+    /// with it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub check_failure: String,
     /// Set if the task ended before its program was started.
     #[serde(default)]
     pub never_started: bool,

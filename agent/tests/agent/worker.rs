@@ -221,6 +221,49 @@ async fn a_container_that_never_becomes_healthy_fails() {
     assert_eq!(failed.message, "unhealthy: connection refused");
 }
 
+/// Assigns a task that survives an unhealthy start, and waits until it is reported as unhealthy.
+async fn start_unhealthy(node: &Node, spec: impl FnOnce(&mut ContainerSpec)) -> AssignedTask {
+    let web = AssignedTask { survives_unhealthy_start: true, ..web_task_with(1, spec) };
+    node.assign(std::slice::from_ref(&web)).await;
+    wait_until("the task to be unhealthy", || node.status(1).is_some_and(|status| status.unhealthy)).await;
+    web
+}
+
+#[tokio::test]
+async fn a_task_survives_an_unhealthy_start_until_it_was_healthy() {
+    let node = Node::new().await;
+    start_unhealthy(&node, add_health_check).await;
+    let node = node.restart().await;
+    let before = node.runtime.checks.load(Ordering::Relaxed);
+    wait_until("further checks", || {
+        let status = node.status(1).unwrap();
+        assert_eq!((status.state, status.unhealthy), (TaskState::Starting, true), "{status:?}");
+        assert_eq!(status.message, "unhealthy: connection refused");
+        node.runtime.checks.load(Ordering::Relaxed) > before + 5
+    })
+    .await;
+    *node.runtime.check.lock() = Some(passed_check());
+    let running = node.wait_for_state(1, TaskState::Running).await;
+    assert_eq!((running.unhealthy, running.message.as_str()), (false, ""));
+    let node = node.restart().await;
+    *node.runtime.check.lock() = None;
+    assert!(node.wait_for_state(1, TaskState::Failed).await.unhealthy);
+}
+
+#[tokio::test]
+async fn an_unhealthy_start_names_localhost_and_ends_if_the_controllers_say_so() {
+    let node = Node::new().await;
+    let check_localhost = |spec: &mut ContainerSpec| {
+        add_health_check(spec);
+        spec.healthcheck.as_mut().unwrap().test.push("http://localhost/".into());
+    };
+    let web = start_unhealthy(&node, check_localhost).await;
+    let status = node.status(1).unwrap();
+    assert!(status.state == TaskState::Starting && status.message.contains("try 127.0.0.1"), "{status:?}");
+    node.assign(&[AssignedTask { survives_unhealthy_start: false, ..web }]).await;
+    node.wait_for_state(1, TaskState::Failed).await;
+}
+
 #[tokio::test]
 async fn tasks_that_a_full_assignment_lacks_are_stopped_and_removed() {
     let node = Node::new().await;

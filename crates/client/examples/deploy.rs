@@ -37,5 +37,6 @@ fn print_step(step: Step<'_>) {
         }
         Step::Rollout(Progress::Status(service, status)) => println!("{}: {status:?}", service.name),
         Step::Rollout(Progress::Removed(service)) => println!("{service}: removed"),
+        Step::Rollout(Progress::Unhealthy(task)) => println!("{}: {}", task.name, task.message),
     }
 }

@@ -44,6 +44,9 @@ pub enum Progress<'a> {
     Status(&'a Service, &'a ServiceStatus),
     /// The service with this full name no longer exists.
     Removed(&'a str),
+    /// This task fails its health check and goes on, so the wait does too. It is reported once for each
+    /// service.
+    Unhealthy(&'a Task),
 }
 
 /// Receiver of [`Progress`].
@@ -188,6 +191,7 @@ pub async fn wait_until_running(
         removed_failures: BTreeMap::new(),
         monitor: TaskMonitor::default(),
         failed_services: Vec::new(),
+        unhealthy_services: BTreeSet::new(),
     };
     match timeout(wait_timeout, watcher.run(client, report)).await {
         Ok(result) => result,
@@ -209,6 +213,8 @@ struct RolloutWatcher<'a> {
     monitor: TaskMonitor,
     /// Names of the services that have failed.
     failed_services: Vec<String>,
+    /// Names of the services for which [`Progress::Unhealthy`] was reported.
+    unhealthy_services: BTreeSet<String>,
 }
 
 impl RolloutWatcher<'_> {
@@ -338,6 +344,14 @@ impl RolloutWatcher<'_> {
                 status = monitor_new_tasks(&mut self.monitor, self.before, &service, &tasks, period);
             }
             report(Progress::Status(&service, &status));
+            // A task of an earlier version says nothing about this change.
+            let is_unhealthy =
+                |task: &&Task| task.unhealthy_start && !task.must_stop() && task.template == service.template;
+            if let Some(task) = tasks.iter().copied().find(is_unhealthy)
+                && self.unhealthy_services.insert(service.name.clone())
+            {
+                report(Progress::Unhealthy(task));
+            }
             match status {
                 ServiceStatus::Done => {}
                 // This service waits for a dependency, which may be the canary that only a user can promote.
@@ -427,7 +441,8 @@ impl RolloutWatcher<'_> {
         let failed = started.filter(|task| {
             // A task that had ended before the change only matters if it used up the restart attempts.
             let is_relevant = !self.before.ended.contains(&task.id) || has_no_restarts_left(task);
-            is_relevant && matches!(task.state(), Some(TaskState::Failed | TaskState::Complete))
+            let has_ended = matches!(task.state(), Some(TaskState::Failed | TaskState::Complete));
+            is_relevant && (has_ended || task.unhealthy_start)
         });
         failed.max_by_key(|task| task.since)
     }

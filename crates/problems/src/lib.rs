@@ -7,6 +7,7 @@
 //!   long a service keeps failing
 //! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: removed nodes
 //!   that still connect
+//! * `health_checks`: tasks that go on although they were never healthy
 //! * `standbys`: copies of volumes that are too old, and failovers
 //! * `state_backups`: the backups of the cluster's own state
 //! * `updates`: names a recent update as a suspect
@@ -25,6 +26,7 @@ mod delivery;
 mod directories;
 mod disks;
 mod dns_records;
+mod health_checks;
 mod jobs;
 mod kind;
 mod machines;

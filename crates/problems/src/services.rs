@@ -30,6 +30,7 @@ use crate::{
     Kind, Severity, TypedProblem, Work,
     containers::find_container_problem,
     crash_loops::{has_ended_by_itself, has_failed, list_crash_loop_ends},
+    health_checks::find_unhealthy_start,
     jobs::{
         find_failed_run, find_interrupted_run, find_overdue_run, find_replaced_runs, find_run_deadline,
         list_interrupted_runs,
@@ -175,6 +176,9 @@ fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pro
         .or_else(|| find_interrupted_run(service, now))
         .or_else(|| find_interruption(service, tasks))
         .or_else(|| find_failures(service, tasks, now))
+        .or_else(|| {
+            find_unhealthy_start(service, tasks, |since| since.plus(find_start_timeout(service)) < now)
+        })
         .or_else(|| find_slow_start(service, tasks, now))
         .or_else(|| find_overdue_run(service, tasks, now))
         .or_else(|| find_waiting_canary(service, now))

@@ -89,14 +89,15 @@ const CAUSES: [(&str, &str, &str); 15] = [
         "out of memory",
     ),
     (
-        "restart: 'no', healthcheck: {test: echo no luck; false, interval: 1s, retries: 1}",
+        "restart: 'no', healthcheck: {test: echo no luck; false, interval: 1s, retries: 1}, \
+         deploy: {update_config: {monitor: 1s}}",
         "failed",
-        "unhealthy",
+        "unhealthy: no luck",
     ),
     (
         "restart: 'no', healthcheck: {test: echo no luck; false, interval: 1s, retries: 1}",
-        "failed",
-        "no luck",
+        "starting",
+        "unhealthy: no luck",
     ),
     ("restart: 'no', command: ['true']", "complete", ""),
 ];

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::panic::resume_unwind;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -27,6 +27,17 @@ use crate::worker::runner::Runner;
 
 /// Interval at which a container's shim is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
+/// Shortest time between two reports of the output of a failing health check. The output may differ each
+/// time, and each report costs a write on all controllers.
+const CHECK_OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Health of a container that goes on.
+#[derive(Clone)]
+struct HealthReport {
+    health: ContainerHealth,
+    /// Why the task of a service is unhealthy; otherwise empty.
+    failure: String,
+}
 
 /// Current properties of a running container, which the status of its task contains.
 struct RunningContainer {
@@ -37,6 +48,8 @@ struct RunningContainer {
     shim_error: watch::Receiver<String>,
     /// Description of the restarts without controllers.
     restarts: String,
+    /// Why a task that was never healthy is unhealthy; otherwise empty.
+    check_failure: String,
     paused: bool,
 }
 
@@ -44,11 +57,14 @@ impl RunningContainer {
     fn status(&self, state: TaskState) -> Status {
         let networks = self.networks.borrow();
         let problem = join_messages(&networks.problem, &self.shim_error.borrow());
+        let problem = join_messages(&self.check_failure, &problem);
         Status {
             pid: self.pid,
             ports: self.ports.clone(),
             addresses: networks.addresses.clone(),
             paused: self.paused,
+            unhealthy: !self.check_failure.is_empty(),
+            check_failure: self.check_failure.clone(),
             ..Status::new(state, join_messages(&problem, &self.restarts))
         }
     }
@@ -83,6 +99,7 @@ impl Runner {
             networks,
             shim_error,
             restarts: self.local_restarts.describe(),
+            check_failure: self.find_check_failure().unwrap_or_default(),
             paused: self.is_paused().await,
         };
         let health_monitor = self.health_monitor(&started);
@@ -106,9 +123,13 @@ impl Runner {
     ) {
         let mut networks = container.networks.clone();
         let mut shim_error = container.shim_error.clone();
-        let (health_sender, mut health) = watch::channel(ContainerHealth::Starting);
-        // As in Docker, an unhealthy standalone container is reported, but not stopped.
-        let stops_unhealthy = self.record.is_none();
+        let (health_sender, mut health) =
+            watch::channel(HealthReport { health: ContainerHealth::Starting, failure: String::new() });
+        let is_standalone = self.record.is_some();
+        let health_assignment = self.assignment.clone();
+        let survives_start = move || {
+            health_assignment.borrow().task.as_ref().is_some_and(|task| task.survives_unhealthy_start)
+        };
         let worker = self.worker.clone();
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
@@ -124,7 +145,8 @@ impl Runner {
             network_worker.maintain_networks(task_id, network_assignment, network_sender).await
         }));
         let mut watching_shim = pin!(watch_shim(runtime.clone(), self.id, shim_error_sender));
-        let mut unhealthy = pin!(run_health_checks(health_monitor, stops_unhealthy, health_sender));
+        let mut unhealthy =
+            pin!(run_health_checks(health_monitor, is_standalone, survives_start, health_sender));
         let mut exit = pin!(runtime.wait(&id));
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut shutting_down = pin!(Self::wait_for_shutdown_turn(self.id, worker.stop_later.subscribe()));
@@ -166,7 +188,8 @@ impl Runner {
                     }
                     Ok(()) = shim_error.changed() => self.update_status(&container),
                     Ok(()) = health.changed() => {
-                        let health = *health.borrow_and_update();
+                        let HealthReport { health, failure } = health.borrow_and_update().clone();
+                        container.check_failure = failure;
                         self.report_health(health, &container);
                         self.announce().await;
                     }
@@ -200,6 +223,7 @@ impl Runner {
             Some(record) if record.is_from(started) => record.state.health,
             // A task with a health check is reported as running only once it is healthy.
             None if self.observed.state >= Some(TaskState::Running) => Some(ContainerHealth::Healthy),
+            None if self.find_check_failure().is_some() => Some(ContainerHealth::Unhealthy),
             _ => None,
         };
         let log = self.worker.tasks.lock().get(&self.id).map(|entry| entry.health.clone());
@@ -213,6 +237,13 @@ impl Runner {
             pauses: self.pauses.clone(),
             log: log.unwrap_or_default(),
         })
+    }
+
+    /// Returns why the task is unhealthy, if its last status says so. An earlier agent process may have
+    /// stored that status.
+    fn find_check_failure(&self) -> Option<String> {
+        let status = self.worker.components.reports.get(self.id)?;
+        Some(status.check_failure).filter(|failure| !failure.is_empty())
     }
 
     /// Reports that the container has started. A task with a health check counts as running only once it is
@@ -238,15 +269,16 @@ impl Runner {
         }
     }
 
-    /// Reports a change of the container's health. A task of a service only gets here when it has become
-    /// healthy, and then counts as running; `run_health_checks` returns when it is unhealthy.
+    /// Reports a change of the container's health. The task of a service counts as running once it is
+    /// healthy. It only gets here as unhealthy before that, and then stays `Starting`.
     fn report_health(&mut self, health: ContainerHealth, container: &RunningContainer) {
         match &mut self.record {
             Some(record) => {
                 record.state.health = Some(health);
                 self.set_status(container.status(TaskState::Running));
             }
-            None => self.report(container.status(TaskState::Running)),
+            None if health == ContainerHealth::Healthy => self.report(container.status(TaskState::Running)),
+            None => self.update_status(container),
         }
     }
 
@@ -274,22 +306,38 @@ impl Runner {
     }
 }
 
-/// Runs health checks, and sends changes of the container's health. With `stops_unhealthy`, returns the
-/// reason when the container is unhealthy. Otherwise, and without a monitor, never returns.
+/// Runs health checks, and sends changes of the container's health. Returns the reason when the container has
+/// to be stopped as unhealthy. Never returns without a monitor. These containers go on, as in Docker:
+///
+/// * standalone containers
+/// * containers that were never healthy, while `survives_start` returns true. A slow first start, such as
+///   one with a migration, would otherwise never come to an end.
 async fn run_health_checks(
     monitor: Option<HealthMonitor>,
-    stops_unhealthy: bool,
-    changes: watch::Sender<ContainerHealth>,
+    is_standalone: bool,
+    survives_start: impl Fn() -> bool,
+    changes: watch::Sender<HealthReport>,
 ) -> String {
     let Some(monitor) = monitor else { return std::future::pending().await };
-    let on_change = |health: ContainerHealth, reason: &str| {
-        if stops_unhealthy && health == ContainerHealth::Unhealthy {
-            return Some(format!("unhealthy: {reason}"));
+    let mut was_healthy = monitor.health == ContainerHealth::Healthy;
+    let mut sent_at = Instant::now();
+    let on_result = move |health: ContainerHealth, reason: &str| {
+        was_healthy |= health == ContainerHealth::Healthy;
+        let mut failure = String::new();
+        if health == ContainerHealth::Unhealthy && !is_standalone {
+            failure = format!("unhealthy: {reason}");
+            if was_healthy || !survives_start() {
+                return Some(failure);
+            }
         }
-        changes.send_replace(health);
+        let last = changes.borrow().clone();
+        if last.health != health || (last.failure != failure && sent_at.elapsed() >= CHECK_OUTPUT_INTERVAL) {
+            sent_at = Instant::now();
+            changes.send_replace(HealthReport { health, failure });
+        }
         None
     };
-    monitor.run(on_change).await
+    monitor.run(on_result).await
 }
 
 /// Probes a container's shim, and sends its error when that changes; an empty string if it answers. Never

@@ -192,6 +192,7 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
         oom_killed: status.exit.is_some_and(|exit| exit.oom_killed),
         signal: status.exit.and_then(|exit| exit.signal).map(u32::from),
         pid: status.pid,
+        unhealthy_start: status.has_unhealthy_start(),
         hold_until: task.hold_until.map(|at| at.0),
         devices: task.allocation.iter().flat_map(|allocation| allocation.devices.iter().cloned()).collect(),
         device_shares: task

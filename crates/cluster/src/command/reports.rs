@@ -53,7 +53,7 @@ pub struct TaskReport {
     /// True if the task failed because of its node (see `TaskStatus::node_trouble`). (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_trouble: bool,
-    /// True if the agent stopped the task because it failed its health check. (Since feature level 6.)
+    /// True if the task fails its health check (see `TaskStatus::unhealthy`). (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
     /// True if the task ended before its program was started, so that its new volumes and directories contain

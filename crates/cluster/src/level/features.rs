@@ -202,3 +202,9 @@ impl Level {
     /// A notification channel records the admin who added it, its sent messages, and partial deliveries.
     pub const NOTIFICATION_DETAILS: Level = Level::SEVENTH;
 }
+
+/// Health checks at level 8.
+impl Level {
+    /// A task that was never healthy can go on. Older leaders would let its update wait for ever.
+    pub const UNHEALTHY_STARTS: Level = Level::EIGHTH;
+}

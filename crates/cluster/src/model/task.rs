@@ -9,7 +9,10 @@ use crate::{
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc};
+use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc, time::Duration};
+
+/// Time after its start at which a task with an unhealthy start counts as a failure of its update or move.
+const UNHEALTHY_START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Attempt to run a service's container. The template of a task never changes. Once the task has a node, that
 /// changes only if the container is moved with its memory.
@@ -240,7 +243,8 @@ pub struct TaskStatus {
     /// Such a failure says nothing about the service. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_trouble: bool,
-    /// True if the agent stopped the task because it failed its health check. (Since feature level 6.)
+    /// True if the task fails its health check: the agent has stopped it, or it is `Starting` and goes on.
+    /// (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub unhealthy: bool,
     /// True if the node has reported that the task ended before its program was started. (Since feature level
@@ -258,6 +262,25 @@ impl TaskStatus {
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.started.is_some() || self.exit.is_some()
+    }
+
+    /// Returns whether the task has an *unhealthy start*: it goes on, although it has failed its health check
+    /// too often, and has never passed it.
+    #[must_use]
+    pub fn has_unhealthy_start(&self) -> bool {
+        self.unhealthy && self.state == TaskState::Starting
+    }
+
+    /// Returns until when updates and moves wait for a task, if it has an unhealthy start.
+    #[must_use]
+    pub fn find_health_deadline(&self) -> Option<Timestamp> {
+        self.has_unhealthy_start().then(|| self.since.plus(UNHEALTHY_START_TIMEOUT))
+    }
+
+    /// Returns whether the task's unhealthy start has lasted for so long that nothing waits for it any more.
+    #[must_use]
+    pub fn has_missed_health_deadline(&self, now: Timestamp) -> bool {
+        self.find_health_deadline().is_some_and(|deadline| deadline <= now)
     }
 
     /// Returns the state that users see. For a standalone container, it follows from the container: `ready`

@@ -78,6 +78,12 @@ pub(super) fn continue_rollout(
         return;
     }
 
+    if active.is_some()
+        && let Some(deadline) = progress::find_next_health_deadline(context, slots)
+    {
+        changes.reconcile_at(context.service.id, deadline);
+    }
+
     if active.is_some() && awaits_dependencies(context, slots) {
         return;
     }

@@ -77,7 +77,9 @@ impl Rebalancer {
         // shortage of memory then has to last anew.
         let is_fresh =
             |task: &Task| task.status.running.is_some_and(|running| now.duration_since(running) < interval);
-        if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_moving(state, task, now))) {
+        let is_awaited =
+            |task: &Task| is_moving(state, task, now) && !task.status.has_missed_health_deadline(now);
+        if state.tasks().any(|task| task.rebalances && (is_fresh(task) || is_awaited(task))) {
             for observation in self.nodes.values_mut() {
                 observation.short_since = None;
             }

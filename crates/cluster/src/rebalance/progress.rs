@@ -23,7 +23,7 @@ pub enum MoveProgress {
     Moving,
     /// The successor has taken over.
     Done,
-    /// The successor has ended too early, for this reason.
+    /// The successor has ended too early or has not become healthy, for this reason.
     Failed(String),
     /// The move does not start, for this reason.
     Skipped(String),
@@ -108,7 +108,7 @@ fn follow_successor(state: &State, step: RebalanceMove, now: Timestamp) -> Optio
     let has_worked = successor.status.running.is_some_and(|running| {
         !has_crashed || successor.status.since.duration_since(running) > monitor.to_duration()
     });
-    let progress = if is_moving(state, successor, now) {
+    let progress = if is_moving(state, successor, now) && !successor.status.has_missed_health_deadline(now) {
         MoveProgress::Moving
     } else if has_worked {
         MoveProgress::Done

@@ -65,7 +65,7 @@ pub fn judge_trial(
     };
     if trial.phase == TrialPhase::Applied {
         let JudgedChanges { statuses, is_changed_by_hand } = judge_changes(state, name, stack, trial, now);
-        match summarize(statuses.into_iter(), limit) {
+        match summarize(state, statuses.into_iter(), limit) {
             Status::Works => {}
             Status::Pending { .. } => return None,
             Status::Failed(message) => {
@@ -73,7 +73,7 @@ pub fn judge_trial(
             }
         }
     }
-    Some(advance(match summarize(list_statuses(state, name, trial.since, now), limit) {
+    Some(advance(match summarize(state, list_statuses(state, name, trial.since, now), limit) {
         Status::Works if trial.phase == TrialPhase::Applied => DeploymentStep::Succeed,
         Status::Works => DeploymentStep::Conclude { outage: None },
         Status::Pending { .. } => return None,
@@ -91,28 +91,40 @@ struct TimeLimit {
 
 /// Combines the statuses of several services. The result is `Failed` if one has failed, or if some are
 /// pending and none of these has made progress within the time limit.
-fn summarize<'a>(statuses: impl Iterator<Item = (&'a Service, Status)>, limit: TimeLimit) -> Status {
-    let mut pending = None;
+fn summarize<'a>(
+    state: &State,
+    statuses: impl Iterator<Item = (&'a Service, Status)>,
+    limit: TimeLimit,
+) -> Status {
+    let mut pending = Vec::new();
     let mut last_progress = limit.start;
     for (service, status) in statuses {
         match status {
             Status::Works => {}
             Status::Pending { progress } => {
                 last_progress = last_progress.max(progress);
-                pending = pending.or(Some(service));
+                pending.push(service);
             }
             Status::Failed(reason) => {
                 return Status::Failed(format!("service {}: {reason}", service.name.service));
             }
         }
     }
-    match pending {
+    match pending.first() {
         None => Status::Works,
         Some(_) if limit.now < last_progress.plus(limit.timeout) => {
             Status::Pending { progress: last_progress }
         }
-        Some(service) => {
-            let reason = service.unplaced.get(&service.template_version).map(|reason| format!(": {reason}"));
+        Some(first) => {
+            // The other services may only wait for one whose health check fails.
+            let unhealthy = pending.iter().find_map(|service| {
+                let mut tasks = state.tasks_of(service.id);
+                let task = tasks.find(|task| task.is_wanted() && task.status.has_unhealthy_start())?;
+                Some((*service, Some(&task.status.message)))
+            });
+            let (service, reason) =
+                unhealthy.unwrap_or((*first, first.unplaced.get(&first.template_version)));
+            let reason = reason.map(|reason| format!(": {reason}"));
             let short_name = &service.name.service;
             let seconds = limit.timeout.as_secs();
             Status::Failed(format!(

@@ -529,3 +529,54 @@ fn a_slot_keeps_one_previous_task_while_its_update_waits_for_a_node() {
     assert_eq!(wanted.map(|task| task.template_version).collect::<Vec<_>>(), [3, 1, 1]);
     assert!(!world.service("shop/web").unplaced.is_empty());
 }
+
+/// Returns a cluster in which an update of two tasks has waited for nine minutes for its first new task.
+fn start_unhealthy_update(update: &UpdateConfig) -> World {
+    let mut world = World::at_newest_level(2);
+    apply(&mut world, create_web_service("web:1", 2, update));
+    world.run_until_idle();
+    apply(&mut world, create_web_service("unhealthy:2", 2, update));
+    world.run_for(9 * 60_000);
+    assert_eq!(get_rollout_state(&world), RolloutState::Updating);
+    assert_eq!(world.running_images("shop/web"), ["web:1"]);
+    world
+}
+
+#[test]
+fn a_task_that_never_becomes_healthy_fails_its_update_after_ten_minutes() {
+    for (failure_action, expected, unhealthy_tasks) in [
+        (FailureAction::Pause, RolloutState::Paused, 1),
+        (FailureAction::Rollback, RolloutState::RolledBack, 0),
+        (FailureAction::Continue, RolloutState::Updating, 2),
+    ] {
+        let mut world = start_unhealthy_update(&UpdateConfig { failure_action, ..UpdateConfig::default() });
+        world.run_for(2 * 60_000);
+        let rollout = world.service("shop/web").rollout.clone().unwrap();
+        assert_eq!(rollout.state, expected);
+        let is_explained = rollout.message.contains("shop/web.1 has not become healthy in time");
+        assert_eq!(is_explained, failure_action != FailureAction::Continue, "{rollout:?}");
+        let tasks = world.tasks("shop/web");
+        let unhealthy = tasks.iter().filter(|task| task.is_wanted() && task.status.has_unhealthy_start());
+        assert_eq!(unhealthy.count(), unhealthy_tasks, "{tasks:?}");
+        world.run_until_idle();
+        assert!(!get_rollout_state(&world).is_active(), "{failure_action:?}");
+    }
+}
+
+#[test]
+fn an_update_or_an_undo_replaces_a_task_that_was_never_healthy_at_once() {
+    let update = UpdateConfig::default();
+    for wait in [0, 2 * 60_000] {
+        let mut world = start_unhealthy_update(&update);
+        world.run_for(wait);
+        apply(&mut world, create_web_service("web:3", 2, &update));
+        world.run_for(10_000);
+        assert_eq!(world.running_images("shop/web"), ["web:3", "web:3"]);
+
+        let mut world = start_unhealthy_update(&update);
+        world.run_for(wait);
+        world.request(Command::UndoRollout { service: "shop/web".parse().unwrap(), to: None }).unwrap();
+        world.run_for(10_000);
+        assert_eq!(world.running_images("shop/web"), ["web:1", "web:1"]);
+    }
+}

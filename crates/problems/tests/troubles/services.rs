@@ -257,3 +257,22 @@ fn a_stopped_update_offers_logs_also_without_a_task() {
         find_service_problem(&Service { rollout, ..create_service() }, &[], Timestamp(NOW)).unwrap();
     assert_eq!(list_commands(&problem)[1], "wharf logs --all --tail 50 shop/web");
 }
+
+#[test]
+fn an_unhealthy_start_is_a_warning_at_once_and_critical_after_a_minute() {
+    let service = create_service();
+    let create = |desired: &str, age: u64| Task {
+        node: "a1".to_owned(),
+        desired: desired.to_owned(),
+        message: "unhealthy: no answer".to_owned(),
+        unhealthy_start: true,
+        ..create_task("starting", 0, age, 0)
+    };
+    let find = |task: Task| find_service_problem(&service, &[task], Timestamp(NOW));
+    let problem = find(create("running", 1000)).unwrap();
+    assert_eq!((&*problem.kind, &*problem.severity), ("slow-start", "warning"));
+    assert_eq!(problem.reason, "shop/web.1 on a1: unhealthy: no answer");
+    assert_eq!(problem.remedies[0].command, "wharf logs --tail 50 t0");
+    assert_eq!(find(create("running", 2 * MINUTE)).unwrap().severity, "critical");
+    assert!(find(create("shutdown", 1000)).is_none(), "another task replaces it");
+}

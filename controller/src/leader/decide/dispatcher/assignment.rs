@@ -13,9 +13,10 @@ use wharf_cluster::{
     access::{Privilege, check_privilege, find_service_owner},
     expand::{self, TaskContext},
     ids::{NodeId, TaskId, to_millis},
+    level::Level,
     model::{
         AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, MountKind, PortMode,
-        RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate,
+        RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate, UpdateConfig,
     },
     planted_bugs::{self, Bug},
     state::State,
@@ -242,6 +243,7 @@ impl Assignment {
                 0
             },
             creates_read_only_sources: may_create_read_only_sources(state, service, task, &container),
+            survives_unhealthy_start: may_survive_unhealthy_start(state, service, task),
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
             // Requests may wait for a task of a service that scales to zero, so the agent checks its health
@@ -298,6 +300,20 @@ fn list_standby_volumes(state: &State, container: &ContainerSpec) -> Vec<String>
 fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSources> {
     let allowed = state.service(task.service)?.find_allowed_sources(task.template_version);
     allowed.limits_host_ports(&state.template_of(task)?.container).then_some(allowed)
+}
+
+/// Returns whether a task goes on if it is unhealthy before any check has passed, as under Docker Compose. A
+/// service that configures its updates expects Swarm's behaviour: a bad version fails as soon as its check
+/// does.
+fn may_survive_unhealthy_start(state: &State, service: &Service, task: &Task) -> bool {
+    let configures_updates = service.spec.update != UpdateConfig::default() || service.spec.canary.is_some();
+    // An agent does not know that a task was healthy if it has lost its records, or has started the program
+    // again without controllers. Such a task gets requests, so it must not stay unhealthy.
+    let was_healthy = task.status.running.is_some();
+    state.level() >= Level::UNHEALTHY_STARTS
+        && state.follows_compose(service)
+        && !configures_updates
+        && !was_healthy
 }
 
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
@@ -462,6 +478,22 @@ mod tests {
         let second = fixture.place();
         assignment.build_difference(&fixture.state, [second].into(), &NO_DRAINING).unwrap();
         assert_eq!(assignment.take_files(&fixture.state).count(), 1);
+    }
+
+    #[test]
+    fn only_a_task_that_was_never_healthy_survives_an_unhealthy_start() {
+        let mut fixture = Fixture::new();
+        let node = fixture.node;
+        let task = fixture.place();
+        let survives = |fixture: &Fixture| {
+            let full = Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING);
+            full.tasks[0].survives_unhealthy_start
+        };
+        assert!(!survives(&fixture), "the level is too low");
+        fixture.execute(wharf_cluster::command::Command::RaiseLevel { to: Level::NEWEST });
+        assert!(survives(&fixture));
+        fixture.report(report(task, node, TaskState::Running));
+        assert!(!survives(&fixture));
     }
 
     #[test]

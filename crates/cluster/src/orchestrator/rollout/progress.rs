@@ -6,7 +6,8 @@
 //! no replacement. They are called *new*, and the others *old*.
 //!
 //! The *batch* consists of the slots that are being updated at the same time. A slot leaves it when its new
-//! task has run for the `batch_time` of the update settings, or has ended by itself.
+//! task has run for the `batch_time` of the update settings, has ended by itself, or is *overdue*: it goes on
+//! although it was never healthy, and has missed its deadline for that.
 //!
 //! A task is *interrupted* if its process may start at most once, and it was lost or stopped before that
 //! process had ended. It gets no successor with the same settings.
@@ -134,7 +135,7 @@ fn find_progress_without_task(context: &Context<'_>, slot: &SlotTasks<'_>) -> Sl
 fn find_unfinished_batch(context: &Context<'_>, reconciled: &ReconciledSlot<'_>) -> Option<SlotProgress> {
     let new_tasks: Vec<&Arc<Task>> = find_rollout_tasks(context, reconciled).collect();
     let has_ended_task = new_tasks.iter().any(|task| ended_by_itself(task) && !has_caused_end(context, task));
-    if new_tasks.is_empty() || has_ended_task {
+    if new_tasks.is_empty() || has_ended_task || new_tasks.iter().any(|task| is_overdue(context, task)) {
         return None;
     }
     let first_start = new_tasks.iter().filter_map(|task| task.status.running).min();
@@ -184,7 +185,26 @@ pub(super) fn find_failure(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) 
         "" => String::new(),
         message => format!(": {message}"),
     };
-    Some(format!("{failed_slots} of {} failed; {name} {}{reason}", slots.len(), task.status.state))
+    let result = if task.is_final() { task.status.state.name() } else { "has not become healthy in time" };
+    Some(format!("{failed_slots} of {} failed; {name} {result}{reason}", slots.len()))
+}
+
+/// Returns when the next new task becomes overdue, unless it is healthy by then.
+pub(super) fn find_next_health_deadline(
+    context: &Context<'_>,
+    slots: &[ReconciledSlot<'_>],
+) -> Option<Timestamp> {
+    slots
+        .iter()
+        .flat_map(|reconciled| find_rollout_tasks(context, reconciled))
+        .filter_map(|task| task.status.find_health_deadline())
+        .filter(|deadline| *deadline > context.now)
+        .min()
+}
+
+/// Returns whether a task goes on although it was never healthy, and has missed its deadline for that.
+fn is_overdue(context: &Context<'_>, task: &Task) -> bool {
+    task.is_wanted() && task.status.has_missed_health_deadline(context.now)
 }
 
 /// Returns whether the rollout has created a task in any slot.
@@ -217,7 +237,7 @@ pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot
 
 /// Returns whether some slot has not shown yet that the new version works: its new task has not run, for
 /// example because it replaces a lost task, or its node is not ready. A slot in which a new task has ended by
-/// itself has its result, which `find_failure` judges.
+/// itself or is overdue has its result, which `find_failure` judges.
 pub(super) fn has_unobserved_task(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
     let is_observed = |task: &Task| {
         let node = task.node.and_then(|node| context.state.node(node));
@@ -226,7 +246,7 @@ pub(super) fn has_unobserved_task(context: &Context<'_>, slots: &[ReconciledSlot
     slots.iter().filter(|reconciled| reconciled.can_update).any(|reconciled| {
         let tasks = || find_rollout_tasks(context, reconciled);
         tasks().any(|task| task.is_wanted() && !is_observed(task))
-            && !tasks().any(|task| ended_by_itself(task))
+            && !tasks().any(|task| ended_by_itself(task) || is_overdue(context, task))
     })
 }
 
@@ -247,10 +267,13 @@ fn is_rollout_task(context: &Context<'_>, task: &Task) -> bool {
     is_new && (!task.is_wanted() || context.current.contains(task))
 }
 
-/// Returns whether the end of a task counts as a failure of the rollout that created it. The task must have
-/// ended before it ran, or within the `monitor` time of the update settings after its start. Trouble of its
-/// node, such as a full disk, says nothing about the new template.
+/// Returns whether a task counts as a failure of the rollout that created it. The task must be overdue, or
+/// have ended before it ran or within the `monitor` time of the update settings after its start. Trouble of
+/// its node, such as a full disk, says nothing about the new template.
 fn is_failure(context: &Context<'_>, task: &Task) -> bool {
+    if is_overdue(context, task) {
+        return true;
+    }
     let has_failed = match task.status.state {
         TaskState::Failed | TaskState::Rejected => true,
         // Tasks that are always restarted are not supposed to end.

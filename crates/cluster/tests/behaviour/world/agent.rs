@@ -95,6 +95,8 @@ impl Agent {
     pub fn set_state(&mut self, id: TaskId, state: TaskState, at: Timestamp) {
         let previous = self.tasks.insert(id, state);
         let is_standalone = self.assignment.get(&id).is_some_and(|assigned| assigned.is_standalone);
+        let fails_check =
+            self.assignment.get(&id).is_some_and(|assigned| assigned.image.starts_with("unhealthy"));
         // The default state of a container is `Created`: its program has not started.
         let container = (is_standalone && state == TaskState::Running).then(Arc::default);
         self.outbox.push(TaskReport {
@@ -110,7 +112,7 @@ impl Agent {
             paused: false,
             container,
             node_trouble: self.in_trouble && state == TaskState::Failed,
-            unhealthy: false,
+            unhealthy: fails_check && state == TaskState::Starting,
             never_started: state.is_final() && previous.is_none_or(|previous| previous < TaskState::Starting),
             exposed_port: None,
         });
@@ -118,7 +120,7 @@ impl Agent {
 }
 
 /// Returns the state that follows, if any. With `failing`, pulls of `missing…` images fail, and `failing…`
-/// images fail when they start. `job…` images complete.
+/// images fail when they start. `job…` images complete. `unhealthy…` images never pass their health check.
 fn next_state(state: TaskState, assigned: &AssignedTask, failing: bool) -> Option<TaskState> {
     if state.is_final() {
         return None;
@@ -139,6 +141,7 @@ fn next_state(state: TaskState, assigned: &AssignedTask, failing: bool) -> Optio
         {
             Some(TaskState::Failed)
         }
+        TaskState::Starting if assigned.image.starts_with("unhealthy") => None,
         TaskState::Starting => Some(TaskState::Running),
         TaskState::Running if !assigned.is_standalone && assigned.image.starts_with("job") => {
             Some(TaskState::Complete)

@@ -9,7 +9,7 @@ use std::{
 };
 use wharf_client::rollout::{Progress, ServiceStatus, count_reached};
 use wharf_cluster::model::Activity;
-use wharf_proto::v1::Service;
+use wharf_proto::v1::{Service, Task};
 
 /// Minimum time between two progress lines of a service.
 const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,6 +37,7 @@ impl Display {
         match progress {
             Progress::Status(service, status) => self.show(service, status),
             Progress::Removed(name) => self.remove(name),
+            Progress::Unhealthy(task) => self.warn_about_check(task),
         }
     }
 
@@ -78,6 +79,17 @@ impl Display {
             eprintln!("{line}");
             line.clone_into(&mut shown.line);
             shown.printed_at = Some(Instant::now());
+        }
+    }
+
+    /// Says that a task fails its health check. A bar would cut off the output of the check, so it gets a
+    /// line of its own.
+    fn warn_about_check(&self, task: &Task) {
+        let Task { name, message, .. } = task;
+        let line = sanitize(&format!("warning: {name} fails its health check, and goes on: {message}"));
+        match &self.bars {
+            Some(bars) => bars.suspend(|| eprintln!("{line}")),
+            None => eprintln!("{line}"),
         }
     }
 

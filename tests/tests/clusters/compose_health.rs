@@ -1,0 +1,75 @@
+//! Tests that services go on as under Docker Compose, where Swarm would replace their tasks.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use wharf_tests::{Cluster, Options, TaskView, import_busybox, wait_until};
+
+/// The check of `app` passes while `/tmp/ready` exists, and adds a line to `/tmp/checks` each time.
+const SLOW: &str = r#"name: slow
+x-base: &base {image: "IMAGE", init: true, command: [sleep, 1h]}
+services:
+  app:
+    <<: *base
+    healthcheck:
+      test: "echo run >>/tmp/checks; test -e /tmp/ready || wget -q -O /dev/null http://localhost:81/"
+      interval: 500ms
+      retries: 1
+  late:
+    <<: *base
+    depends_on: {app: {condition: service_healthy}}
+"#;
+
+#[test]
+fn services_go_on_as_under_docker_compose() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    check_unhealthy_start(&mut cluster, &image);
+}
+
+/// Waits until the only task of `slow/app` is another one than `previous`, and fails its check.
+fn wait_for_unhealthy_start(cluster: &Cluster, previous: &str) -> TaskView {
+    let is_unhealthy = |tasks: &Vec<TaskView>| {
+        matches!(&tasks[..], [task] if task.id != previous
+            && task.state == "starting"
+            && task.message.starts_with("unhealthy: "))
+    };
+    wait_until("app fails its check", 60, || cluster.tasks("slow/app"), is_unhealthy).remove(0)
+}
+
+fn check_unhealthy_start(cluster: &mut Cluster, image: &str) {
+    let file = cluster.write_file("slow.yaml", &SLOW.replace("IMAGE", image));
+    let mut command = cluster.client_command(&["apply", "--yes", "--timeout", "180s", "-f", &file]);
+    let mut apply = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(apply.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut printed = Vec::new();
+    let warning = lines.find(|line| {
+        printed.push(line.clone());
+        line.contains("slow/app.1 fails its health check")
+    });
+    assert!(warning.is_some_and(|line| line.contains("try 127.0.0.1")), "{printed:#?}");
+    let first = wait_for_unhealthy_start(cluster, /* previous */ "");
+    cluster.wait_for_exit("status", 1, &["slow/app runs, but fails its health check", "refused"]);
+
+    cluster.restart_agent(0);
+    let count_checks = || {
+        let output = cluster.run(&["exec", &first.id, "--", "cat", "/tmp/checks"]);
+        String::from_utf8_lossy(&output.stdout).lines().count()
+    };
+    let before = wait_until("the agent is back", 60, count_checks, |count| *count > 0);
+    wait_until("further checks have failed", 60, count_checks, |count| *count > before + 2);
+    assert_eq!(wait_for_unhealthy_start(cluster, /* previous */ "").id, first.id);
+    assert!(cluster.running_tasks("slow/late").is_empty(), "it waits for app");
+
+    cluster.run_ok(&["exec", &first.id, "--", "touch", "/tmp/ready"]);
+    printed.extend(lines);
+    assert!(apply.wait().unwrap().success(), "{printed:#?}");
+    assert_eq!(cluster.wait_for_running("slow/app", 1, 60)[0].id, first.id);
+
+    // The task was healthy, so it is replaced now. Its stop may end the command early.
+    cluster.run(&["exec", &first.id, "--", "rm", "/tmp/ready"]);
+    let second = wait_for_unhealthy_start(cluster, &first.id);
+    // Neither an update nor a removal waits for a task that was never healthy.
+    cluster.run_line("update slow/app --env COLOUR=teal --yes --detach");
+    wait_for_unhealthy_start(cluster, &second.id);
+    cluster.run_line("rm stack slow --yes");
+}
