@@ -68,7 +68,7 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
                 change.differences.iter().any(|line| line.starts_with("deploy.restart_policy.condition:"));
             if has_new_condition {
                 add_note(
-                    "it now also restarts after exit code 0, which is the default once any service has Swarm's keys in \
+                    "it now also restarts after exit code 0, which is the default for a service with Swarm's keys in \
                      deploy, such as replicas or placement; for a set-up container, set restart: on-failure",
                 );
             }

@@ -54,9 +54,11 @@ pub struct Stack {
     pub spec: StackSpec,
     /// Parsed content of the Compose files.
     pub project: Project,
-    /// Names of the services that are not restarted after exit code 0, because the files were written for
-    /// Docker Compose and set no restart policy.
+    /// Names of the services that are not restarted after exit code 0, because they have neither a
+    /// restart policy nor Swarm's keys in `deploy`.
     pub completing_services: Vec<String>,
+    /// True if any service has Swarm's keys in `deploy`.
+    pub has_swarm_keys: bool,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
 }
@@ -86,7 +88,7 @@ impl Stack {
     /// # Errors
     /// If the cluster would reject the stack, or a file cannot be read.
     pub(crate) fn convert(loaded: Loaded, read_file: convert::ReadFile<'_>) -> Result<Self> {
-        let Loaded { project, completing_services, mut warnings, .. } = loaded;
+        let Loaded { project, completing_services, has_swarm_keys, mut warnings, .. } = loaded;
         warnings.extend(convert::find_unknown_placeholders(&project));
         crate::decryption::reject_ciphertext(&project)?;
         let invalid = |message| Error::new(ErrorKind::Invalid, message);
@@ -97,7 +99,7 @@ impl Stack {
         // The controller validates the spec with this conversion, so an invalid spec fails before it is sent.
         wharf_cluster::model::StackSpec::try_from(spec.clone())
             .map_err(|error| invalid(format!("{error}; nothing was changed")))?;
-        Ok(Stack { spec, project, completing_services, warnings })
+        Ok(Stack { spec, project, completing_services, has_swarm_keys, warnings })
     }
 }
 
@@ -137,7 +139,7 @@ impl Client {
         for problem in &warnings {
             report(Step::Unpinned(problem));
         }
-        self.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
+        self.keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys).await?;
         let plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
         report(Step::Planned(&plan));
         let scope = Scope::for_stack(&stack.spec);
@@ -183,6 +185,7 @@ impl Client {
         let request = &PlanStackRequest { spec: Some(sent), changes: None };
         let mut plan = self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await?;
         add_notes(&mut plan, spec, completing_services);
+        plan.notes.extend(self.describe_restart_loops(spec, completing_services).await?);
         Ok(plan)
     }
 

@@ -1,23 +1,23 @@
-//! Keeps the restart policies of stacks that a client from before feature level 7 has created.
+//! Keeps the restart policies of stacks that a client from before feature level 8 has created.
 //!
-//! The default restart policy depends on the dialect of a Compose file. The older clients treated a file as a
-//! Swarm file if `deploy` had one of Wharf's own keys, such as a canary, so its services got the policy
-//! `any`. The same file now gives `on-failure`. Applying it again must neither replace healthy tasks, nor let
-//! a server stay down after exit code 0. So existing services keep `any`.
+//! The default restart policy of a service depends on its own keys. The older clients gave all services of a
+//! file the policy `any` if one of them had Swarm's keys in `deploy`. Before level 7, Wharf's own keys, such
+//! as a canary, had the same effect. The same file now gives `on-failure`. Applying it again must neither
+//! replace healthy tasks, nor let a server stay down after exit code 0. So existing services keep `any`.
 
 use crate::{Client, ErrorKind, Result, objects::list_request};
 use wharf_cluster::{
     keywords::Keyword,
-    model::{Condition, RestartCondition, Strategy},
+    model::{Condition, RestartCondition, Strategy, TaskState},
 };
-use wharf_proto::v1::{GetRequest, Kind, Service, ServiceSpec, StackSpec};
+use wharf_proto::v1::{GetRequest, Kind, PlannedNote, Service, ServiceSpec, StackSpec, Task};
 
 impl Client {
     /// Changes `spec` so that existing services keep the restart policy `any` (see the module's comment).
     /// Call it before [`Client::plan_stack`].
     ///
-    /// `completing_services` are the services that have the default policy `on-failure`. There are none if
-    /// the file is a Swarm file. See also [`Stack`](crate::apply::Stack).
+    /// `completing_services` are the services that have the default policy `on-failure`. For them and for
+    /// `has_swarm_keys`, see [`Stack`](crate::apply::Stack).
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -25,8 +25,11 @@ impl Client {
         &self,
         spec: &mut StackSpec,
         completing_services: &[String],
+        has_swarm_keys: bool,
     ) -> Result<()> {
-        if completing_services.is_empty() || !spec.services.values().any(has_wharf_keys) {
+        // In other files, `any` stems from a key such as `restart: always`, which the user has removed.
+        let had_other_default = has_swarm_keys || spec.services.values().any(has_wharf_keys);
+        if completing_services.is_empty() || !had_other_default {
             return Ok(());
         }
         let request = GetRequest { stack: spec.name.clone(), ..list_request(Kind::Service) };
@@ -38,6 +41,32 @@ impl Client {
             keep_policy(spec, completing_services, service);
         }
         Ok(())
+    }
+
+    /// Returns a warning for each service that has kept the policy `any`, and whose program has ended with
+    /// code 0. Docker Compose would not start it again.
+    pub(crate) async fn describe_restart_loops(
+        &self,
+        spec: &StackSpec,
+        completing_services: &[String],
+    ) -> Result<Vec<PlannedNote>> {
+        let mut notes = Vec::new();
+        for name in completing_services {
+            let policy =
+                spec.services.get(name).and_then(|service| service.template.as_ref()?.restart.as_ref());
+            if policy.is_none_or(|policy| policy.condition != RestartCondition::Any.keyword()) {
+                continue;
+            }
+            let service = format!("{}/{name}", spec.name);
+            let request = GetRequest { service: service.clone(), all: true, ..list_request(Kind::Task) };
+            let tasks: Vec<Task> = self.list(&request).await?;
+            if tasks.iter().any(|task| task.state() == Some(TaskState::Complete)) {
+                let text = "it is started again each time its program ends with code 0, because it keeps its present \
+                            restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
+                notes.push(PlannedNote { service, text: text.to_owned(), is_warning: true });
+            }
+        }
+        Ok(notes)
     }
 }
 

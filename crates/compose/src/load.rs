@@ -93,9 +93,11 @@ impl LoadInput {
 pub struct Loaded {
     /// The project.
     pub project: Project,
-    /// Names of the services that are done when their program ends with code 0, because the files were
-    /// written for Docker Compose and set no restart policy.
+    /// Names of the services that are done when their program ends with code 0, because they have
+    /// neither a restart policy nor Swarm's keys in `deploy`.
     pub completing_services: Vec<String>,
+    /// True if any service, also one of an inactive profile, has Swarm's keys in `deploy`.
+    pub has_swarm_keys: bool,
     /// Absolute sources of the bind mounts that the files name by a relative path. The value is true if any
     /// mount of the source is explicitly writable (`:rw`).
     pub relative_mounts: BTreeMap<String, bool>,
@@ -114,9 +116,13 @@ pub fn load(input: &LoadInput, files: &dyn FileSource) -> Result<Loaded, Diagnos
     let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
     let diagnostics = session.report.finish();
     match project {
-        Some(ParsedProject { project, completing_services }) if !failed => {
-            Ok(Loaded { project, completing_services, relative_mounts, warnings: diagnostics.0 })
-        }
+        Some(ParsedProject { project, completing_services, has_swarm_keys }) if !failed => Ok(Loaded {
+            project,
+            completing_services,
+            has_swarm_keys,
+            relative_mounts,
+            warnings: diagnostics.0,
+        }),
         _ => Err(diagnostics),
     }
 }

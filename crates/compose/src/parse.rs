@@ -67,6 +67,8 @@ pub(crate) struct ParsedProject {
     pub(crate) project: Project,
     /// See [`Loaded::completing_services`](crate::Loaded::completing_services).
     pub(crate) completing_services: Vec<String>,
+    /// See [`Loaded::has_swarm_keys`](crate::Loaded::has_swarm_keys).
+    pub(crate) has_swarm_keys: bool,
 }
 
 /// Parses the merged tree. Errors are reported, and invalid values are omitted.
@@ -121,6 +123,7 @@ pub(crate) fn parse_project(
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
     links::add_aliases(&mut services, &definitions, &mut session.report);
     let completing_services = completion::add_restart_policies(&mut services, &definitions);
+    let has_swarm_keys = definitions.iter().any(|(_, definition)| completion::is_for_swarm(definition));
     volumes_from::add_mounts(&mut services, &mut declared.volumes, &definitions, &name, &mut session.report);
     // The caller has already determined the project's name. This only reports a `name` that is not a string.
     if let Some(name_field) = root.field("name") {
@@ -136,7 +139,7 @@ pub(crate) fn parse_project(
     let encrypted = std::mem::take(&mut session.encrypted);
     let project = Project { name, services, networks, volumes, secrets, configs, encrypted };
     labels::report_warnings(&project, &definitions, &mut session.report);
-    ParsedProject { project, completing_services }
+    ParsedProject { project, completing_services, has_swarm_keys }
 }
 
 /// Removes services with a `provider`, and returns their names. Docker Compose starts no container for such a

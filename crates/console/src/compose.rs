@@ -113,8 +113,10 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
         let findings = pin_images(visitor, &mut draft.spec, registry).await?;
         draft.findings.extend(findings);
         // A service without a restart policy may now be considered done after exit code 0. Existing services
-        // keep restarting if their `deploy` has only Wharf's own keys.
-        client.keep_restart_policies(&mut draft.spec, &draft.completing_services).await?;
+        // keep restarting.
+        client
+            .keep_restart_policies(&mut draft.spec, &draft.completing_services, draft.has_swarm_keys)
+            .await?;
     }
     Ok(draft)
 }

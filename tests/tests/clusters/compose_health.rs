@@ -24,6 +24,7 @@ fn services_go_on_as_under_docker_compose() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     check_unhealthy_start(&mut cluster, &image);
+    check_restart_policies(&cluster, &image);
 }
 
 /// Waits until the only task of `slow/app` is another one than `previous`, and fails its check.
@@ -72,4 +73,25 @@ fn check_unhealthy_start(cluster: &mut Cluster, image: &str) {
     cluster.run_line("update slow/app --env COLOUR=teal --yes --detach");
     wait_for_unhealthy_start(cluster, &second.id);
     cluster.run_line("rm stack slow --yes");
+}
+
+fn check_restart_policies(cluster: &Cluster, image: &str) {
+    let write = |restart: &str| {
+        let yaml = format!(
+            "name: seeded\nservices:\n  seed: {{image: '{image}', command: ['true']{restart}}}\n  \
+             web: {{image: '{image}', command: [sleep, 1h], init: true, deploy: {{replicas: 0}}}}\n"
+        );
+        cluster.write_file("seeded.yaml", &yaml)
+    };
+    let read_condition = |service: &str| {
+        cluster.read_json(&["get", "service", service])[0]["spec"]["template"]["restart"]["condition"].clone()
+    };
+    cluster.run_ok(&["apply", "--yes", "-f", &write("")]);
+    assert_eq!([read_condition("seeded/seed"), read_condition("seeded/web")], ["on-failure", "any"]);
+
+    // The stack is now as an older client would have created it from the first file.
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &write(", restart: always")]);
+    let expected = ["Nothing changes", "Warning on seeded/seed:", "on-failure"];
+    cluster.wait_for_output(&format!("plan -f {}", write("")), &expected);
+    cluster.run_line("rm stack seeded --yes");
 }

@@ -147,7 +147,6 @@ impl Attempt<'_> {
         }
         // Step 3.
         self.pin_images(&client, &mut stack.spec).await?;
-        client.keep_restart_policies(&mut stack.spec, &stack.completing_services).await?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
         let plan = plan.map_err(|error| self.classify_failed_plan(error))?;
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
@@ -221,6 +220,10 @@ impl Attempt<'_> {
         let builder =
             Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
         let builds = builder.build_images(&mut stack).await?;
+        // This precedes the fingerprint, so that a new default does not make an unchanged commit look changed.
+        client
+            .keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys)
+            .await?;
         // The text of the Compose files is not part of the fingerprint. Otherwise, a commit that only changes
         // a comment would be applied, and undo manual changes of the stack.
         let mut compared_spec = stack.spec.clone();

@@ -2,8 +2,8 @@
 //!
 //! Docker's programs disagree: `docker compose up` runs such a service once, and `docker stack deploy`
 //! (Swarm) always restarts it. Set-up jobs in files for Compose rely on the first behaviour, and servers in
-//! files for Swarm on the second. So this module guesses for which program a project was written: for Swarm
-//! if any service has a key in `deploy`. Two kinds of keys do not count as evidence: `resources`, which also
+//! files for Swarm on the second. So this module guesses for which program a service was written: for Swarm
+//! if it has a key in its own `deploy`. Two kinds of keys do not count as evidence: `resources`, which also
 //! selects GPUs for Compose, and Wharf's own `x-wharf-*` keys.
 
 use indexmap::IndexMap;
@@ -13,18 +13,19 @@ use super::field::Field;
 use crate::model::{RestartPolicy, Service};
 use crate::schema::WHARF_EXTENSION;
 
-/// Gives services without a restart policy one that restarts them only after failures, if the files were
+/// Gives services without a restart policy one that restarts them only after failures, if they were
 /// written for Docker Compose. Returns the names of these services. `definitions` contains all services of
 /// the files.
 pub(super) fn add_restart_policies(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],
 ) -> Vec<String> {
-    if definitions.iter().any(|(_, definition)| is_for_swarm(definition)) {
-        return Vec::new();
-    }
     let mut completing = Vec::new();
-    for service in services.values_mut().filter(|service| service.deploy.restart_policy.is_none()) {
+    for (name, definition) in definitions {
+        let Some(service) = services.get_mut(*name) else { continue };
+        if service.deploy.restart_policy.is_some() || is_for_swarm(definition) {
+            continue;
+        }
         let condition = RestartCondition::OnFailure;
         service.deploy.restart_policy = Some(RestartPolicy { condition, ..RestartPolicy::default() });
         completing.push(service.name.clone());
@@ -32,7 +33,8 @@ pub(super) fn add_restart_policies(
     completing
 }
 
-fn is_for_swarm(definition: &Field<'_>) -> bool {
+/// Returns whether a service has a key that suggests Swarm.
+pub(super) fn is_for_swarm(definition: &Field<'_>) -> bool {
     let deploy = definition.as_object().and_then(|service| service.field("deploy"));
     deploy.is_some_and(|deploy| has_swarm_keys(&deploy))
 }

@@ -118,6 +118,10 @@ fn programs_end_in_files_for_docker_compose() {
         assert_eq!(condition(&format!("{{image: a, deploy: {{{deploy}}}}}")), (once, "seed db".to_owned()));
     }
     for deploy in ["replicas: 2", "placement: {x-wharf-priority: 1, max_replicas_per_node: 1}"] {
-        assert_eq!(condition(&format!("{{image: a, deploy: {{{deploy}}}}}")), (None, String::new()));
+        // Only `db` gets Swarm's default.
+        let db = format!("{{image: a, deploy: {{{deploy}}}}}");
+        assert_eq!(condition(&db), (once, "seed".to_owned()));
+        assert!(load(&format!("services:\n  db: {db}")).has_swarm_keys);
     }
+    assert!(!load("services:\n  db: {image: a}").has_swarm_keys);
 }

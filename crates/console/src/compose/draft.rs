@@ -29,6 +29,9 @@ pub(super) struct Draft {
     /// True if SOPS has encrypted some of its files.
     #[prost(bool, tag = "4")]
     pub(super) needs_key: bool,
+    /// See [`wharf_compose::Loaded::has_swarm_keys`].
+    #[prost(bool, tag = "840")]
+    pub(super) has_swarm_keys: bool,
 }
 
 impl Draft {

@@ -50,7 +50,13 @@ pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
     if !needs_key {
         findings.extend(stack.describe_undecrypted_files().into_iter().map(Finding::warning));
     }
-    Ok(Draft { spec: stack.spec, completing_services: stack.completing_services, findings, needs_key })
+    Ok(Draft {
+        spec: stack.spec,
+        completing_services: stack.completing_services,
+        findings,
+        needs_key,
+        has_swarm_keys: stack.has_swarm_keys,
+    })
 }
 
 /// Returns the stack of the changed project, and the warnings. It uses these fields of the form:

@@ -28,7 +28,7 @@ pub(crate) async fn apply<'a>(
 ) -> Result<()> {
     let stack = super::project::load_stack(&args.files)?;
     let client = open_client()?;
-    let Stack { mut spec, project, completing_services, .. } =
+    let Stack { mut spec, project, completing_services, has_swarm_keys, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
     // Older controllers would silently ignore settings that they do not know.
     client.check_stack_level(&spec).await?;
@@ -51,6 +51,7 @@ pub(crate) async fn apply<'a>(
     let pin::UnpinnedImages { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
+    client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
     let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;

@@ -31,7 +31,7 @@ const MAX_DIFFERENCE_LENGTH: usize = 200;
 pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Plan) -> Result<()> {
     let stack = project::load_stack(&args.files)?;
     let client = open_client()?;
-    let Stack { mut spec, project, completing_services, .. } =
+    let Stack { mut spec, project, completing_services, has_swarm_keys, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
@@ -44,6 +44,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
+    client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
     let mut planned = request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     match args.output {
@@ -57,8 +58,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
 /// `completing_services` are the services that are done when their process exits with code 0, although the
 /// Compose files do not say so.
 ///
-/// It can change `spec` in two ways: existing services keep their restart policies, and a mount whose
-/// directory is on a node is tied to that node.
+/// It can change `spec`: a mount whose directory is on a node is tied to that node.
 ///
 /// # Errors
 /// If the request fails.
@@ -67,7 +67,6 @@ pub(crate) async fn request_plan(
     spec: &mut StackSpec,
     completing_services: &[String],
 ) -> Result<PlanStackResponse> {
-    client.keep_restart_policies(spec, completing_services).await?;
     let mut planned = client.plan_stack(spec, completing_services).await?;
     directories::use_in_place(client, spec, &mut planned, completing_services).await?;
     let new_volumes =
