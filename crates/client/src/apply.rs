@@ -6,6 +6,7 @@
 
 use crate::{
     Client, Error, ErrorKind, Result,
+    data_images::list_outside_services,
     images::{self, CurrentImages, ImageProblem},
     objects::list_request,
     project::{Loader, StoredProject},
@@ -59,6 +60,8 @@ pub struct Stack {
     pub completing_services: Vec<String>,
     /// True if any service has Swarm's keys in `deploy`.
     pub has_swarm_keys: bool,
+    /// Names of the services whose image has no digest in the files, and is not built by the project.
+    pub outside_services: Vec<String>,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
 }
@@ -95,11 +98,12 @@ impl Stack {
         let mut spec = convert::to_stack_spec(&project).map_err(|error| invalid(format!("{error:#}")))?;
         convert::add_file_contents(&project, &mut spec, read_file)
             .map_err(|error| Error::failed(format!("{error:#}")))?;
+        let outside_services = list_outside_services(&spec, &project);
         let spec = StackSpec::from(&spec);
         // The controller validates the spec with this conversion, so an invalid spec fails before it is sent.
         wharf_cluster::model::StackSpec::try_from(spec.clone())
             .map_err(|error| invalid(format!("{error}; nothing was changed")))?;
-        Ok(Stack { spec, project, completing_services, has_swarm_keys, warnings })
+        Ok(Stack { spec, project, completing_services, has_swarm_keys, outside_services, warnings })
     }
 }
 
@@ -140,7 +144,9 @@ impl Client {
             report(Step::Unpinned(problem));
         }
         self.keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys).await?;
-        let plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
+        let image_notes = self.keep_data_images(&mut stack.spec, &stack.outside_services).await?;
+        let mut plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
+        plan.notes.extend(image_notes);
         report(Step::Planned(&plan));
         let scope = Scope::for_stack(&stack.spec);
         // The wait below needs the earlier state, to tell the effects of this change from older ones.

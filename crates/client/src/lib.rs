@@ -23,6 +23,7 @@ pub mod apply;
 mod client;
 pub mod contexts;
 mod controllers;
+mod data_images;
 pub mod decryption;
 mod error;
 pub mod images;

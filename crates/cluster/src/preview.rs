@@ -3,6 +3,7 @@
 //! the scheduler and the agents. Throughout, `state` is the real state, and `after` is the result of the
 //! simulation.
 
+mod data_images;
 mod drain;
 mod drain_plan;
 mod listing;
@@ -57,6 +58,9 @@ pub struct Preview {
     pub preempted: Vec<PreemptedTask>,
     /// Notes for users, by service.
     pub notes: Vec<(ServiceName, String)>,
+    /// Images that services should keep because of data, unless the user has asked for newer ones. The keys
+    /// are the names of the services within the stack.
+    pub images_to_keep: BTreeMap<String, String>,
 }
 
 /// Tasks of a service that would have no node.
@@ -154,6 +158,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         unplaced,
         preempted: list_preempted(state, &after),
         notes,
+        images_to_keep: data_images::list_images_to_keep(state, spec, &events),
     })
 }
 

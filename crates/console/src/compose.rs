@@ -118,7 +118,24 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
             .keep_restart_policies(&mut draft.spec, &draft.completing_services, draft.has_swarm_keys)
             .await?;
     }
+    if !draft.has_errors() {
+        keep_data_images(&client, &mut draft).await?;
+    }
     Ok(draft)
+}
+
+/// Lets services with data keep their images, and adds a finding for each. If the cluster refuses the spec,
+/// the reason is a finding, too.
+async fn keep_data_images(client: &Client, draft: &mut Draft) -> Result<()> {
+    match client.keep_data_images(&mut draft.spec, &draft.outside_services).await.map_err(Status::from) {
+        Ok(notes) => {
+            let texts = notes.iter().map(|note| format!("service {}: {}", note.service, note.text));
+            draft.findings.extend(texts.map(Finding::warning));
+        }
+        Err(status) if status.code() == Code::Unavailable => return Err(status),
+        Err(status) => draft.findings.push(Finding::error(status.message())),
+    }
+    Ok(())
 }
 
 /// Replaces the spec of `draft` by one in which the files that SOPS has encrypted are decrypted with the

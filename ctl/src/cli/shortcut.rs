@@ -2,7 +2,7 @@
 
 use super::{
     Apply, BuildImage, Command, ComposeFileArgs, Format, Get, ImageCommand, Inspect, ListImages, Logs,
-    PullImage, PushImage, ResolveImage, Rm, RolloutCommand, Scale, Update,
+    PullImage, PushImage, Rm, RolloutCommand, Scale, Update,
 };
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -178,7 +178,7 @@ impl Shortcut {
                         project_name: Some(stack),
                         ..ComposeFileArgs::default()
                     };
-                    let resolve_image = ResolveImage::Always;
+                    let resolve_image = None;
                     Command::Apply(Apply { files, plan: false, build: false, resolve_image, yes, detach })
                 }
                 StackCommand::Rm(args) => remove("stack", args),

@@ -31,9 +31,9 @@ pub struct Apply {
     /// Build and push the images of services with a build section first
     #[arg(long)]
     pub build: bool,
-    /// When to resolve image tags to digests
-    #[arg(long, env = "WHARF_RESOLVE_IMAGE", default_value = "always", value_name = "WHEN")]
-    pub resolve_image: ResolveImage,
+    /// When to resolve image tags to digests; by default, services with data keep their digest
+    #[arg(long, env = "WHARF_RESOLVE_IMAGE", value_name = "WHEN")]
+    pub resolve_image: Option<ResolveImage>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -43,9 +43,10 @@ pub struct Apply {
 }
 
 /// Time at which image tags are resolved to digests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum ResolveImage {
     /// Resolve all tags: services are updated if their tag refers to a new image
+    #[default]
     Always,
     /// Resolve only the tags of services whose image name has changed
     Changed,
@@ -65,9 +66,9 @@ pub struct Plan {
     /// Instead, show where the tasks of this node would go if it were lost; can be repeated
     #[arg(long, value_name = "NODE", conflicts_with_all = ["compose_files", "project_name", "env_files", "profiles"])]
     pub without_node: Vec<String>,
-    /// When to resolve image tags to digests
-    #[arg(long, env = "WHARF_RESOLVE_IMAGE", default_value = "always", value_name = "WHEN")]
-    pub resolve_image: ResolveImage,
+    /// When to resolve image tags to digests; by default, services with data keep their digest
+    #[arg(long, env = "WHARF_RESOLVE_IMAGE", value_name = "WHEN")]
+    pub resolve_image: Option<ResolveImage>,
     /// Output format
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Format,

@@ -25,6 +25,7 @@ fn services_go_on_as_under_docker_compose() {
     let image = import_busybox(&cluster, "1");
     check_unhealthy_start(&mut cluster, &image);
     check_restart_policies(&cluster, &image);
+    check_data_images(&cluster, &image);
 }
 
 /// Waits until the only task of `slow/app` is another one than `previous`, and fails its check.
@@ -94,4 +95,45 @@ fn check_restart_policies(cluster: &Cluster, image: &str) {
     let expected = ["Nothing changes", "Warning on seeded/seed:", "on-failure"];
     cluster.wait_for_output(&format!("plan -f {}", write("")), &expected);
     cluster.run_line("rm stack seeded --yes");
+}
+
+fn check_data_images(cluster: &Cluster, first: &str) {
+    const SERVICES: [&str; 4] = ["db", "worker", "web", "eager"];
+    let registry = cluster.registry_address();
+    let publish = |image: &str| {
+        for tag in ["db", "web", "eager"] {
+            cluster.run_line(&format!("image tag {image} {registry}/busybox:{tag}"));
+        }
+    };
+    let apply = |title: &str, options: &str| {
+        let yaml = format!(
+            "name: moving
+x-base: &base {{init: true, command: [sleep, 1h]}}
+services:
+  db: {{<<: *base, image: '{registry}/busybox:db', volumes: ['data:/data']}}
+  worker: {{<<: *base, image: '{registry}/busybox:db'}}
+  web: {{<<: *base, image: '{registry}/busybox:web', environment: [TITLE={title}]}}
+  eager: {{<<: *base, image: '{registry}/busybox:eager', volumes: ['cache:/data'], pull_policy: always}}
+volumes: {{data: {{}}, cache: {{}}}}
+"
+        );
+        cluster.run_line(&format!("apply --yes{options} -f {}", cluster.write_file("moving.yaml", &yaml)))
+    };
+    let read_versions = || {
+        SERVICES.map(|name| {
+            cluster.run_line(&format!("exec moving/{name} -- cat /etc/version")).trim().to_owned()
+        })
+    };
+    publish(first);
+    apply("a", "");
+    let db = cluster.wait_for_running("moving/db", 1, 60).remove(0);
+
+    publish(&import_busybox(cluster, "2"));
+    let plan = apply("b", "");
+    assert!(plan.contains("Note on moving/db: a newer image"), "{plan}");
+    assert_eq!(read_versions(), ["1", "1", "2", "2"], "{plan}");
+    assert_eq!(cluster.wait_for_running("moving/db", 1, 60)[0].id, db.id);
+
+    let plan = apply("b", " --resolve-image always");
+    assert_eq!(read_versions(), ["2", "2", "2", "2"], "{plan}");
 }

@@ -167,6 +167,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         uploads: Vec::new(),
         copied_directories: Vec::new(),
         missing_directories: Vec::new(),
+        images_to_keep: planned.images_to_keep.clone(),
         changes: planned
             .changes
             .iter()

@@ -147,8 +147,11 @@ impl Attempt<'_> {
         }
         // Step 3.
         self.pin_images(&client, &mut stack.spec).await?;
+        let image_notes = client.keep_data_images(&mut stack.spec, &stack.outside_services).await;
+        let image_notes = image_notes.map_err(|error| self.classify_failed_plan(error))?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
-        let plan = plan.map_err(|error| self.classify_failed_plan(error))?;
+        let mut plan = plan.map_err(|error| self.classify_failed_plan(error))?;
+        plan.notes.extend(image_notes);
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
         if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
             let plan = core
@@ -220,7 +223,7 @@ impl Attempt<'_> {
         let builder =
             Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
         let builds = builder.build_images(&mut stack).await?;
-        // This precedes the fingerprint, so that a new default does not make an unchanged commit look changed.
+        // This precedes the fingerprint, or a new default would make an unchanged stack look changed.
         client
             .keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys)
             .await?;

@@ -2,15 +2,15 @@
 
 use crate::world::{
     World,
-    spec::{global, host_port, job, modify, replicated, update_config},
+    spec::{global, host_port, job, modify, replicated, update_config, with_volume},
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     ids::Millis,
     model::{
-        FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, Schedule, ServiceName, ServiceSpec,
-        StackSpec, UpdateConfig, VolumeSpec,
+        FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, PullPolicy, Schedule, ServiceName,
+        ServiceSpec, StackSpec, UpdateConfig, VolumeSpec,
     },
     preview::{Action, Difference, PlannedTask, Preview, Unplaced, preview},
     scheduler::explain_no_eligible_node,
@@ -207,4 +207,31 @@ fn a_global_service_without_eligible_nodes_has_a_reason() {
         explain_no_eligible_node(&World::new().state, world.service("shop/agent"))
             .is_some_and(|result| result.is_temporary)
     );
+}
+
+#[test]
+fn an_unchanged_service_with_data_and_its_companions_should_keep_their_image() {
+    let mut world = World::at_newest_level(1);
+    let before = vec![
+        ("db", with_volume(replicated("db:1@old", 1))),
+        ("worker", replicated("db:1@old", 1)),
+        ("ahead", replicated("db:1@other", 1)),
+        ("web", replicated("web:1@old", 1)),
+    ];
+    world.apply("shop", before).unwrap();
+    world.run_until_idle();
+    let list_kept = |db: &ServiceSpec| {
+        let plain = replicated("db:1@new", 1);
+        let web = replicated("web:1@new", 1);
+        let services = [("db", db), ("worker", &plain), ("ahead", &plain), ("added", &plain), ("web", &web)];
+        let kept = preview(&world.state, &create_stack(&services)).unwrap().images_to_keep;
+        assert!(kept.values().all(|image| image == "db:1@old"), "{kept:?}");
+        Vec::from_iter(kept.into_keys()).join(" ")
+    };
+    let db = with_volume(replicated("db:1@new", 1));
+    assert_eq!(list_kept(&db), "added db worker");
+    assert_eq!(list_kept(&with_volume(replicated("db:1@new", 2))), "added db worker");
+    assert_eq!(list_kept(&with_volume(replicated("db:2@new", 1))), "");
+    let changed = modify(db, |spec| spec.template.container.pull_policy = PullPolicy::Never);
+    assert_eq!(list_kept(&changed), "");
 }

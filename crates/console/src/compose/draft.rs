@@ -32,6 +32,9 @@ pub(super) struct Draft {
     /// See [`wharf_compose::Loaded::has_swarm_keys`].
     #[prost(bool, tag = "840")]
     pub(super) has_swarm_keys: bool,
+    /// See [`wharf_client::apply::Stack::outside_services`].
+    #[prost(string, repeated, tag = "841")]
+    pub(super) outside_services: Vec<String>,
 }
 
 impl Draft {

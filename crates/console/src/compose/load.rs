@@ -56,6 +56,7 @@ pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
         findings,
         needs_key,
         has_swarm_keys: stack.has_swarm_keys,
+        outside_services: stack.outside_services,
     })
 }
 

@@ -28,7 +28,7 @@ pub(crate) async fn apply<'a>(
 ) -> Result<()> {
     let stack = super::project::load_stack(&args.files)?;
     let client = open_client()?;
-    let Stack { mut spec, project, completing_services, has_swarm_keys, .. } =
+    let Stack { mut spec, project, completing_services, has_swarm_keys, outside_services, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
     // Older controllers would silently ignore settings that they do not know.
     client.check_stack_level(&spec).await?;
@@ -48,10 +48,13 @@ pub(crate) async fn apply<'a>(
     if args.build {
         builds::build_images(client, &registries, &mut spec, &project).await?;
     }
-    let pin::UnpinnedImages { missing, notes } =
-        pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
+    let pin::UnpinnedImages { missing, mut notes } =
+        pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;
     pin::reject_missing(&missing, &project)?;
     client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
+    if args.resolve_image.is_none() {
+        notes.extend(client.keep_data_images(&mut spec, &outside_services).await?);
+    }
     let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;

@@ -31,7 +31,7 @@ const MAX_DIFFERENCE_LENGTH: usize = 200;
 pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args: &Plan) -> Result<()> {
     let stack = project::load_stack(&args.files)?;
     let client = open_client()?;
-    let Stack { mut spec, project, completing_services, has_swarm_keys, .. } =
+    let Stack { mut spec, project, completing_services, has_swarm_keys, outside_services, .. } =
         crate::decryption::decrypt_stack(client, stack).await?;
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
@@ -39,12 +39,15 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     let moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
-    let pin::UnpinnedImages { missing, notes } =
-        pin::pin_images(client, &registries, &mut spec, args.resolve_image).await?;
+    let pin::UnpinnedImages { missing, mut notes } =
+        pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
     client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
+    if args.resolve_image.is_none() {
+        notes.extend(client.keep_data_images(&mut spec, &outside_services).await?);
+    }
     let mut planned = request_plan(client, &mut spec, &completing_services).await?;
     planned.notes.extend(notes);
     match args.output {
@@ -258,6 +261,7 @@ mod tests {
             uploads: Vec::new(),
             copied_directories: Vec::new(),
             missing_directories: Vec::new(),
+            images_to_keep: BTreeMap::new(),
             changes: vec![
                 change("shop/api", "update", 1, &["image: a:1 -> a:2"]),
                 change("shop/db", "unchanged", 0, &[]),

@@ -1,0 +1,80 @@
+//! Finds the services that would get a new image only because its tag has moved, although data was written
+//! with the present one. A new version of a database may not read that data, or may convert it for good.
+//!
+//! As on a Docker host, the services of a stack that name the same tag get the same image. Otherwise a
+//! migration or a worker could run ahead of its application.
+
+use crate::{
+    event::Event,
+    image_updates::find_policy,
+    model::{PullPolicy, Service, ServiceName, ServiceSpec, StackSpec},
+    state::State,
+};
+use std::collections::BTreeMap;
+
+/// Returns the images that services should keep, by their names within the stack. `events` are those that
+/// apply `spec`.
+pub(super) fn list_images_to_keep(
+    state: &State,
+    spec: &StackSpec,
+    events: &[Event],
+) -> BTreeMap<String, String> {
+    let mut kept = BTreeMap::new();
+    for event in events {
+        let Event::ServiceUpdated { id, spec: updated, .. } = event else { continue };
+        let Some(service) = state.service(*id) else { continue };
+        if !has_only_new_digest(&service.spec, updated) || !has_data(state, service) {
+            continue;
+        }
+        let present = &service.spec.template.container.image;
+        let newer = &updated.template.container.image;
+        let users = || spec.services.iter().filter(|(_, user)| user.template.container.image == *newer);
+        if users().any(|(_, user)| follows_tag(state, user)) {
+            continue;
+        }
+        for (name, _) in users() {
+            // A service that has another image of this tag must not be taken back to an older one.
+            let existing = state.service_named(&ServiceName::new(&spec.name, name));
+            let own = existing.map(|existing| &existing.spec.template.container.image);
+            if own.is_none_or(|own| own == present) {
+                kept.insert(name.clone(), present.clone());
+            }
+        }
+    }
+    kept
+}
+
+/// Returns whether the containers of two specs differ in the digest of their image, and in nothing else.
+fn has_only_new_digest(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    let present = &before.template.container.image;
+    let is_moved = match (present.split_once('@'), after.template.container.image.split_once('@')) {
+        (Some((name, digest)), Some((new_name, new_digest))) => name == new_name && digest != new_digest,
+        _ => false,
+    };
+    if !is_moved {
+        return false;
+    }
+    let mut template = after.template.clone();
+    template.container.image.clone_from(present);
+    template.has_same_settings(&before.template)
+}
+
+/// Returns whether the keys of a service ask for the newest image of its tag.
+fn follows_tag(state: &State, spec: &ServiceSpec) -> bool {
+    spec.template.container.pull_policy == PullPolicy::Always || find_policy(state, spec).is_some()
+}
+
+/// Returns whether a service writes data, to a mount or to a path that only its image declares.
+fn has_data(state: &State, service: &Service) -> bool {
+    if service.spec.template.container.writes_data() {
+        return true;
+    }
+    // The volume for such a path is named `STACK_SERVICE_PATH-SLOT`. Mistaking another volume for it only
+    // delays an image, and the plan says so.
+    let prefix = format!("{}_{}_", service.name.stack, service.name.service);
+    let mut volumes =
+        state.volumes().filter(|volume| volume.name.starts_with(&prefix) && !volume.nodes.is_empty());
+    volumes.any(|volume| {
+        state.tasks_of(service.id).any(|task| volume.name.ends_with(&format!("-{}", task.slot)))
+    })
+}
