@@ -33,7 +33,7 @@ use wharf_cluster::{
 use wharf_proto::{
     convert::{check_name, check_text},
     missing_error,
-    project::join_paths,
+    project::{has_file_names, join_paths},
     v1::{
         self, LocateDirectoryRequest, LocateDirectoryResponse, OfferedMount, PlannedUpload,
         offered_mount::Content, project_entry::Kind,
@@ -106,11 +106,7 @@ fn is_mounted(state: &State, path: &str) -> bool {
 /// Returns whether a missing source is probably a forgotten file, because it and its target are named like
 /// files. A directory in its place would be of no use.
 fn lacks_file(offer: &OfferedMount) -> bool {
-    let is_file_name = |path: &str| {
-        let name = Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        name.rsplit_once('.').is_some_and(|(stem, end)| end == "env" || (!stem.is_empty() && end != "d"))
-    };
-    offer.content() == Content::Missing && is_file_name(&offer.source) && is_file_name(&offer.target)
+    offer.content() == Content::Missing && has_file_names(Path::new(&offer.source), Path::new(&offer.target))
 }
 
 impl<'a> Staging<'a> {

@@ -26,6 +26,9 @@ use wharf_proto::v1::{
     AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove, TaskOrigin,
 };
 
+/// Directories with files of the operating system, such as `/etc/timezone`, which only some systems have.
+const SYSTEM_DIRECTORIES: [&str; 5] = ["/etc/", "/lib/", "/run/", "/usr/", "/var/run/"];
+
 /// Assignment as the agent has received it.
 #[derive(Debug)]
 pub(super) struct Assignment {
@@ -323,18 +326,22 @@ fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
 }
 
 /// Returns whether the node creates the missing sources of a task's read-only mounts, as Docker does. That
-/// changes the node's files, which the permit `bind-ro` does not allow.
+/// changes the node's files, which the permit `bind-ro` does not allow. Among several nodes, a missing path
+/// may be data that another node has, so only paths of the operating system are created there.
 fn may_create_read_only_sources(
     state: &State,
     service: &Service,
     task: &Task,
     container: &ContainerSpec,
 ) -> bool {
+    let is_only_node = state.nodes().nth(1).is_none();
+    let is_of_system = |source: &str| SYSTEM_DIRECTORIES.iter().any(|start| source.starts_with(start));
     let mut mounts = container.mounts.iter().filter(|mount| mount.read_only);
     state.follows_compose(service)
         && mounts.all(|mount| match &mount.kind {
             MountKind::Bind { source, create_host_path: true, .. } => {
-                is_permitted(state, service, task, &Privilege::new("bind", source))
+                (is_only_node || is_of_system(source))
+                    && is_permitted(state, service, task, &Privilege::new("bind", source))
             }
             _ => true,
         })
