@@ -28,6 +28,7 @@ pub mod neighbours;
 pub mod network_packing;
 pub mod plans;
 pub mod project;
+pub mod remarks;
 mod states;
 
 use tonic::{body::Body, codegen::http};

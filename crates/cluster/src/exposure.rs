@@ -86,6 +86,17 @@ impl Exposure {
         is_next
     }
 
+    /// Returns the numbers and the protocol: `port 8080/tcp (to 80)`.
+    fn format_ports(&self) -> String {
+        let targets = self.targets;
+        let protocol = self.protocol.keyword();
+        match self.published {
+            Some(published) if published == targets => format!("port {targets}/{protocol}"),
+            Some(published) => format!("port {published}/{protocol} (to {targets})"),
+            None => format!("a free port (to {targets}/{protocol})"),
+        }
+    }
+
     /// Returns a warning with its remedies, if everybody can connect to the usual port of a database.
     #[must_use]
     pub fn format_warning(&self, service: &ServiceName) -> Option<String> {
@@ -103,13 +114,7 @@ impl Exposure {
 
 impl fmt::Display for Exposure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let targets = self.targets;
-        let protocol = self.protocol.keyword();
-        match self.published {
-            Some(published) if published == targets => write!(f, "port {targets}/{protocol}")?,
-            Some(published) => write!(f, "port {published}/{protocol} (to {targets})")?,
-            None => write!(f, "a free port (to {targets}/{protocol})")?,
-        }
+        f.write_str(&self.format_ports())?;
         if let Some(address) = self.address {
             write!(f, " at {address}")?;
         }
@@ -124,6 +129,25 @@ impl fmt::Display for Exposure {
             _ => f.write_str("that node only"),
         }
     }
+}
+
+/// Describes ports, with one sentence for all that are open at the same place to the same clients.
+#[must_use]
+pub fn describe_together(ports: &[Exposure]) -> Vec<String> {
+    let mut groups: Vec<(&Exposure, Vec<String>)> = Vec::new();
+    for port in ports {
+        let group = groups.iter_mut().find(|(first, _)| {
+            first.mode == port.mode && first.address == port.address && first.limit == port.limit
+        });
+        match group {
+            Some((_, others)) => others.push(port.format_ports()),
+            None => groups.push((port, Vec::new())),
+        }
+    }
+    let sentences = groups.into_iter().map(|(first, others)| {
+        if others.is_empty() { first.to_string() } else { format!("{first}; also {}", others.join(", ")) }
+    });
+    sentences.collect()
 }
 
 fn merge_consecutive(ports: impl Iterator<Item = Exposure>) -> Vec<Exposure> {

@@ -49,6 +49,7 @@ mod unreplaced_tasks;
 
 pub use crate::state::{ReconcileQueue, Scope};
 pub use backoff::calculate_restart_delay;
+pub use restart::MAX_COUNTED_RESTARTS;
 pub(crate) use unreplaced_tasks::explain_lasting_failure;
 pub use unreplaced_tasks::find_unreplaced_tasks;
 

@@ -61,6 +61,8 @@ pub struct Preview {
     /// Images that services should keep because of data, unless the user has asked for newer ones. The keys
     /// are the names of the services within the stack.
     pub images_to_keep: BTreeMap<String, String>,
+    /// Notes about what will not work, or harms others.
+    pub warnings: Vec<(ServiceName, String)>,
 }
 
 /// Tasks of a service that would have no node.
@@ -149,7 +151,8 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         service_notes.extend(standbys::create_notes(state, &after, service));
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
-    notes.extend(crate::routing::create_notes(&after, spec));
+    let mut warnings = Vec::new();
+    notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),
         changes: collect_changes(state, spec, &events),
@@ -159,6 +162,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         preempted: list_preempted(state, &after),
         notes,
         images_to_keep: data_images::list_images_to_keep(state, spec, &events),
+        warnings,
     })
 }
 

@@ -11,6 +11,9 @@ const MAX_FINDINGS: usize = 100;
 /// Largest number of subjects that one warning lists in addition to the first one.
 const MAX_SUBJECTS: usize = 8;
 
+/// Length in bytes of the listed subjects from which a warning only counts further ones.
+const MAX_SUBJECTS_LENGTH: usize = 120;
+
 /// Largest number of lines that are searched for the position of an error in a long text.
 const MAX_SEARCHED_LINES: usize = 5_000;
 
@@ -76,7 +79,9 @@ struct Finding {
     pos: Pos,
     message: String,
     hint: Option<String>,
-    /// Other subjects with the same warning.
+    /// All subjects of a warning of `warn_about`. The entries of a list can have the same one.
+    subjects: BTreeSet<String>,
+    /// Other subjects with the same warning, as far as they are listed.
     other_subjects: Vec<String>,
     /// Number of further subjects that are not listed.
     omitted: usize,
@@ -120,18 +125,24 @@ impl Report {
         }
         let group_key = (message.to_owned(), hint.clone());
         if let Some(group) = self.groups.get(&group_key).and_then(|index| self.warnings.get_mut(*index)) {
-            if group.other_subjects.len() < MAX_SUBJECTS {
+            if !group.subjects.insert(subject.clone()) {
+                return;
+            }
+            let length: usize = group.other_subjects.iter().map(String::len).sum();
+            if group.other_subjects.len() < MAX_SUBJECTS && length < MAX_SUBJECTS_LENGTH {
                 group.other_subjects.push(subject);
             } else {
                 group.omitted += 1;
             }
             return;
         }
-        // Beyond the limit, `add_warning` does not store the warning, so there is no index to record.
-        if self.warnings.len() < MAX_FINDINGS {
-            self.groups.insert(group_key, self.warnings.len());
-        }
+        let index = self.warnings.len();
         self.add_warning(pos, sanitise(&full_message), hint);
+        // Beyond the limit, `add_warning` does not store the warning, so there is no index to record.
+        if index < MAX_FINDINGS {
+            self.groups.insert(group_key, index);
+            self.warnings[index].subjects.insert(subject);
+        }
     }
 
     /// Warns about an unset variable, once per variable.
@@ -244,7 +255,15 @@ impl Report {
 
 impl Finding {
     fn new(severity: Severity, pos: Pos, message: String, hint: Option<String>) -> Self {
-        Finding { severity, pos, message, hint, other_subjects: Vec::new(), omitted: 0 }
+        Finding {
+            severity,
+            pos,
+            message,
+            hint,
+            subjects: BTreeSet::new(),
+            other_subjects: Vec::new(),
+            omitted: 0,
+        }
     }
 
     fn full_message(&self) -> String {

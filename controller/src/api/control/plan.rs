@@ -14,7 +14,7 @@ use crate::{access::Call, core::propose::WriteError, features::projects::StagedP
 use wharf_cluster::{
     access::Rights,
     command::Command,
-    exposure::list_opened_ports,
+    exposure::{describe_together, list_opened_ports},
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
@@ -70,7 +70,7 @@ pub(super) async fn plan_stack(
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_image_notes);
-        planned.notes.extend(describe_preempted(&planned.preempted, &rights));
+        planned.warnings.extend(describe_preempted(&planned.preempted, &rights));
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));
         project.add_to_plan(&state, &mut response);
@@ -104,12 +104,16 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
         let name = ServiceName::new(&spec.name, name);
         let mut add_note =
             |text, is_warning| notes.push(PlannedNote { service: name.to_string(), text, is_warning });
+        let mut ordinary_ports = Vec::new();
         for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
             // There is a warning if everybody could connect to the usual port of a database.
             match port.format_warning(&name) {
                 Some(warning) => add_note(warning, true),
-                None => add_note(port.to_string(), false),
+                None => ordinary_ports.push(port),
             }
+        }
+        for text in describe_together(&ordinary_ports) {
+            add_note(text, false);
         }
         let has_restricted_ingress = !wanted.allowed_sources.is_empty()
             && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);
@@ -196,14 +200,8 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
                 awaits_dependency: unplaced.is_wait,
             })
             .collect(),
-        notes: planned
-            .notes
-            .iter()
-            .map(|(service, text)| PlannedNote {
-                service: service.to_string(),
-                text: text.clone(),
-                is_warning: false,
-            })
+        notes: convert_notes(&planned.warnings, /* is_warning */ true)
+            .chain(convert_notes(&planned.notes, /* is_warning */ false))
             .collect(),
         objects: planned
             .objects
@@ -215,6 +213,14 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
             })
             .collect(),
     }
+}
+
+fn convert_notes(notes: &[(ServiceName, String)], is_warning: bool) -> impl Iterator<Item = PlannedNote> {
+    notes.iter().map(move |(service, text)| PlannedNote {
+        service: service.to_string(),
+        text: text.clone(),
+        is_warning,
+    })
 }
 
 /// Returns how many tasks an action on a service creates, replaces or removes. `placed` is the number of the

@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 
 /// Largest number of restarts that are counted. Counting needs the records of all ended tasks, which are kept
 /// for this purpose. A higher `max_attempts` means unlimited.
-pub(super) const MAX_COUNTED_RESTARTS: u32 = 1_000;
+pub const MAX_COUNTED_RESTARTS: u32 = 1_000;
 
 /// Result of reconciling a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,8 +15,13 @@ use wharf_routes::{
     table::RouteTarget,
 };
 
-/// Returns the notes for the services of a stack. `after` is the state that the plan predicts.
-pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName, String)> {
+/// Returns the notes for the services of a stack, and adds the routes that will not work to `warnings`.
+/// `after` is the state that the plan predicts.
+pub(crate) fn create_notes(
+    after: &State,
+    spec: &StackSpec,
+    warnings: &mut Vec<(ServiceName, String)>,
+) -> Vec<(ServiceName, String)> {
     let settings = after.proxy_settings();
     let mut notes = Vec::new();
     // Deriving the routing table is expensive, so it is only done if the stack has routers or a port of the
@@ -62,7 +67,7 @@ pub(crate) fn create_notes(after: &State, spec: &StackSpec) -> Vec<(ServiceName,
     }
     if affects_proxies {
         let routing = Routing::derive(after);
-        notes.extend(describe_routes(&routing, &spec.name));
+        warnings.extend(describe_routes(&routing, &spec.name));
         notes.extend(describe_port_owners(&routing, &spec.name));
         notes.extend(create_inheritance_notes(after, &routing, &spec.name));
     }

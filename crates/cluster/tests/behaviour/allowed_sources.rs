@@ -95,6 +95,11 @@ fn users_are_told_which_ports_are_open() {
     let opened = list_opened_ports(None, &open);
     assert_eq!(Vec::from_iter(opened.iter().map(|port| port.format_warning(&name).is_some())), [false, true]);
 
+    assert_eq!(
+        wharf_cluster::exposure::describe_together(&opened),
+        ["port 8080-8081/tcp (to 80-81) of every node is open to everybody; also a free port (to 5432/tcp)"]
+    );
+
     let numbered = modify(open.clone(), |spec| spec.template.container.ports[2].published = Some(30_000));
     let with_limit = |source| modify(open.clone(), |spec| spec.allowed_sources = allow(source));
     assert_eq!(list_opened_ports(Some(&numbered), &open), []);

@@ -44,7 +44,8 @@ fn list_closed(routing: &Routing) -> String {
 
 fn list_notes(world: &World, command: Command) -> String {
     let Command::ApplyStack { spec, .. } = command else { panic!("{command:?} has no stack") };
-    preview(&world.state, &spec).unwrap().notes.into_iter().map(|(_, note)| note + "\n").collect()
+    let plan = preview(&world.state, &spec).unwrap();
+    plan.warnings.into_iter().chain(plan.notes).map(|(_, note)| note + "\n").collect()
 }
 
 #[test]

@@ -98,7 +98,8 @@ fn start_container(
 
 fn list_notes(world: &World, command: &Command) -> String {
     let Command::ApplyStack { spec, .. } = command else { panic!("{command:?}") };
-    preview(&world.state, spec).unwrap().notes.into_iter().map(|(_, note)| note + "\n").collect()
+    let plan = preview(&world.state, spec).unwrap();
+    plan.warnings.into_iter().chain(plan.notes).map(|(_, note)| note + "\n").collect()
 }
 
 /// Adds a service to the stack of a command.

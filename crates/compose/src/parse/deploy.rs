@@ -9,6 +9,7 @@ use wharf_cluster::model::{
     Comparison, Constraint, EndpointMode, FailureAction, NodeProperty, Order, Placement, Preference,
     Reservation, Resources, RestartCondition, Strategy,
 };
+use wharf_cluster::orchestrator::MAX_COUNTED_RESTARTS;
 
 use super::canary::parse_canary;
 use super::devices;
@@ -369,6 +370,7 @@ fn parse_restart_policy(
         let short = short?;
         let policy = parse_short_restart(&short, report)?;
         check_job_condition(&short, policy.condition, mode, report);
+        check_attempts(&short, policy.max_attempts, report);
         return Some(policy);
     };
     if let Some(short) = short {
@@ -399,7 +401,15 @@ fn parse_restart_policy(
     if let Some(condition) = condition {
         check_job_condition(&condition, policy.condition, mode, report);
     }
+    check_attempts(&section, policy.max_attempts, report);
     Some(policy)
+}
+
+fn check_attempts(field: &Field<'_>, max_attempts: Option<u32>, report: &mut Report) {
+    if max_attempts.is_some_and(|attempts| attempts > MAX_COUNTED_RESTARTS) {
+        let hint = format!("the cluster counts at most {MAX_COUNTED_RESTARTS} restarts");
+        field.warn(report, "allows any number of restarts", hint);
+    }
 }
 
 fn check_job_condition(

@@ -65,6 +65,15 @@ fn add_alias(
     if shared.is_empty() && services.contains_key(other) {
         link.warn(report, "has no effect", "the two services have no network in common");
     }
+    let is_bystander = |service: &Service| {
+        service.name != name
+            && service.name != other
+            && service.network.networks().any(|(key, _)| shared.iter().any(|common| common == key))
+    };
+    if services.values().any(is_bystander) {
+        let hint = "a name belongs to a network: to keep it from other services, put them into another one";
+        link.warn(report, "the alias is visible to all services of the network", hint);
+    }
     for key in shared {
         let conflict =
             services.values().find(|service| service.name != other && has_host_name(service, &key, alias));

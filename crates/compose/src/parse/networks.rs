@@ -327,6 +327,10 @@ pub(super) fn parse_network_mode(
         );
         return NetworkMode::Bridge;
     }
+    if field.raw_text() == Some("bridge") {
+        let hint = "each node has its own bridge: remove the key to reach the other services on any node";
+        field.warn(report, "reaches only the containers of the same node", hint);
+    }
     field.parse_choice(report, &modes).unwrap_or(NetworkMode::Bridge)
 }
 

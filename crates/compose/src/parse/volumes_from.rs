@@ -83,6 +83,8 @@ fn parse_source(entry: &Field<'_>, report: &mut Report) -> Option<VolumesFrom> {
     if !matches!(mode, "ro" | "rw") {
         entry.error(report, format_args!("expected ro or rw after the service name, found {mode:?}"));
     }
+    let hint = "list the paths of the image's VOLUME under volumes of that service, if both need them";
+    entry.warn(report, "passes on only the mounts that the file declares", hint);
     Some(VolumesFrom { service: service.to_owned(), read_only: mode == "ro" })
 }
 

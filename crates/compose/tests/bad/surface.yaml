@@ -28,7 +28,7 @@ services:
     expose: [http]
     storage_opt: {size: 1g}
     gpus: all
-    links: ["db:database", db]
+    links: ["db:db", db]
   db:
     image: postgres
     uts: host

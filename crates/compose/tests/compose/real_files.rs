@@ -94,6 +94,27 @@ fn warnings_are_grouped_and_do_not_fail() {
 }
 
 #[test]
+fn a_warning_names_each_key_once() {
+    let (_, warnings) =
+        load_with_warnings("services: {app: {image: a, volumes: ['/a:/a:Z', '/b:/b:Z', '/c:/c:Z']}}");
+    assert_eq!(warnings.matches("services.app.volumes").count(), 1, "{warnings}");
+}
+
+#[test]
+fn differences_from_docker_compose_cause_warnings() {
+    for (keys, expected) in [
+        ("network_mode: bridge", "reaches only the containers of the same node"),
+        ("links: ['db:main']", "the alias is visible to all services"),
+        ("volumes_from: [db]", "passes on only the mounts that the file declares"),
+        ("restart: 'on-failure:1001'", "allows any number of restarts"),
+        ("deploy: {restart_policy: {max_attempts: 1001}}", "allows any number of restarts"),
+    ] {
+        let text = format!("services: {{app: {{image: a, {keys}}}, db: {{image: a}}, web: {{image: a}}}}");
+        assert_contains(&load_with_warnings(&text).1, &[expected]);
+    }
+}
+
+#[test]
 fn single_dollar_is_literal() {
     let (app, warnings) = load_with_warnings(
         "services:\n  app:\n    image: a\n    environment: {PASSWORD: 'pa$5word', TAG: $(TAG)}\n    healthcheck: {test: \"echo ready | grep -q 'ready$'\"}\n",

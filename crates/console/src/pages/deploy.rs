@@ -12,6 +12,7 @@ use wharf_client::project::StoredProject;
 use wharf_cluster::{access::Action, model::RolloutState};
 use wharf_proto::{
     plans::has_changes,
+    remarks::{Remark, list_remarks},
     v1::{GetRequest, Kind, PlanStackResponse, Service},
 };
 
@@ -274,8 +275,15 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         "unchanged" => Tone::Quiet,
         _ => Tone::Busy,
     };
-    let remarks = || plan.notes.iter().filter(|note| !note.is_warning);
+    let (harmful, others): (Vec<Remark>, Vec<Remark>) =
+        list_remarks(plan).into_iter().partition(|remark| remark.kind.is_harmful());
     html! {
+        @for remark in &harmful {
+            div .card .problem .warning {
+                p { strong { (remark.heading) } }
+                p .reason { (remark.text) }
+            }
+        }
         ul .card .changes {
             @for change in &plan.changes {
                 li {
@@ -288,9 +296,6 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                             }
                         }
                     }
-                    @for note in remarks().filter(|note| note.service == change.service) {
-                        small { "Note: " (note.text) }
-                    }
                 }
             }
             @for object in &plan.objects {
@@ -300,21 +305,12 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                 }
             }
         }
-        @for warning in plan.notes.iter().filter(|note| note.is_warning) {
-            div .card .problem .warning {
-                p { strong { "Warning on " (warning.service) } }
-                p .reason { (warning.text) }
-            }
-        }
-        @for failure in &plan.unplaced {
-            @let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count(failure.tasks, "task") };
-            // Tasks that only wait for another service do not need a warning.
-            @if failure.waits_only_for_dependency() {
-                p .muted { "Not started yet: " (tasks) " of " (failure.service) ", " (failure.reason) }
-            } @else {
-                div .card .problem .warning {
-                    p { strong { "No node for " (tasks) " of " (failure.service) } }
-                    p .reason { (failure.reason) }
+        @for remark in &others {
+            p .muted { (remark.heading) ": " (remark.text) }
+            @if !remark.omitted.is_empty() {
+                details {
+                    summary { (remark.omitted.len()) " more" }
+                    ul { @for sentence in &remark.omitted { li { (sentence) } } }
                 }
             }
         }

@@ -16,6 +16,7 @@ use std::{
 };
 use wharf_client::apply::Stack;
 use wharf_proto::plans::has_changes;
+use wharf_proto::remarks::{Remark, RemarkKind, list_remarks};
 use wharf_proto::v1::{PlanStackResponse, PlannedPlacement, StackSpec};
 
 /// Maximum number of tasks that are listed for each service and node.
@@ -97,9 +98,12 @@ fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
         0 => format!("Stack {stack} is new.\n"),
         version => format!("Stack {stack}, version {version}:\n"),
     };
+    let (harmful, others): (Vec<Remark>, Vec<Remark>) =
+        list_remarks(plan).into_iter().partition(|remark| remark.kind.is_harmful());
+    text.extend(harmful.iter().map(|remark| format_remark(style, remark)));
     text.push_str(&format_changes(style, plan));
     text.push_str(&format_placements(style, &plan.placements));
-    text.push_str(&format_remarks(style, plan));
+    text.extend(others.iter().map(|remark| format_remark(style, remark)));
     if !has_changes(plan) {
         text.push_str("Nothing changes.\n");
     }
@@ -140,38 +144,19 @@ fn format_changes(style: Style, plan: &PlanStackResponse) -> String {
     text
 }
 
-/// Returns the remarks below a plan: tasks without a node, notes, and warnings.
-fn format_remarks(style: Style, plan: &PlanStackResponse) -> String {
-    let remark =
-        |ink, head: &str, text: &str| style.wrap("", 2, &[(ink, head), (Ink::Plain, &sanitize(text))]) + "\n";
-    let mut text = String::new();
-    for failure in &plan.unplaced {
-        // 0 means that no node is suitable for a global service, which has a task on each suitable node.
-        let tasks = if failure.tasks == 0 { "any task".to_owned() } else { count_tasks(failure.tasks) };
-        let service = &failure.service;
-        let reason = &failure.reason;
-        // Tasks that only wait for another service are not a problem.
-        text += &if failure.waits_only_for_dependency() {
-            remark(Ink::Plain, &format!("Not started yet: {tasks} of {service},"), reason)
-        } else {
-            remark(Ink::Red, &format!("No node for {tasks} of {service}:"), reason)
-        };
+fn format_remark(style: Style, remark: &Remark) -> String {
+    let (ink, separator) = match remark.kind {
+        RemarkKind::NoNode => (Ink::Red, ':'),
+        RemarkKind::Warning => (Ink::Yellow, ':'),
+        RemarkKind::Note => (Ink::Cyan, ':'),
+        RemarkKind::Wait => (Ink::Plain, ','),
+    };
+    let heading = format!("{}{separator}", sanitize(&remark.heading));
+    let mut text = sanitize(&remark.text);
+    if !remark.omitted.is_empty() {
+        text.push_str(" (to list all: wharf plan -o yaml)");
     }
-    // Notes with the same text are shown once, for all their services.
-    let mut notes: Vec<(&str, Vec<&str>)> = Vec::new();
-    for note in plan.notes.iter().filter(|note| !note.is_warning) {
-        match notes.iter_mut().find(|(text, _)| *text == note.text) {
-            Some((_, services)) => services.push(&note.service),
-            None => notes.push((&note.text, vec![&note.service])),
-        }
-    }
-    for (note, services) in notes {
-        text += &remark(Ink::Cyan, &format!("Note on {}:", services.join(", ")), note);
-    }
-    for warning in plan.notes.iter().filter(|note| note.is_warning) {
-        text += &remark(Ink::Yellow, &format!("Warning on {}:", warning.service), &warning.text);
-    }
-    text
+    style.wrap("", 2, &[(ink, heading.as_str()), (Ink::Plain, text.as_str())]) + "\n"
 }
 
 /// Returns an action with the sign and the colour that it has in a diff.
@@ -292,6 +277,7 @@ mod tests {
         };
         let expected = "\
 Stack shop, version 3:
+No node for 1 task of shop/web: 2 of 2 nodes: not enough memory
   ~ update     shop/api  replaces 1 task
         image: a:1 -> a:2
     unchanged  shop/db
@@ -303,11 +289,41 @@ Placement of new tasks:
   SERVICE   NODE   TASKS  SLOTS
   shop/web  a1     2      1 3
   shop/web  node2  1      2
-No node for 1 task of shop/web: 2 of 2 nodes: not enough memory
-Not started yet: 1 task of shop/db, waiting for seed to complete
 Note on shop/api: each task stops before its successor starts
+Not started yet: 1 task of shop/db, waiting for seed to complete
 ";
         assert_eq!(format_plan(Style::default(), "shop", &plan), expected);
+    }
+
+    #[test]
+    fn warnings_come_first_and_similar_notes_are_said_once() {
+        let note = |service: &str, text: &str, is_warning: bool| PlannedNote {
+            service: format!("shop/{service}"),
+            text: text.to_owned(),
+            is_warning,
+        };
+        let mut notes = Vec::new();
+        for number in 0..30 {
+            let text = format!("./d{number} is in a volume. It binds no task");
+            notes.push(note(&format!("s{}", number % 8), &text, false));
+        }
+        notes.push(note("s1", "./d0 is in a volume. It binds no task", false));
+        notes.push(note("s1", "./db is in a volume. It binds its tasks", false));
+        notes.extend(["s1", "s2"].map(|service| note(service, "./a is lost. Save it", true)));
+        notes.push(note("s2", "./b is lost. Save it", true));
+        let changes = vec![change("shop/s1", "create", 1, &[])];
+        let plan = PlanStackResponse { changes, notes, ..PlanStackResponse::default() };
+        let expected = [
+            "Stack shop is new.",
+            "Warning on shop/s1, shop/s2: ./a is lost. Save it",
+            "Warning on shop/s2: ./b is lost. Save it",
+            "  + create     shop/s1  starts 1 task",
+            "Note on shop/s0, shop/s1, shop/s2, shop/s3, shop/s4, shop/s5 and 2 more: ./d0 is in a volume. \
+             ./d1 is in a volume. ./d2 is in a volume. ./d3 is in a volume. For each of these and 26 more: \
+             It binds no task (to list all: wharf plan -o yaml)",
+            "Note on shop/s1: ./db is in a volume. It binds its tasks",
+        ];
+        assert_eq!(Vec::from_iter(format_plan(Style::default(), "shop", &plan).lines()), expected);
     }
 
     #[test]
