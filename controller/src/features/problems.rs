@@ -6,7 +6,7 @@
 //! * `rounds`: the leader's loop; `api`: serves the list on every controller
 //! * `queue`: the parts of the cluster that have to be examined, after an event or when a timer expires
 //! * `examiner`: examines these parts
-//! * `services`, `routes`, `directories`, `standbys`, `timing`: collect the facts about each kind of part
+//! * `services`, `routes`, `directories`, `splits`, `standbys`, `timing`: the facts about each kind of part
 //! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
 //! * `registries`: checks the cluster's registries; `removed_nodes`: removed nodes that still try to connect
 
@@ -21,6 +21,7 @@ mod removed_nodes;
 mod rounds;
 mod routes;
 mod services;
+mod splits;
 mod standbys;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ mod notes;
 mod preempted;
 mod simulation;
 mod sleepers;
+mod splits;
 mod standbys;
 
 pub use crate::diff::{Difference, diff_specs, diff_templates};
@@ -151,7 +152,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         service_notes.extend(standbys::create_notes(state, &after, service));
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
-    let mut warnings = Vec::new();
+    let mut warnings = splits::create_warnings(&after, &spec.name);
     notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),

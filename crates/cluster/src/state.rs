@@ -79,6 +79,7 @@ pub(crate) use former_previews::{Cleanup, find_cleanup, list_unrecorded_previews
 pub use history::Record;
 pub use invariants::BrokenInvariant;
 pub use load::NodeLoad;
+pub use networks::bridges::SplitNetwork;
 pub use projects::reject_missing_files;
 pub use reconcile_queue::{ReconcileQueue, Scope};
 pub use recovery::RecoveryController;

@@ -81,6 +81,7 @@ define_kinds! {
     DataSplit: "data-split", Volume;
     FileConflict: "file-conflict", Volume;
     PathSplit: "path-split", Service;
+    NetworkSplit: "network-split", Service;
     TargetFailing: "target-failing", Target;
 }
 

@@ -8,6 +8,7 @@
 //! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: removed nodes
 //!   that still connect
 //! * `health_checks`: tasks that go on although they were never healthy
+//! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers
 //! * `state_backups`: the backups of the cluster's own state
 //! * `updates`: names a recent update as a suspect
@@ -36,6 +37,7 @@ mod registries;
 mod removed_nodes;
 mod routes;
 mod services;
+mod splits;
 mod standbys;
 mod state_backups;
 mod states;
@@ -69,6 +71,7 @@ pub use registries::{describe_unreachable_registry, examine_registry_standbys};
 pub use removed_nodes::describe_removed_node;
 pub use routes::{Traffic, describe_lost_proxies, find_route_errors, find_route_problem};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
+pub use splits::describe_split_network;
 pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};

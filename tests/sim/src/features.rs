@@ -414,7 +414,9 @@ impl Scenario {
     fn list_false_alarms(&self) -> Vec<Complaint> {
         let troubles = self.list_troubles(self.calm_since);
         let is_false = |problem: &&Problem| {
-            !troubles.iter().any(|trouble| problem.stack.is_empty() || trouble.stack == problem.stack)
+            let is_split = problem.kind == "network-split" && self.has_bridge_across_nodes(&problem.stack);
+            !is_split
+                && !troubles.iter().any(|trouble| problem.stack.is_empty() || trouble.stack == problem.stack)
         };
         let describe = |problem: &Problem| {
             (Check::FalseAlarm, problem.stack.clone(), format!("{}: {}", problem.title, problem.reason))

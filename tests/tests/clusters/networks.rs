@@ -133,6 +133,7 @@ fn check_port_range(cluster: &Cluster, image: &str) {
 
 /// Checks the options that change which tasks a name, an address or a port leads to.
 fn check_options_of_networks_and_ports(cluster: &Cluster, image: &str) {
+    cluster.run_line("network create local --driver bridge --subnet 172.28.0.0/24");
     cluster.apply(&format!(
         "name: kinds
 x-web: &web {{image: {image}}}
@@ -149,7 +150,7 @@ services:
   host: {{<<: *web, command: [/bin/hello, '8092'], networks: [host], deploy: *first}}
   none: {{<<: *web, networks: [none], deploy: *first}}
 networks:
-  local: {{driver: bridge, ipam: {{config: [{{subnet: 172.28.0.0/24}}]}}}}
+  local: {{external: true}}
   host: {{driver: host}}
   none: {{driver: none}}
 "
@@ -186,6 +187,7 @@ networks:
     wait_for("a response", 30, || fetch(cluster.client_host(), "10.88.0.31:8092").ok());
     assert_eq!(list_addresses("kinds/none").lines().count(), 1, "only the loopback interface has an address");
     cluster.run_ok(&["rm", "stack", "kinds", "--yes"]);
+    cluster.wait_for_output("network rm local", &[]);
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     let seen = observer.seen.borrow();
     // All hosts share one clock, and `lose_node` has seen the route. The test with a name server causes
     // `DnsFailing`. The modules `state_backups`, `removed_nodes` and `lost_registry` cause the last three.
-    // The module `standbys` causes the kinds of standbys.
+    // The module `standbys` causes the kinds of standbys, and `compose_placement` those of split stacks.
     let others = [
         Kind::StandbyBehind,
         Kind::FailedOver,
@@ -279,6 +279,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::ClusterTimeWrong,
         Kind::NodeClockWrong,
         Kind::RouteDown,
+        Kind::NetworkSplit,
         Kind::StateBackupFailing,
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,

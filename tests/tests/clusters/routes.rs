@@ -24,6 +24,7 @@ fn clients_get_what_the_labels_declare() {
     let cluster = start_cluster(2, Vec::new());
     // As in an upgraded cluster, routers without `entrypoints` and `tls` serve HTTP.
     cluster.run_ok(&["proxy", "set", "--default-scheme", "http"]);
+    cluster.run_line("network create local --driver bridge");
     let mut apply = cluster.client_command(&[
         "apply",
         "--yes",

@@ -39,6 +39,8 @@ pub(super) fn build_requested_spec(
             return Err(Status::invalid_argument("changes: cannot be combined with a spec"));
         }
     };
+    // Whether routes need the ingress network depends on the drivers, so this precedes `prepare_spec`.
+    state.replace_bridge_networks(&mut requested);
     for (name, service) in &mut requested.services {
         // Drop the settings that the cluster's feature level does not support.
         service.lower_to(state.level());

@@ -12,6 +12,7 @@ use super::{
     queue::{Part, Queue},
     routes::RouteIndex,
     services::{AGE_INTERVAL, examine_service, find_absent_node},
+    splits::examine_stack,
 };
 use crate::{
     access::views::{convert_node, listings::list_certificates},
@@ -215,6 +216,7 @@ impl Examiner {
         if needs_all {
             let objects = (state.nodes().map(|node| Part::Node(node.id)))
                 .chain(state.services().map(|service| Part::Service(service.id)))
+                .chain(state.stacks().map(|stack| Part::Stack(stack.name.as_str().into())))
                 .chain(state.volumes().map(|volume| Part::Volume(volume.name.clone())))
                 .chain(state.sources().map(|source| Part::Source(source.name.clone())))
                 .chain(state.targets().map(|target| Part::Target(target.spec.name.clone())));
@@ -256,6 +258,7 @@ impl Examiner {
                 let has_route = self.routes.list_routes_of(*id).next().is_some();
                 examine_service(state, service, has_route, *now).with_shared_paths(state, service, *now)
             }
+            Part::Stack(name) => examine_stack(state, name, *now),
             Part::Route(name) => self.routes.examine(state, name, *now),
             Part::Volume(name) => {
                 let volume = state.volume(name)?;

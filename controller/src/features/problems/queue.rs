@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use super::splits::concerns_stack;
 use crate::replica::Change;
 use wharf_cluster::{
     event::Event,
@@ -25,6 +26,8 @@ pub(super) enum Part {
     Certificates,
     Node(NodeId),
     Service(ServiceId),
+    /// The services of a stack that belong together.
+    Stack(Arc<str>),
     /// The routes with one name: `STACK/NAME`.
     Route(String),
     Volume(Arc<str>),
@@ -167,10 +170,13 @@ impl Queue {
         }
     }
 
-    /// Adds a service and the services that wait for it.
+    /// Adds a service, the services that wait for it, and its stack if the service can split it.
     fn add_service(&mut self, state: &State, id: ServiceId) {
         self.add(Part::Service(id));
         let Some(service) = state.service(id) else { return };
+        if concerns_stack(state, service) {
+            self.add(Part::Stack(service.name.stack.clone()));
+        }
         for dependent in state.dependents_of(&service.name) {
             self.add(Part::Service(dependent.id));
         }

@@ -4,7 +4,7 @@
 //!
 //! Normally, all parts of a network have the same size. An overlay network is *small* if these parts are
 //! smaller than a `/24`. From feature level 7 on, a node gets a *wide* part of a small network if one task of
-//! each service would not fit into a normal part.
+//! each service would not fit into a normal part. From level 8 on, all replicas count.
 //!
 //! The virtual IPs of services come from a separate range of the network (`service_subnet`). A service can
 //! also have an address outside of that range, and no node then gets the part that contains it.
@@ -14,7 +14,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{ContainerSpec, INGRESS_NETWORK, Network, NetworkDriver, Node, Subnet},
+    model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
     state::{NodeLoad, State},
 };
 use imbl::OrdMap;
@@ -30,6 +30,7 @@ const RESERVED_ADDRESSES: usize = 3;
 /// Subnets of nodes in networks.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSubnets<'a> {
+    state: &'a State,
     networks: &'a OrdMap<Arc<str>, Arc<Network>>,
     /// Nodes that are not in the state yet, by network.
     new_nodes: BTreeMap<Arc<str>, NewNodes>,
@@ -50,9 +51,9 @@ struct NewNodes {
 
 impl<'a> NodeSubnets<'a> {
     /// Starts with the subnets in `networks`.
-    pub(crate) fn new(state: &State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
+    pub(crate) fn new(state: &'a State, networks: &'a OrdMap<Arc<str>, Arc<Network>>) -> Self {
         let cluster_size = (state.level() >= Level::SMALL_NETWORKS).then_some(state.node_count());
-        NodeSubnets { networks, new_nodes: BTreeMap::new(), cluster_size }
+        NodeSubnets { state, networks, new_nodes: BTreeMap::new(), cluster_size }
     }
 
     /// Checks whether `node`, which has `load`, can run another task in each network of `container`.
@@ -150,7 +151,7 @@ impl<'a> NodeSubnets<'a> {
         // A wide part is preferred, if the network needs one. Otherwise, the node gets the next free normal
         // part.
         let wide_parts = match self.cluster_size {
-            Some(cluster_size) => list_wide_parts(network, cluster_size),
+            Some(cluster_size) => list_wide_parts(self.state, network, cluster_size),
             None => Vec::new(),
         };
         if let Some(subnet) = wide_parts.into_iter().find(|subnet| is_free(*subnet)) {
@@ -201,11 +202,25 @@ fn find_small_prefix(network: &Network) -> Option<u8> {
     (driver == NetworkDriver::Overlay && prefix > 24 && *network.name != *INGRESS_NETWORK).then_some(prefix)
 }
 
-/// Returns the possible wide parts of a small network, the largest first. Returns none unless one task of
-/// each service would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
+/// Returns the number of tasks that the services of a network may need on one node.
+fn count_needed_addresses(state: &State, network: &Network) -> usize {
+    if state.level() < Level::PARTS_FOR_REPLICAS {
+        return network.services.len();
+    }
+    let modes = network.services.keys().map(|id| state.service(*id).map(|service| service.spec.mode));
+    let counts = modes.map(|mode| match mode {
+        Some(Mode::Replicated { replicas }) => replicas.max(1) as usize,
+        _ => 1,
+    });
+    counts.sum()
+}
+
+/// Returns the possible wide parts of a small network, the largest first. Returns none unless the tasks of
+/// its services would overflow a normal part. Only sizes are offered at which each of the cluster's nodes can
 /// still get a part.
-fn list_wide_parts(network: &Network, cluster_size: usize) -> Vec<Subnet> {
-    let is_crowded = |prefix: &u8| network.services.len() + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
+fn list_wide_parts(state: &State, network: &Network, cluster_size: usize) -> Vec<Subnet> {
+    let is_crowded =
+        |prefix: &u8| count_needed_addresses(state, network) + RESERVED_ADDRESSES > 1_usize << (32 - prefix);
     let Some(normal_prefix) = find_small_prefix(network).filter(is_crowded) else { return Vec::new() };
     let for_services = network.spec.driver.service_subnet(network.subnet);
     let is_for_nodes = |part: &Subnet| {

@@ -207,4 +207,10 @@ impl Level {
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.
     pub const UNHEALTHY_STARTS: Level = Level::EIGHTH;
+/// Features of level 8: networks and ports of Compose files.
+impl Level {
+    /// A new network that a stack declares with `driver: bridge` is an overlay network.
+    pub const BRIDGES_ACROSS_NODES: Level = Level::EIGHTH;
+    /// The parts of a small network are sized for all replicas of its services.
+    pub const PARTS_FOR_REPLICAS: Level = Level::EIGHTH;
 }

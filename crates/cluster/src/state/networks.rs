@@ -5,6 +5,7 @@
 //! service has one reserved address: its virtual IP or, for a standalone container, the fixed address that
 //! the user chose.
 
+pub(super) mod bridges;
 pub(crate) mod ports;
 
 use super::{

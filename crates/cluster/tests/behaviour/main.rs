@@ -14,6 +14,7 @@ mod allowed_sources;
 mod audit;
 mod backup_safety;
 mod branch_previews;
+mod bridge_networks;
 mod canaries;
 mod changes;
 mod cluster_repository;

@@ -279,14 +279,12 @@ fn a_bridge_network_has_addresses_for_tasks_and_services() {
 #[test]
 fn tasks_wait_for_addresses_of_a_full_network() {
     let mut world = World::at_newest_level(1);
-    // Each node has addresses for five tasks in this network.
-    apply(
-        &mut world,
-        create_network("10.9.0.0/25"),
-        vec![("web", with_network(replicated("web:1", 7), NETWORK))],
-    )
-    .unwrap();
-    world.run_until_idle();
+    // The node gets addresses for five tasks in this network, because the service has only one at first.
+    for replicas in [1, 7] {
+        let web = with_network(replicated("web:1", replicas), NETWORK);
+        apply(&mut world, create_network("10.9.0.0/25"), vec![("web", web)]).unwrap();
+        world.run_until_idle();
+    }
     assert_eq!(world.running("shop/web").len(), 5);
     let reason = |world: &World| world.unplaced_reason("shop/web");
     assert!(reason(&world).contains("all 5 addresses of network shop_back are in use"), "{}", reason(&world));

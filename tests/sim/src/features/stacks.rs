@@ -165,7 +165,7 @@ impl Blueprint {
             revision: 0,
             file_version: 1,
             backup: rng.chance(0.6).then(|| draw_backup(rng, climate)),
-            network: objects::draw_network(rng, project),
+            network: objects::draw_network(rng, project, climate),
             climate,
         }
     }

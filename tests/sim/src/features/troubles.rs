@@ -12,7 +12,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use wharf_cluster::{
     ids::Timestamp,
     model::{
-        DeploymentState, ExecutionState, Mode, RestartCondition, Service, Source, Task, TaskState, Volume,
+        DeploymentState, ExecutionState, Mode, NetworkDriver, RestartCondition, Service, Source, Task,
+        TaskState, Volume,
     },
     state::State,
 };
@@ -98,6 +99,15 @@ impl Scenario {
         troubles.extend(state.volumes().filter_map(|volume| self.judge_backups(volume, since)));
         troubles.extend(state.sources().flat_map(|source| self.judge_commits(source)));
         troubles
+    }
+
+    /// Returns whether a stack has a bridge network, and tasks on several nodes.
+    pub(super) fn has_bridge_across_nodes(&self, stack: &str) -> bool {
+        let state = &*self.state;
+        let tasks = state.services_of(stack).flat_map(|service| state.tasks_of(service.id));
+        let nodes = BTreeSet::from_iter(tasks.filter(|task| task.is_wanted()).filter_map(|task| task.node));
+        let network = state.network(&format!("{stack}_default"));
+        nodes.len() > 1 && network.is_some_and(|network| network.spec.driver == NetworkDriver::Bridge)
     }
 
     /// Returns whether something that only a person can mend keeps a service from working.

@@ -77,4 +77,4 @@ services:
     networks: [local]
     labels: ["traefik.http.routers.local.rule=Host(`local.test`)"]
 networks:
-  local: {driver: bridge}
+  local: {external: true}

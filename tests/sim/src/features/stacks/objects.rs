@@ -2,7 +2,7 @@
 //! network.
 
 use super::{Blueprint, Role};
-use crate::rng::Rng;
+use crate::{features::Climate, rng::Rng};
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     directories::{PathUse, arrange},
@@ -44,8 +44,10 @@ pub(super) fn draw_files(rng: &mut Rng, role: Role) -> Vec<FileKind> {
     kinds
 }
 
-pub(super) fn draw_network(rng: &mut Rng, project: &str) -> NetworkSpec {
-    let driver = if rng.chance(0.05) { NetworkDriver::Bridge } else { NetworkDriver::Overlay };
+pub(super) fn draw_network(rng: &mut Rng, project: &str, climate: Climate) -> NetworkSpec {
+    // Old stacks still have bridge networks, which cut them apart.
+    let is_bridge = rng.chance(0.05) && climate != Climate::Healthy;
+    let driver = if is_bridge { NetworkDriver::Bridge } else { NetworkDriver::Overlay };
     let subnet = format!("172.30.{}.0/24", project.as_bytes()[0]).parse().ok();
     NetworkSpec {
         driver,

@@ -1,0 +1,25 @@
+//! Finds the services of a stack that run on different nodes, although they belong together.
+
+use std::time::Duration;
+
+use super::examiner::Examination;
+use wharf_cluster::{ids::Timestamp, model::Service, state::State};
+use wharf_problems::describe_split_network;
+
+/// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
+/// the settings that [`concerns_stack`] looks for.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns whether the nodes of a service's tasks can split its stack.
+pub(super) fn concerns_stack(state: &State, service: &Service) -> bool {
+    state.list_declared_bridges(service).next().is_some()
+}
+
+pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Examination {
+    let mut problems = Vec::new();
+    if let Some(split) = state.find_split_network(stack) {
+        problems.push(describe_split_network(&split, &state.node_name(split.node)));
+    }
+    let deadline = (!problems.is_empty()).then(|| now.plus(INTERVAL));
+    Examination { problems, deadline, tasks: state.services_of(stack).count() }
+}
