@@ -2,6 +2,7 @@
 //! neither accepts a placement that the other rejects.
 
 mod csi;
+mod local_ports;
 mod locations;
 mod moves;
 mod namespaces;
@@ -9,10 +10,12 @@ mod node_subnets;
 mod preemption;
 mod shared_paths;
 
+pub(crate) use crate::state::eligibility::check_port_addresses;
 pub use crate::state::{
     Candidate, DirectoryElsewhere, Reason, check_eligibility, check_placement_rules, find_eligible_slots,
     get_property,
 };
+pub use local_ports::SplitPorts;
 pub use locations::Locations;
 pub(crate) use locations::MAX_NAMED_NODES;
 pub(crate) use moves::{

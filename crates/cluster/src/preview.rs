@@ -150,6 +150,9 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         unplaced.extend(list_unplaced(&after, service));
         let mut service_notes = notes::create_notes(state, &after, service, has_placements);
         service_notes.extend(standbys::create_notes(state, &after, service));
+        if has_placements {
+            service_notes.extend(splits::explain_loopback_ports(&after, service));
+        }
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
     let mut warnings = splits::create_warnings(&after, &spec.name);

@@ -9,6 +9,7 @@
 //!   compares nodes
 //! * `preemption`: preempts tasks with a lower priority; `claims`: reserves the freed capacity; `neighbours`:
 //!   affinities
+//! * `port_node`: keeps a stack's ports at an address on one node
 //! * `sleepers`: reserves the capacity of sleeping services
 //! * `fragmentation`: rates what a placement makes useless of a node's devices
 //! * `cluster_view`: the nodes with their loads, including the tasks placed so far
@@ -24,6 +25,7 @@ mod group;
 mod neighbours;
 mod node_queue;
 mod order;
+mod port_node;
 mod preemption;
 mod rank;
 mod sleepers;

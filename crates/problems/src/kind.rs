@@ -82,6 +82,7 @@ define_kinds! {
     FileConflict: "file-conflict", Volume;
     PathSplit: "path-split", Service;
     NetworkSplit: "network-split", Service;
+    PortsSplit: "ports-split", Service;
     TargetFailing: "target-failing", Target;
 }
 
@@ -136,6 +137,8 @@ impl Kind {
             Kind::DnsFailing => Duration::from_secs(10),
             // The nodes of a new cluster join one after the other.
             Kind::StandbyBehind => Duration::from_secs(10),
+            // Services that change their node move one after the other.
+            Kind::PortsSplit => Duration::from_secs(10),
             // A rolling update needs additional capacity for a while.
             Kind::NodeNeeded => Duration::from_secs(10),
             // This is longer than the leader remembers one connection attempt, so an agent that is stopped

@@ -71,7 +71,7 @@ pub use registries::{describe_unreachable_registry, examine_registry_standbys};
 pub use removed_nodes::describe_removed_node;
 pub use routes::{Traffic, describe_lost_proxies, find_route_errors, find_route_problem};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
-pub use splits::describe_split_network;
+pub use splits::{describe_split_network, describe_split_ports};
 pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};

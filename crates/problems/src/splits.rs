@@ -1,11 +1,11 @@
 //! Problems of stacks whose services run on different nodes, although they belong together.
 
-use wharf_cluster::state::SplitNetwork;
+use wharf_cluster::{feasibility::SplitPorts, state::SplitNetwork};
 use wharf_proto::v1::Problem;
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, create_problem, offer_restart},
 };
 
 /// Returns the problem of a stack that a bridge network cuts apart. `node` is the name of `split.node`.
@@ -24,5 +24,35 @@ pub fn describe_split_network(split: &SplitNetwork<'_>, node: &str) -> Problem {
         advise(&format!("To connect all nodes, {}, and run:", split.describe_remedy()), "wharf apply");
     let severity = if split.is_needed() { Severity::Critical } else { Severity::Warning };
     let problem = create_problem(Kind::NetworkSplit, &service, severity, title, &reason, vec![remedy]);
+    Problem { stack: other.stack.to_string(), service, ..problem }
+}
+
+/// Returns the problem of a stack whose ports at an address are on different nodes. `node` is the name of
+/// `split.node`, and `volumes` are the volumes that bind the service's task to that node.
+#[must_use]
+pub fn describe_split_ports(split: &SplitPorts<'_>, node: &str, volumes: &[&str]) -> Problem {
+    let service = split.service.name.to_string();
+    let other = &split.other.name;
+    let common = &split.common_node.name;
+    let title = format!("{service} and {other} have their local ports on different nodes");
+    let reason = format!(
+        "A port at an address is open only on the node of its task. {service} runs on {node}, and {other} on {common}, \
+         so no reverse proxy of one machine reaches both. If that is intended, give both a constraint for their node."
+    );
+    let remedies = if split.can_move {
+        vec![offer_restart(&format!("To start it on {common}:"), &service)]
+    } else if volumes.is_empty() {
+        let text = format!("Stop {service}, copy the data of its bind mounts to {common}, and run:");
+        vec![advise(&text, format!("wharf volume use {service}.{} --node {common}", split.task.slot))]
+    } else {
+        let moves = volumes.iter().map(|name| {
+            advise(
+                &format!("To move it with its data in {name}:"),
+                format!("wharf volume move {name} --to {common}"),
+            )
+        });
+        moves.collect()
+    };
+    let problem = create_problem(Kind::PortsSplit, &service, Severity::Warning, title, &reason, remedies);
     Problem { stack: other.stack.to_string(), service, ..problem }
 }

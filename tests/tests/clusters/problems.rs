@@ -280,6 +280,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::NodeClockWrong,
         Kind::RouteDown,
         Kind::NetworkSplit,
+        Kind::PortsSplit,
         Kind::StateBackupFailing,
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::examiner::Examination;
+use super::{directories::list_volume_homes, examiner::Examination};
 use wharf_cluster::{ids::Timestamp, model::Service, state::State};
-use wharf_problems::describe_split_network;
+use wharf_problems::{describe_split_network, describe_split_ports};
 
 /// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
 /// the settings that [`concerns_stack`] looks for.
@@ -12,13 +12,18 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns whether the nodes of a service's tasks can split its stack.
 pub(super) fn concerns_stack(state: &State, service: &Service) -> bool {
-    state.list_declared_bridges(service).next().is_some()
+    state.list_declared_bridges(service).next().is_some() || state.is_local_publisher(service)
 }
 
 pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Examination {
     let mut problems = Vec::new();
     if let Some(split) = state.find_split_network(stack) {
         problems.push(describe_split_network(&split, &state.node_name(split.node)));
+    }
+    if let Some(split) = state.find_split_ports(stack) {
+        let homes = list_volume_homes(state, split.task);
+        let volumes: Vec<&str> = homes.into_iter().map(|(name, _)| name).collect();
+        problems.push(describe_split_ports(&split, &state.node_name(split.node), &volumes));
     }
     let deadline = (!problems.is_empty()).then(|| now.plus(INTERVAL));
     Examination { problems, deadline, tasks: state.services_of(stack).count() }

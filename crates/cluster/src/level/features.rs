@@ -213,4 +213,6 @@ impl Level {
     pub const BRIDGES_ACROSS_NODES: Level = Level::EIGHTH;
     /// The parts of a small network are sized for all replicas of its services.
     pub const PARTS_FOR_REPLICAS: Level = Level::EIGHTH;
+    /// A task whose port has the address of a node runs only on such a node.
+    pub const PORT_ADDRESSES: Level = Level::EIGHTH;
 }

@@ -163,6 +163,13 @@ impl ContainerSpec {
         self.ports.iter().filter_map(|port| Some((port.published?, port.protocol, port.mode)))
     }
 
+    /// Returns the address of each port that is published at only one address of the task's node.
+    pub fn list_port_addresses(&self) -> impl Iterator<Item = std::net::IpAddr> {
+        let ports = self.ports.iter().filter(|port| port.mode == PortMode::Host);
+        let addresses = ports.filter_map(|port| port.host_ip.as_deref()?.parse::<std::net::IpAddr>().ok());
+        addresses.filter(|address| !address.is_unspecified())
+    }
+
     /// Returns whether this container and `other` publish the same port on their own node, so that they
     /// cannot run on one node.
     #[must_use]

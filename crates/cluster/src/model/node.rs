@@ -232,6 +232,12 @@ impl NodeDescription {
         self.labels.get("rootless").is_some_and(|value| value == "true")
     }
 
+    /// Returns whether the agent has reported this address of its machine.
+    #[must_use]
+    pub fn has_address(&self, address: &str) -> bool {
+        self.address == address || self.addresses.iter().any(|own| own == address)
+    }
+
     /// Returns whether the node has a CNI plugin list of this name.
     #[must_use]
     pub fn has_conf_list(&self, name: &str) -> bool {

@@ -1,6 +1,34 @@
-//! Tells in a plan which services of a stack would run on different nodes, although they belong together.
+//! Tells in a plan which services of a stack would run on different nodes, although they belong together, and
+//! on which node their ports at an address are.
 
-use crate::{model::ServiceName, state::State};
+use crate::{
+    model::{Service, ServiceName},
+    state::State,
+};
+
+/// Returns a note on the node of a service's loopback ports. A Docker host has no such choice.
+pub(super) fn explain_loopback_ports(after: &State, service: &Service) -> Option<String> {
+    let template = &service.spec.template;
+    if after.node_count() < 2
+        || !template.container.list_port_addresses().any(|address| address.is_loopback())
+    {
+        return None;
+    }
+    if !after.is_local_publisher(service) {
+        return Some("each task opens its loopback ports only on its own node".to_owned());
+    }
+    let id = after.tasks_of(service.id).filter(|task| task.is_wanted()).find_map(|task| task.node)?;
+    let node = after.node(id)?;
+    let advice = if template.placement.constraints.is_empty() {
+        format!(
+            "; to keep them on this machine for good, add the constraint node.hostname == {}",
+            node.description.hostname
+        )
+    } else {
+        String::new()
+    };
+    Some(format!("its loopback ports are open only on {}{advice}", node.name))
+}
 
 /// Returns the warnings about a stack. `after` is the state that the plan predicts.
 pub(super) fn create_warnings(after: &State, stack: &str) -> Vec<(ServiceName, String)> {
@@ -13,6 +41,27 @@ pub(super) fn create_warnings(after: &State, stack: &str) -> Vec<(ServiceName, S
             split.describe_remedy()
         );
         warnings.push((split.service.name.clone(), text));
+    }
+    if let Some(split) = after.find_split_ports(stack) {
+        let text = format!(
+            "its ports at an address are on {}, but those of {} on {}, so no reverse proxy of one machine reaches both",
+            after.node_name(split.node),
+            split.other.name,
+            split.common_node.name
+        );
+        warnings.push((split.service.name.clone(), text));
+    }
+    for service in after.services_of(stack) {
+        let addresses = service.spec.template.container.list_port_addresses();
+        let unknown = addresses
+            .filter(|address| !address.is_loopback())
+            .map(|address| address.to_string())
+            .find(|address| !after.nodes().any(|node| node.description.has_address(address)));
+        if let Some(address) = unknown {
+            let text =
+                format!("no node reports {address}, the address of its port, so its tasks may be rejected");
+            warnings.push((service.name.clone(), text));
+        }
     }
     warnings
 }

@@ -1,6 +1,7 @@
 //! Places a group of tasks: the tasks of one service and template version that have no node.
 //!
-//! `place_tasks` is the entry point. Unless the group waits for another service, each task gets the first of:
+//! `place_tasks` is the entry point. Unless the group waits for another service, or for the node of its ports
+//! (`port_node`), each task gets the first of:
 //!
 //! 1. the capacity that an earlier preemption has freed for it (`claims`)
 //! 2. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
@@ -16,6 +17,7 @@ use super::{
     cluster_view::{ChangesWhileWaiting, ClusterView},
     explain, neighbours,
     node_queue::NodeQueue,
+    port_node::{self, Hold},
     preemption, sleepers,
 };
 use crate::{
@@ -92,6 +94,15 @@ impl<'a> Group<'a> {
             let unplaced = self.describe_unplaced(&waiting, reason.into());
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;
+        }
+        if let Some(hold) = port_node::find_hold(self, view) {
+            let held: Vec<&Task> = self.tasks().collect();
+            let reason: Arc<str> = match hold {
+                Hold::PreviousTasks => self.free_capacity(view, &held, decisions),
+                Hold::Node(reason) => reason.into(),
+            };
+            decisions.unplaced.push(self.describe_unplaced(&held, reason));
+            return GroupResult::Unplaced;
         }
         // If the service wakes from zero tasks, it may use the capacity that was reserved for that.
         let own_capacity =

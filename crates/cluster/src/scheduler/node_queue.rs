@@ -8,6 +8,7 @@
 use super::{
     cluster_view::ClusterView,
     neighbours::Neighbours,
+    port_node::Companions,
     rank::{Rank, rate_by_strategy},
 };
 use crate::{
@@ -29,6 +30,7 @@ pub(super) struct NodeQueue<'a> {
     /// Nodes on which previous tasks failed repeatedly. In each leaf they come after the other nodes.
     avoided: &'a BTreeSet<NodeId>,
     neighbours: Neighbours,
+    companions: Companions,
     uses_volumes_or_networks: bool,
     root: Branch,
 }
@@ -55,6 +57,7 @@ impl<'a> NodeQueue<'a> {
             task,
             avoided,
             neighbours,
+            companions: Companions::new(view.state(), task.service),
             uses_volumes_or_networks,
             root: Branch::Leaf(BinaryHeap::new()),
         };
@@ -86,6 +89,7 @@ impl<'a> NodeQueue<'a> {
         let strategy = self.task.template.placement.strategy;
         let device_fit = view.rate_device_fit(position, self.task);
         Rank {
+            port_distance: self.companions.find_distance(view, position),
             is_avoided: self.avoided.contains(&entry.node.id),
             missed_affinities: self.neighbours.count_missed(&entry.load),
             by_strategy: rate_by_strategy(strategy, self.task.service, entry, device_fit),

@@ -1,12 +1,14 @@
 //! Ranks the nodes that can run a task, by the service's placement strategy.
 
-use super::{cluster_view::NodeEntry, fragmentation::DeviceFit};
+use super::{cluster_view::NodeEntry, fragmentation::DeviceFit, port_node::PortDistance};
 use crate::{ids::ServiceId, model::Strategy};
 
 /// Rank of a node for a task of a service. The fields are compared in their order, and the lowest rank is the
 /// best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
+    /// Comes first, because the clients of a port at an address do not find it on another node.
+    pub(super) port_distance: PortDistance,
     /// True if previous tasks failed repeatedly on the node.
     pub(super) is_avoided: bool,
     /// Number of preferred affinities that the node does not meet.

@@ -5,6 +5,7 @@ use super::State;
 use crate::{
     docker_socket::SOCKET_NODE_LABEL,
     ids::ServiceId,
+    level::Level,
     model::{
         Availability, Comparison, Constraint, NetworkMode, Node, NodeProperty, NodeState, PortRange,
         Protocol, Service, Slot, TRUST_LABEL, TaskTemplate,
@@ -45,7 +46,8 @@ pub enum Reason {
     Volume(String),
     /// The data of a bind mount is on another node.
     Directory(DirectoryElsewhere),
-    /// A network has no free address or subnet for the node, or its CNI plugin list is missing there.
+    /// A network has no free address or subnet for the node, or its CNI plugin list is missing there. Or a
+    /// port has the address of another node.
     Network(String),
     /// The task whose namespaces the new task would use is not on the node.
     NamespaceOwner(String),
@@ -178,9 +180,32 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::AllowedSources);
     }
     check_placement_rules(candidate, node)?;
-    // The check for the cluster's socket is not among the placement rules, because a broken placement rule
-    // also stops running tasks.
+    // These checks are not among the placement rules, because a broken placement rule also stops running
+    // tasks.
+    check_port_addresses(state, candidate, node)?;
     state.check_socket_node(candidate, node)
+}
+
+/// Rejects a node that lacks the address of a port, if another node has it. Agents do not report all
+/// addresses, for example not those of Docker's bridges. So an address that no node reports allows all nodes.
+pub(crate) fn check_port_addresses(
+    state: &State,
+    candidate: Candidate<'_>,
+    node: &Node,
+) -> Result<(), Reason> {
+    if state.level() < Level::PORT_ADDRESSES {
+        return Ok(());
+    }
+    for address in candidate.template.container.list_port_addresses().filter(|address| !address.is_loopback())
+    {
+        let address = address.to_string();
+        if !node.description.has_address(&address)
+            && let Some(owner) = state.nodes().find(|other| other.description.has_address(&address))
+        {
+            return Err(Reason::Network(format!("its port needs the address {address} of {}", owner.name)));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the placement rules of `candidate`: platform, runtime, network mode and constraints. Unlike

@@ -41,6 +41,7 @@ mod job_parameters;
 mod jobs;
 mod level_six;
 mod levels;
+mod local_ports;
 mod move_obstacles;
 mod namespaces;
 mod network_connections;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     access::{Subject, User},
     event::Event,
-    feasibility::{Candidate, MAX_NAMED_NODES, check_placement_rules},
+    feasibility::{Candidate, MAX_NAMED_NODES, check_placement_rules, check_port_addresses},
     handlers::{
         nodes::find_node,
         rules::{Handler, Rules},
@@ -174,8 +174,9 @@ fn check_users(state: &State, volume: &Volume, to: &Node) -> Result<(), Rejectio
         // The number of the slot does not matter for this check.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
         // A container that mounts the cluster's API socket is allowed only on some nodes.
-        let checked =
-            check_placement_rules(candidate, to).and_then(|()| state.check_socket_node(candidate, to));
+        let checked = check_placement_rules(candidate, to)
+            .and_then(|()| check_port_addresses(state, candidate, to))
+            .and_then(|()| state.check_socket_node(candidate, to));
         if let Err(reason) = checked {
             return Err(Rejection::Precondition(format!(
                 "service {name} uses volume {} and cannot run on {}: {reason}",
