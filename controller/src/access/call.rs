@@ -30,6 +30,7 @@ use wharf_cluster::{
     handlers::{check_command, check_quotas, derive_events},
     ids::RequestId,
     model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
+    preview::check_taken_ports,
     routing::needs_ingress,
     state::State,
 };
@@ -109,7 +110,8 @@ impl Call {
     pub(crate) fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
         check_command(state, self.rights(), command)
             .and_then(|()| check_quotas(state, command))
-            .map_err(refuse)
+            .map_err(refuse)?;
+        check_taken_ports(state, self.rights(), command).map_err(|error| WriteError::Rejected(error).into())
     }
 
     /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first
@@ -118,9 +120,7 @@ impl Call {
         let state = self.published.state();
         // The lock below protects checks that depend on other writes. An admin's command in a cluster without
         // quotas has none. If its check fails, the path below records the refusal.
-        if self.rights().is_admin()
-            && state.quotas().next().is_none()
-            && check_command(&state, self.rights(), &command).is_ok()
+        if self.rights().is_admin() && state.quotas().next().is_none() && self.check(&state, &command).is_ok()
         {
             drop(state);
             return self.propose_audited(request, command).await;

@@ -14,6 +14,7 @@ mod simulation;
 mod sleepers;
 mod splits;
 mod standbys;
+mod taken_ports;
 
 pub use crate::diff::{Difference, diff_specs, diff_templates};
 pub use drain::{DrainImpact, preview_drain};
@@ -23,6 +24,7 @@ pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 pub use preempted::{PreemptedTask, list_preempted};
 pub use sleepers::Sleeper;
 pub use standbys::describe_standby_losses;
+pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{
     command::Command,

@@ -31,8 +31,8 @@ mod shadows;
 
 pub use crate::state::{list_declaring_services, read_declarations};
 pub(crate) use notes::create_notes;
-pub(crate) use ports::publishes_port;
 pub use ports::{PortOwner, runs_proxy};
+pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;
 pub use shadows::describe_shadow;
 
@@ -110,7 +110,7 @@ impl Routing {
         let mut routing = builder::build(state);
         routing.add_console(state);
         if !routing.table.routes.is_empty() {
-            routing.port_owners = ports::find_owners(state, &mut routing.inputs);
+            routing.port_owners = ports::find_owners(state, &mut routing);
         }
         routing
     }

@@ -69,7 +69,9 @@ pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use registries::{describe_unreachable_registry, examine_registry_standbys};
 pub use removed_nodes::describe_removed_node;
-pub use routes::{Traffic, describe_lost_proxies, find_route_errors, find_route_problem};
+pub use routes::{
+    Traffic, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,
+};
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
 pub use splits::{describe_split_network, describe_split_ports};
 pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};

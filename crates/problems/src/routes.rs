@@ -90,6 +90,26 @@ pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
     Problem { node: node.to_owned(), ..problem }
 }
 
+/// Returns the problem of a route at whose port no proxy listens. `owner` is a service that has taken the
+/// port.
+#[must_use]
+pub fn describe_missing_proxy(route: &Route, port: u16, owner: Option<&str>) -> Problem {
+    let mut remedies = vec![advise("See why each node serves no routes:", "wharf proxy show")];
+    let reason = match owner {
+        Some(owner) => {
+            remedies.push(advise(
+                &format!("Give {owner} another port, or a route (x-wharf-route) instead, in its Compose file. Then:"),
+                "wharf apply",
+            ));
+            format!("No proxy serves it: {owner} publishes port {port}, and no node has it left for a proxy.")
+        }
+        None => "No proxy serves it: no node runs one, or the port of the proxies is turned off.".to_owned(),
+    };
+    remedies
+        .push(advise("If its labels are meant for another proxy:", "wharf proxy set --traefik-labels off"));
+    describe(route, Kind::RouteDown, Severity::Critical, "cannot be reached", &reason, remedies)
+}
+
 /// Returns a problem if the last requests of a route have all failed, or many of the last minutes.
 #[must_use]
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) -> Option<Problem> {

@@ -114,7 +114,13 @@ fn nodes_listen_only_while_routes_need_the_ports() {
     is_refused(0, "http://app.test/");
 
     // Only the image knows the port.
-    cluster.apply(&format!("name: app\nservices:\n  web: {{image: {exposing}, {}, x-wharf-route: ['http://app.test', app.test]}}", serve("app")));
+    let apply_app = |routes: &str| {
+        cluster.apply(&format!(
+            "name: app\nservices:\n  web: {{image: {exposing}, {}, x-wharf-route: [{routes}]}}",
+            serve("app")
+        ))
+    };
+    apply_app("'http://app.test', app.test");
     (0..2).for_each(|agent| assert_eq!(cluster.wait_for_route(agent, "http://app.test/", &[]), "app\n"));
 
     let own_proxy = |ports: &str| {
@@ -127,14 +133,18 @@ fn nodes_listen_only_while_routes_need_the_ports() {
     };
     let printed = own_proxy("{target: 8000, published: 80, mode: host}");
     assert!(
-        printed.contains("own/proxy: it has port 80, so Wharf's proxy does not listen there"),
+        printed.contains("own/proxy: it has port 80 on its nodes, so Wharf's proxy does not listen there"),
         "{printed}"
     );
     assert_eq!(cluster.all_tasks("own/proxy").len(), 1, "the first task gets the port");
     assert_eq!(cluster.wait_for_route(0, "http://app.test/", &[]), "own\n");
-    is_refused(1, "http://app.test/");
+    assert_eq!(cluster.wait_for_route(1, "http://app.test/", &[]), "app\n");
     assert_eq!(cluster.wait_for_route(0, "https://app.test/", &["-k"]), "app\n");
+    // A stack gets the port of all nodes only while no route of another stack needs it.
+    apply_app("app.test");
     own_proxy("'80:8000'");
+    let printed = apply_app("'http://app.test', app.test");
+    assert!(printed.contains("Warning on app/web: no proxy has the port of route web;"), "{printed}");
     let _ = wait_until(
         "the service has the port",
         60,

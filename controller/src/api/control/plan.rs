@@ -18,7 +18,7 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
-    preview::{Action, PlannedTask, PreemptedTask, Preview, preview},
+    preview::{Action, PlannedTask, PreemptedTask, Preview, describe_taken_ports, preview},
     state::{Rejection, State},
     timetable::format_next_times,
 };
@@ -61,7 +61,8 @@ pub(super) async fn plan_stack(
     // From here on, `state` is a copy in which the project's files are already stored.
     let state = project.simulate_upload(call, &state)?;
     // Authorize the command now, so that users learn of a missing permit or a full quota before they confirm.
-    call.check(&state, &Command::ApplyStack { spec: spec.clone(), expected_version })?;
+    let command = Command::ApplyStack { spec: spec.clone(), expected_version };
+    call.check(&state, &command)?;
     crate::features::projects::check_stack_files(call, &state, &spec)?;
     // The next runs of jobs need the present time. The state only has the time of its last change.
     let now = call.proposer.now();
@@ -70,6 +71,7 @@ pub(super) async fn plan_stack(
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_image_notes);
+        planned.warnings.extend(describe_taken_ports(&state, &rights, &command));
         planned.warnings.extend(describe_preempted(&planned.preempted, &rights));
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));

@@ -18,12 +18,13 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_problems::{
-    Traffic, Work, describe_lost_proxies, find_route_errors, find_route_problem, suspect_update,
+    Traffic, Work, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,
+    suspect_update,
 };
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
-    table::{Route, RouteTarget},
+    table::{CONSOLE_STACK, Route, RouteTarget},
 };
 
 /// Routes by their names and services.
@@ -36,8 +37,8 @@ pub(super) struct RouteIndex {
     by_name: BTreeMap<String, Vec<IndexedRoute>>,
     /// Names of the routes that lead to each service.
     by_service: BTreeMap<ServiceId, BTreeSet<String>>,
-    /// Name of the first node with a proxy, if all such nodes are down.
-    lost_proxy: Option<String>,
+    /// Name of the first node with a proxy at an entrance, if all such nodes are down.
+    lost_proxies: BTreeMap<Entrance, String>,
 }
 
 /// Entry of the routing table.
@@ -79,15 +80,37 @@ impl RouteIndex {
         true
     }
 
-    /// Updates `lost_proxy`. Returns whether the routes have lost their last proxy,
-    /// or got one back.
+    /// Follows a change of the nodes. Returns whether routes have lost their last proxy, or got one back.
     pub(super) fn update_proxies(&mut self, state: &State) -> bool {
-        let with_proxy = || state.nodes().filter(|node| !self.routing.list_ports(state, node).is_empty());
-        let are_all_down = with_proxy().all(|node| node.status.state == NodeState::Down);
-        let lost = if are_all_down { with_proxy().next().map(|node| node.name.clone()) } else { None };
-        let has_changed = self.lost_proxy != lost;
-        self.lost_proxy = lost;
+        let mut lost: BTreeMap<Entrance, String> = BTreeMap::new();
+        let mut served = BTreeSet::new();
+        for node in state.nodes() {
+            for (entrance, _) in self.routing.list_ports(state, node) {
+                if node.status.state == NodeState::Down {
+                    lost.entry(entrance).or_insert_with(|| node.name.clone());
+                } else {
+                    served.insert(entrance);
+                }
+            }
+        }
+        let entrances: BTreeSet<Entrance> = served.iter().chain(lost.keys()).copied().collect();
+        lost.retain(|entrance, _| !served.contains(entrance));
+        let has_changed = self.lost_proxies != lost || self.entrances != entrances;
+        self.entrances = entrances;
+        self.lost_proxies = lost;
         has_changed
+    }
+
+    /// Returns the problem of a route if no proxy on a node that is up listens at its entrance.
+    fn find_proxy_problem(&self, view: &v1::Route, entrance: Entrance) -> Option<v1::Problem> {
+        if self.entrances.contains(&entrance) {
+            return self.lost_proxies.get(&entrance).map(|node| describe_lost_proxies(view, node));
+        }
+        let options = &self.routing.table.options;
+        let port = if entrance == Entrance::Https { options.https_port } else { options.http_port };
+        let owner = self.routing.port_owners.iter().find(|owner| owner.port == port);
+        let owner = owner.map(|owner| owner.service.to_string());
+        Some(describe_missing_proxy(view, port, owner.as_deref()))
     }
 
     pub(super) fn list_names(&self) -> impl Iterator<Item = &String> {
@@ -99,15 +122,15 @@ impl RouteIndex {
     }
 
     /// Finds the entries of a route name that cannot serve requests: they are invalid or shadowed, have no
-    /// healthy task, or have lost all proxies.
+    /// healthy task, or have no proxy.
     pub(super) fn examine(&self, state: &State, name: &str, now: Timestamp) -> Examination {
         let mut examination = Examination::default();
         for IndexedRoute { position, shadow } in self.by_name.get(name).into_iter().flatten() {
             let route = &self.routing.table.routes[*position];
             let source = &self.routing.sources[*position];
             let view = describe_route(state, &self.entrances, route, source, shadow.clone(), now);
-            let has_listener = (route.serves_http && self.entrances.contains(&Entrance::Http))
-                || (route.serves_https && self.entrances.contains(&Entrance::Https));
+            let entrance = self.routing.find_entrance(route, source);
+            let has_listener = self.entrances.contains(&entrance);
             let services = || list_backends(route).filter_map(|id| state.service(id));
             // A service that is stopped, or scaled to zero while idle (asleep), is expected to have no task.
             let needs_tasks = has_listener
@@ -115,12 +138,11 @@ impl RouteIndex {
                     is_meant_to_run(state, service) && state.activity(service) != Activity::Asleep
                 });
             let mut problem = find_route_problem(&view, needs_tasks);
-            if problem.is_none()
-                && let Some(node) = &self.lost_proxy
-                && has_listener
-                && services().any(|service| is_meant_to_run(state, service))
-            {
-                problem = Some(describe_lost_proxies(&view, node));
+            let needs_proxy = (route.stack == CONSOLE_STACK
+                || services().any(|service| is_meant_to_run(state, service)))
+                && (has_listener || !self.routing.is_left_to_traefik(source));
+            if problem.is_none() && needs_proxy {
+                problem = self.find_proxy_problem(&view, entrance);
             }
             // An outage during a rollout is marked as planned work. That does not apply to an unusable route,
             // which only a change of its labels repairs.

@@ -15,10 +15,11 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        Availability, Mount, MountKind, NodeDescription, NodeState, ServiceName, ServiceSpec, StackSpec,
-        VolumeSpec,
+        Availability, Mount, MountKind, NodeDescription, NodeState, Port, PortMode, ServiceName, ServiceSpec,
+        StackSpec, VolumeSpec,
     },
     orchestrator::{Limits, Scope, reconcile},
+    routing::Routing,
     scheduler::schedule,
     state::State,
 };
@@ -68,7 +69,7 @@ impl Leader {
     fn examine(&mut self) -> bool {
         let facts = Facts {
             state: Arc::new(self.state.clone()),
-            routing: Arc::default(),
+            routing: Arc::new(Routing::derive(&self.state)),
             controllers: Vec::new(),
             timing: wharf_problems::Timing::default(),
             measurements: None,
@@ -158,6 +159,26 @@ fn a_recent_update_is_a_suspect_but_a_restart_is_not() {
         wharf_problems::suspect_update(&mut problem, &leader.state, &service, leader.now);
         assert_eq!(problem.remedies.len(), count, "{problem:?}");
     }
+}
+
+#[test]
+fn a_route_whose_port_a_service_has_taken_is_critical() {
+    let (mut leader, _) = Leader::start();
+    leader.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let mut web = ServiceSpec::default();
+    web.template.container.image = "web:1".to_owned();
+    let mut dns = web.clone();
+    web.template.container.labels.insert("wharf.route".to_owned(), "shop.test:80".to_owned());
+    web.template.container.joins_ingress = true;
+    let port = Port { target: 443, published: Some(443), mode: PortMode::Ingress, ..Port::default() };
+    dns.template.container.ports = vec![port];
+    leader.execute(apply_shop([("site", web), ("dns", dns)]));
+    leader.pass(1);
+    leader.pass(80_000);
+    let problem = leader.list.problems.iter().find(|problem| problem.id == "route-down:shop/site");
+    let problem = problem.unwrap_or_else(|| panic!("{:?}", leader.list_problems()));
+    assert_eq!(problem.severity, "critical");
+    assert!(problem.reason.contains("shop/dns publishes port 443"), "{problem:?}");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! at which the proxies do not listen because a service publishes them.
 
 use super::{
-    Routing, describe_shadow, entry_points::create_inheritance_notes, publishes_port, read_declarations,
-    runs_proxy,
+    Routing, certificates::list_entrances, describe_shadow, entry_points::create_inheritance_notes,
+    publishes_port, read_declarations, runs_proxy,
 };
 use crate::{
     level::Level,
@@ -68,6 +68,7 @@ pub(crate) fn create_notes(
     if affects_proxies {
         let routing = Routing::derive(after);
         warnings.extend(describe_routes(&routing, &spec.name));
+        warnings.extend(describe_unserved_routes(after, &routing, &spec.name));
         notes.extend(describe_port_owners(&routing, &spec.name));
         notes.extend(create_inheritance_notes(after, &routing, &spec.name));
     }
@@ -114,6 +115,25 @@ fn describe_routes(routing: &Routing, stack: &str) -> Vec<(ServiceName, String)>
         }
     }
     notes
+}
+
+/// Returns a warning for each route of a stack whose port services have taken from all proxies.
+fn describe_unserved_routes(after: &State, routing: &Routing, stack: &str) -> Vec<(ServiceName, String)> {
+    if routing.port_owners.is_empty() {
+        return Vec::new();
+    }
+    let entrances = list_entrances(after, routing);
+    let unserved = routing.table.routes.iter().zip(&routing.sources).filter(|(route, source)| {
+        route.stack == stack
+            && matches!(route.target, RouteTarget::Tasks(_))
+            && !entrances.contains(&routing.find_entrance(route, source))
+            && !routing.is_left_to_traefik(source)
+    });
+    let warnings = unserved.map(|(route, source)| {
+        let text = format!("no proxy has the port of route {}; see: wharf proxy show", route.name);
+        (source.service.clone(), text)
+    });
+    warnings.collect()
 }
 
 /// Returns a note for each service that takes a port from the proxies. If that service is in another stack,

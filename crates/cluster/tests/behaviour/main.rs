@@ -88,6 +88,7 @@ mod storage_and_jobs;
 mod stored_names;
 mod subnets;
 mod successors;
+mod taken_ports;
 mod task_moves;
 mod time_reset;
 mod timetables;

@@ -139,11 +139,13 @@ fn a_rootless_agent_runs_no_proxy() {
 }
 
 #[test]
-fn a_host_port_is_left_only_on_its_node_if_a_label_selects_the_proxies() {
+fn the_host_port_of_traefik_is_left_only_on_its_node_if_a_label_selects_the_proxies() {
     let mut world = World::at_newest_level(3);
-    apply(&mut world, "shop", "wharf.route=shop.test");
-    let own =
-        change_services(create_stack("own", ""), |spec| spec.template.container.ports = vec![host_port(80)]);
+    apply(&mut world, "shop", "~routers.a.rule=Host(`a`)");
+    let own = change_services(create_stack("own", ""), |spec| {
+        spec.template.container.image = "traefik:3".to_owned();
+        spec.template.container.ports = vec![host_port(80)];
+    });
     world.request(own).unwrap();
     world.run_until_idle();
     let list_left = |world: &World| {
