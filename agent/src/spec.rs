@@ -29,7 +29,9 @@ pub use limits::{choose_cgroup_limits, convert_ulimit};
 pub use log_fields::LogContext;
 pub use logging::create_log_options;
 pub(crate) use mounts::replace_cluster_socket;
-pub use mounts::{MountRequest, MountSource, anonymous_volumes_dir, list_mount_requests, volume_data_dir};
+pub use mounts::{
+    MountRequest, MountSource, anonymous_volumes_dir, list_mount_requests, list_task_mounts, volume_data_dir,
+};
 pub use process::{build_environment, choose_command};
 pub use wharf_cluster::model::choose_hostname;
 

@@ -97,6 +97,7 @@ pub(crate) use requests::{
 };
 pub use slot_writer::SlotWriter;
 pub use storage::directories::TaskDirectories;
+use storage::image_directories::DirectoryLock;
 pub(crate) use storage::named_volumes::unmount_all;
 use storage::new_volumes::VolumeUsers;
 use storage::paused_writers::PauseCounts;
@@ -226,6 +227,8 @@ pub struct Worker {
     volume_sizes: VolumeSizes,
     /// Writable bind mounts of Compose projects' files, which are stored as volumes.
     project_directories: Arc<ProjectDirectories>,
+    /// Lock for the directories of the paths that only images declare. It is taken before `tasks`.
+    image_directories: Arc<DirectoryLock>,
     plugin_volumes: PluginVolumes,
     csi_volumes: CsiVolumes,
     /// Volumes that are replicated to or from a second node.
@@ -290,6 +293,7 @@ impl Worker {
             standbys: Standbys::load(volumes_dir, components.node_config.tasks_dir.with_file_name("leases")),
             volume_sizes: VolumeSizes::default(),
             project_directories: Arc::default(),
+            image_directories: Arc::default(),
             copy_pauses: PauseCounts::default(),
             moving_tasks: Mutex::default(),
             // Commands outlive an agent, so any recovered task may have some.
@@ -364,14 +368,23 @@ impl Worker {
         self.components.store.assign(&change.generation, &records, &removed);
         // If the disk rejects the write, the store repeats it later.
         let write_error = self.components.store.flush().await.err().map(|error| error.to_string());
+        let changed: Vec<TaskId> = assigned.keys().copied().collect();
         self.forward_to_runners(assigned, &removed, write_error.as_deref());
         *self.generation.lock() = change.generation;
         // The remaining calls must follow `forward_to_runners`. They read the new assignment, or they let
         // runners continue, which must not act on the old one.
         self.remove_unused_secrets();
+        self.name_image_volumes(&changed);
         self.confirm_assignment();
         self.start_needed_runners();
         self.task_changed.notify_waiters();
+        // The next message may remove the volume that this data has become, and must find it.
+        for id in removed {
+            if self.status(id).is_some_and(|status| status.state.is_final()) {
+                // The removal of the task tries again, and logs the error.
+                let _ = self.rescue_image_directories(id).await;
+            }
+        }
         Ok(())
     }
 

@@ -95,6 +95,7 @@ impl Leader {
             unhealthy: false,
             never_started: false,
             exposed_port: None,
+            image_volumes: None,
         };
         self.execute(Command::ReportTasks { reports: vec![report] }).map(drop)
     }

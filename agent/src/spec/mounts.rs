@@ -10,11 +10,12 @@ use std::path::{Component, Path, PathBuf};
 use wharf_cluster::docker_socket::is_cluster_socket;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{ContainerSpec, MountKind, Propagation, Submounts};
+use wharf_cluster::model::{ContainerSpec, Mount, MountKind, Propagation, Submounts};
 use wharf_image::ImageConfig;
 use wharf_proto::project::{CONTENT_NAME, join_paths};
 
 use super::SpecError;
+use crate::tasks::task::TaskAssignment;
 
 /// Request to create a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,6 +160,35 @@ pub fn list_mount_requests(
         if !requests.iter().any(|request| request.target == target) {
             let source = MountSource::Volume { directory: next_anonymous(), copy: true, subpath: None };
             requests.push(MountRequest { target, read_only: false, source });
+        }
+    }
+    Ok(requests)
+}
+
+/// Returns the mounts of an assigned task's container, like [`list_mount_requests`]. The mounts that the
+/// controllers have added for image volumes apply only to paths that this image declares. They do not change
+/// the numbers of the other paths, whose directories may exist already.
+///
+/// # Errors
+/// If a mount is not valid on any node.
+pub fn list_task_mounts(
+    task: &TaskAssignment,
+    spec: &ContainerSpec,
+    image: &ImageConfig,
+    volumes: &Path,
+) -> Result<Vec<MountRequest>, SpecError> {
+    let is_added = |mount: &Mount| task.find_first_task(&mount.target).is_some();
+    if !spec.mounts.iter().any(is_added) {
+        return list_mount_requests(task.id, spec, image, volumes);
+    }
+    let (added, declared): (Vec<Mount>, Vec<Mount>) = spec.mounts.iter().cloned().partition(is_added);
+    let list = |mounts: Vec<Mount>, image: &ImageConfig| {
+        list_mount_requests(task.id, &ContainerSpec { mounts, ..ContainerSpec::default() }, image, volumes)
+    };
+    let mut requests = list(declared, image)?;
+    for named in list(added, &ImageConfig::default())? {
+        if let Some(request) = requests.iter_mut().find(|request| request.target == named.target) {
+            *request = named;
         }
     }
     Ok(requests)

@@ -41,6 +41,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         volume_options: BTreeMap::new(),
         volume_limits: BTreeMap::new(),
         standby_volumes: Vec::new(),
+        image_volumes: None,
         plugin_volumes: BTreeMap::new(),
         placed_directories: Vec::new(),
         depends_on: Vec::new(),
@@ -235,6 +236,33 @@ fn the_images_health_check_is_used_unless_the_task_replaces_it() {
     assert_eq!(find_health_check(&spec, &ImageConfig::default()), None, "there is no check");
     spec.healthcheck = Some(HealthCheck { test: HealthTest::Disabled, ..check });
     assert_eq!(find_health_check(&spec, &image), None);
+}
+
+#[test]
+fn a_named_image_volume_applies_only_to_a_declared_path_and_renumbers_nothing() {
+    let mount = |path: &str| Mount {
+        kind: MountKind::Volume { name: Some("named".to_owned()), nocopy: false, subpath: None },
+        target: path.to_owned(),
+        read_only: false,
+    };
+    let spec = ContainerSpec { mounts: vec![mount("/data"), mount("/gone")], ..ContainerSpec::default() };
+    let plan = crate::tasks::task::ImageVolumePlan {
+        follows_slot: true,
+        is_kept: true,
+        first_tasks: ["/data", "/gone"].map(|path| (path.to_owned(), TaskId(1))).into(),
+        last_task_elsewhere: TaskId(0),
+    };
+    let task = TaskAssignment { image_volumes: Some(plan), ..task(spec.clone()) };
+    let image = ImageConfig { volumes: words("/data/ /logs"), ..image() };
+    let requests = list_task_mounts(&task, &spec, &image, Path::new("/v")).unwrap();
+    let describe = |request: &MountRequest| match &request.source {
+        MountSource::Volume { directory, .. } => {
+            format!("{} {}", request.target.display(), directory.display())
+        }
+        other => format!("{other:?}"),
+    };
+    let described: Vec<String> = requests.iter().map(describe).collect();
+    assert_eq!(described, ["/data /v/named/_data", "/logs /v/.anonymous/z/1/_data"]);
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use wharf_cluster::command::ImageVolumeReport;
 use wharf_cluster::ids::{TaskId, Timestamp};
 use wharf_cluster::model::{
     AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
@@ -28,8 +30,8 @@ pub fn choose_release_timeout(task: &v1::AssignedTask) -> std::time::Duration {
 }
 
 /// A task as a controller assigned it. Only `desired`, `awaits_release`, `release_timeout`, `drain`,
-/// `moving`, `allowed_sources`, `survives_unhealthy_start`, the names and the networks in `container` may
-/// change later.
+/// `moving`, `allowed_sources`, `survives_unhealthy_start`, `image_volumes` with their mounts, the names and
+/// the networks in `container` may change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -65,6 +67,8 @@ pub struct TaskAssignment {
     pub placed_directories: Vec<String>,
     /// Volumes that are replicated to a standby node, or are going to be.
     pub standby_volumes: Vec<String>,
+    /// Treatment of the paths that only the image declares. Older controllers do not send it.
+    pub image_volumes: Option<ImageVolumePlan>,
     /// Full names of the services that this service depends on.
     pub depends_on: Vec<String>,
     /// Tasks whose namespaces this one uses, by the names of their services within the stack. Sent under the
@@ -107,6 +111,31 @@ pub struct TaskAssignment {
     pub allowed_sources: AllowedSources,
 }
 
+/// Treatment of the paths that only the image of a task declares (`VOLUME`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageVolumePlan {
+    /// Set if the task takes the data over from the ended tasks of its slot.
+    pub follows_slot: bool,
+    /// Set if written data must become a named volume, and must never be deleted with its task.
+    pub is_kept: bool,
+    /// Paths that have a named volume, each with the task whose directory becomes that volume. The container's
+    /// spec has a mount for each, which applies only if the image declares the path.
+    pub first_tasks: BTreeMap<String, TaskId>,
+    /// Last task of the slot that has run on another node. The data of older tasks is outdated.
+    pub last_task_elsewhere: TaskId,
+}
+
+impl From<v1::ImageVolumePlan> for ImageVolumePlan {
+    fn from(message: v1::ImageVolumePlan) -> Self {
+        ImageVolumePlan {
+            follows_slot: message.follows_slot,
+            is_kept: message.is_kept,
+            first_tasks: message.first_tasks.into_iter().map(|(path, task)| (path, TaskId(task))).collect(),
+            last_task_elsewhere: TaskId(message.last_task_elsewhere),
+        }
+    }
+}
+
 /// Move of a task, as one of its two nodes sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedMove {
@@ -141,6 +170,12 @@ impl TaskAssignment {
     pub(crate) fn allows_late_start_report(&self) -> bool {
         let is_server = self.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::Any);
         is_server && self.desired == DesiredState::Running && !self.is_awaited && self.moving.is_none()
+    }
+
+    /// Returns the task whose directory becomes the named volume at a path that only the image declares.
+    /// Returns `None` if the path has no such volume.
+    pub(crate) fn find_first_task(&self, path: &str) -> Option<TaskId> {
+        self.image_volumes.as_ref()?.first_tasks.get(path).copied()
     }
 
     /// Returns the addresses that the task keeps, by VNI, if it is being moved to this node.
@@ -231,6 +266,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             plugin_volumes,
             placed_directories: message.placed_directories,
             standby_volumes: message.standby_volumes,
+            image_volumes: message.image_volumes.map(ImageVolumePlan::from),
             resources: message.resources.unwrap_or_default().into(),
         })
     }
@@ -289,6 +325,9 @@ pub struct Status {
     /// Lowest TCP port that the image exposes.
     #[serde(default)]
     pub exposed_port: Option<u16>,
+    /// Facts about the paths that only the image declares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_volumes: Option<Arc<ImageVolumeReport>>,
 }
 
 impl Status {
@@ -323,6 +362,7 @@ impl Status {
             unhealthy: self.unhealthy,
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
+            image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
         }
     }
 }

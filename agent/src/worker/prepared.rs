@@ -106,6 +106,11 @@ impl PreparedContainer {
         write_atomically(&directory.join(FILE_NAME), &serde_json::to_vec(self)?, 0o600, Durability::None)
     }
 
+    /// Removes the record in a task's directory, so that the task counts as not prepared.
+    pub(super) fn discard(directory: &Path) -> io::Result<()> {
+        wharf_files::if_exists(fs::remove_file(directory.join(FILE_NAME))).map(drop)
+    }
+
     /// Returns how many `post_start` hooks have run. They run in order.
     pub(super) fn finished_post_start_hooks(&self, directory: &Path) -> usize {
         let count = self.hooks.post_start.len();

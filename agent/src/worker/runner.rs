@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use wharf_cluster::command::ImageVolumeReport;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerPhase, DesiredState, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopRequest, StopSignal};
@@ -54,6 +55,8 @@ pub(super) struct Runner {
     pub(super) observed: Observed,
     /// Settings with which the container was prepared; `None` before the preparation.
     pub(super) prepared: Option<PreparedContainer>,
+    /// Facts about the paths that only the image declares, for each status.
+    pub(super) image_volumes: Option<Arc<ImageVolumeReport>>,
     /// Start time and process id of the container.
     pub(super) started: Option<Started>,
     /// Exit status of the container.
@@ -109,6 +112,7 @@ pub(super) fn start_if_idle(worker: &Arc<Worker>, id: TaskId, entry: &mut TaskEn
         failure: prepared.as_ref().and_then(|prepared| prepared.failure.clone()),
         failure_cause: prepared.as_ref().map(|prepared| prepared.failure_cause).unwrap_or_default(),
         prepared,
+        image_volumes: worker.status(id).and_then(|status| status.image_volumes),
         end_message: String::new(),
         record: worker.status(id).and_then(|status| status.container),
         requests,
@@ -239,6 +243,7 @@ impl Runner {
         // first start.
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
         status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
+        status.image_volumes.clone_from(&self.image_volumes);
         let may_wait = self.observed.state < Some(status.state)
             && !status.state.is_final()
             && self.assignment.borrow().task.as_ref().is_some_and(|task| task.allows_late_start_report());
@@ -481,6 +486,8 @@ impl Runner {
         // The successor may need the volumes on another node as soon as this end is reported, so they are
         // unmounted first.
         Box::pin(self.worker.unmount_plugin_volumes(self.id)).await;
+        // Some programs write only when they stop. The controllers must know that before the successor runs.
+        Box::pin(self.examine_image_directories()).await;
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         // A container with a replicated volume may only run under a lease. Its shim kills it when the lease
         // expires.

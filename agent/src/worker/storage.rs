@@ -7,6 +7,7 @@
 //! * `mounted_volumes`, `plugin_volumes`, `csi_volumes`: volumes whose data is on other file systems
 //! * `standby_volumes`: volumes that are replicated to a second node
 //! * `project_mounts`, `project_directories`: read-only and writable mounts of a Compose project's files
+//! * `image_volumes`, `image_directories`: the data at paths that only an image declares
 //! * `directories`: bind mounts whose data only this node has
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
 //!   `volume_transfer`
@@ -15,6 +16,8 @@
 pub(super) mod bind_mounts;
 mod csi_volumes;
 pub(super) mod directories;
+pub(super) mod image_directories;
+mod image_volumes;
 mod legacy_transfer;
 pub(super) mod mounted_volumes;
 pub(super) mod mounts;

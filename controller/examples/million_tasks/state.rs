@@ -79,6 +79,7 @@ pub async fn create(member: &Member, size: Size) -> Result<(), Failure> {
             unhealthy: false,
             never_started: false,
             exposed_port: None,
+            image_volumes: None,
         }
     };
     propose_all(

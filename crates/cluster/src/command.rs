@@ -20,7 +20,7 @@ mod source_changes;
 pub use envelope::Envelope;
 pub use new_task::NewTask;
 pub use preemption::Preemption;
-pub use reports::{DirectoryReport, TaskReport};
+pub use reports::{DirectoryReport, ImageVolumeReport, TaskReport};
 pub use source_changes::{DeploymentStep, PollResult, Preparation, SourceChange};
 
 use crate::{

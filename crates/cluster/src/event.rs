@@ -195,6 +195,8 @@ pub enum Event {
     /// A node reported the files of a volume that both the project and a container have changed. `paths`
     /// replaces the node's earlier list.
     VolumeConflictsChanged { name: Arc<str>, node: NodeId, paths: Vec<String> },
+    /// A volume became the image volume of a slot, its mount changed, or it ceased to be an image volume.
+    ImageMountChanged { name: Arc<str>, mount: Option<Arc<crate::model::ImageMount>> },
     /// The move of a volume started or ended.
     VolumeMoving { name: Arc<str>, moving: Option<VolumeMove> },
     /// A hold, during which no task may use the volume, started or ended.

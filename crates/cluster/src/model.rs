@@ -36,6 +36,7 @@ pub mod expand;
 mod file;
 mod hooks;
 mod image_updates;
+mod image_volume;
 mod isolation;
 mod kernel_settings;
 pub mod keywords;
@@ -116,6 +117,9 @@ pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
     ImageParts, ImagePolicy, ImageSetback, InstalledImage,
+};
+pub use image_volume::{
+    ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, find_image_volume_name, format_slot_volume_name,
 };
 pub use isolation::{
     APPARMOR_DEFAULT, APPARMOR_UNCONFINED, CgroupNamespace, DeviceNode, Devices, IpcMode, Isolation,

@@ -4,13 +4,15 @@ use super::Invalid;
 use crate::{limits, v1};
 use std::sync::Arc;
 use wharf_cluster::{
-    command::TaskReport,
+    command::{ImageVolumeReport, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
-    model::{ContainerState, Exit, PublishedPort, TaskState},
+    model::{ContainerState, Exit, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
 };
 
 /// Longest message of a report in bytes. Longer messages are truncated.
 const MAX_MESSAGE_LENGTH: usize = 2048;
+/// Longest path of an image volume in bytes. A longer one would not fit into the name of a volume.
+const MAX_PATH_LENGTH: usize = 256;
 
 impl v1::TaskReport {
     /// Converts and checks the report of the agent on `node`.
@@ -47,6 +49,7 @@ impl v1::TaskReport {
             never_started: self.never_started,
             // 0 means that the image exposes no TCP port.
             exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),
+            image_volumes: self.image_volumes.map(|report| Arc::new(report.into())),
         })
     }
 }
@@ -70,6 +73,26 @@ impl From<&TaskReport> for v1::TaskReport {
             container: report.container.as_deref().map(v1::ContainerState::from),
             node_trouble: report.node_trouble,
             unhealthy: report.unhealthy,
+            image_volumes: report.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
+        }
+    }
+}
+
+impl From<v1::ImageVolumeReport> for ImageVolumeReport {
+    /// Leaves out the paths beyond the limits.
+    fn from(message: v1::ImageVolumeReport) -> Self {
+        let limit = |paths: Vec<String>| {
+            paths.into_iter().filter(|path| path.len() <= MAX_PATH_LENGTH).take(MAX_IMAGE_VOLUMES).collect()
+        };
+        ImageVolumeReport { written: limit(message.written), undeclared: limit(message.undeclared) }
+    }
+}
+
+impl From<&ImageVolumeReport> for v1::ImageVolumeReport {
+    fn from(report: &ImageVolumeReport) -> Self {
+        v1::ImageVolumeReport {
+            written: report.written.iter().cloned().collect(),
+            undeclared: report.undeclared.iter().cloned().collect(),
         }
     }
 }

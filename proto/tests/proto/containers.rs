@@ -47,6 +47,7 @@ fn create_report() -> TaskReport {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     }
 }
 

@@ -43,6 +43,7 @@ impl Worker {
     /// log may stay.
     pub(in crate::worker) async fn remove_task(&self, id: TaskId) -> Result<()> {
         let components = &self.components;
+        self.rescue_image_directories(id).await?;
         // Readers of the log take a missing status to mean that the log is complete. They then finish, and
         // drop their receivers of `log_readers`.
         components.reports.remove(id);

@@ -159,10 +159,18 @@ impl Runner {
                 Err(failure) => self.report_failure(failure).await,
             };
         }
+        if let Err(error) = worker.claim_image_volumes(task, image).await {
+            return self.report_failure(PreparationFailure::temporary(error)).await;
+        }
         // The runtime can start slow kernel work in advance.
         worker.components.runtime.prepare_create();
         let preparing = worker.prepare_container(task, spec, image);
         let prepared = run_with_permit(&mut self.permit, preparing).await;
+        if let Ok(prepared) = &prepared
+            && let Err(error) = self.mark_image_directories(task, spec, image, prepared).await
+        {
+            return self.report_failure(PreparationFailure::temporary(error)).await;
+        }
         // Conflicts in the task's project directories are reported before the task runs.
         worker.report_directories(task).await;
         match prepared {
@@ -318,7 +326,7 @@ impl Worker {
         if user_namespace.is_some() {
             spec::check_user_namespace(spec)?;
         }
-        let mounts = spec::list_mount_requests(task.id, spec, &image.config, &node_config.volumes_dir)?;
+        let mounts = spec::list_task_mounts(task, spec, &image.config, &node_config.volumes_dir)?;
         let log_context = spec::LogContext {
             image: &image.config,
             image_id: image.config_digest.to_string(),

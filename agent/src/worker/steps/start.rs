@@ -31,6 +31,15 @@ impl Runner {
         if !self.claim_slot(task).await {
             return;
         }
+        match self.inherit_image_directories().await {
+            Ok(false) => {}
+            Ok(true) => {
+                self.prepared = None;
+                self.observed.is_prepared = false;
+                return;
+            }
+            Err(error) => return self.report_failure(PreparationFailure::temporary(error)).await,
+        }
         // Namespaces of other tasks that the container uses. They stay open until it has joined them.
         let _namespaces = match self.join_namespaces(task).await {
             Some(Ok(namespaces)) => namespaces,

@@ -247,7 +247,7 @@ fn prepare_volumes(
 
 /// Opens a directory of the image. Returns `None` if the image has none at this path. Symbolic links cannot
 /// lead out of the root filesystem.
-fn open_image_directory(rootfs: &Path, path: &Path) -> io::Result<Option<FileHandle>> {
+pub(super) fn open_image_directory(rootfs: &Path, path: &Path) -> io::Result<Option<FileHandle>> {
     match open_in_root(File::open(rootfs)?, path, OFlags::PATH | OFlags::DIRECTORY) {
         Err(OpenError::NOENT | OpenError::NOTDIR | OpenError::LOOP) => Ok(None),
         opened => FileHandle::new(opened?).map(Some),

@@ -22,6 +22,7 @@
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`:
 //!   build the parts
 //! * `network_changes`: what all nodes of a network have to be sent; `task_announcements`: limits the rate
+//! * `image_volumes`: the part of an assignment about the paths that only an image declares
 //! * `reports`: task reports until they are committed
 //! * `proxies`: routes and certificates for the proxies of nodes
 //! * `floating_address`: the nodes that may have this address
@@ -52,6 +53,7 @@ mod failure_detector;
 #[cfg(test)]
 mod fixture;
 mod floating_address;
+mod image_volumes;
 mod kept_addresses;
 mod late_nodes;
 mod mass_loss;

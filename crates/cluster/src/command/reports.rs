@@ -6,7 +6,7 @@ use crate::{
     model::{ContainerState, Exit, PortBinding, PublishedPort, TaskState, is_default},
 };
 use serde::{Deserialize, Serialize};
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 /// Directory of a node that a task uses through a bind mount, reported by an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,18 @@ pub struct DirectoryReport {
     /// True if the directory is on the node's own disk. False for a network file system, or if all nodes have
     /// the same files.
     pub is_local: bool,
+}
+
+/// Paths that only the image of a task declares, reported by an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageVolumeReport {
+    /// Paths with written data that is in no named volume yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub written: BTreeSet<String>,
+    /// Paths of the slot's image volumes that the task's image does not declare.
+    #[serde(skip_serializing_if = "is_default")]
+    pub undeclared: BTreeSet<String>,
 }
 
 /// State of a task, reported by an agent.
@@ -63,6 +75,9 @@ pub struct TaskReport {
     /// Lowest TCP port that the image exposes. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposed_port: Option<u16>,
+    /// Present if the node has something to say about the task's image volumes. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_volumes: Option<Arc<ImageVolumeReport>>,
 }
 
 impl TaskReport {
@@ -86,7 +101,11 @@ impl TaskReport {
             unhealthy,
             never_started,
             exposed_port,
+            image_volumes,
         } = self;
+        if image_volumes.is_some() {
+            return Level::IMAGE_VOLUMES;
+        }
         if *unhealthy {
             return Level::SIXTH;
         }
@@ -106,6 +125,9 @@ impl TaskReport {
 
     /// Removes fields that controllers of `level` do not support.
     pub fn lower_to(&mut self, level: Level) {
+        if level < Level::IMAGE_VOLUMES {
+            self.image_volumes = None;
+        }
         if level < Level::SIXTH {
             self.unhealthy = false;
         }

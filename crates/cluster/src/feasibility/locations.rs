@@ -30,6 +30,7 @@ use crate::{
     state::{NodeLoad, State},
 };
 use std::{
+    borrow::Cow,
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -84,9 +85,7 @@ impl<'a> Locations<'a> {
     }
 
     pub(super) fn check_volumes(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
-        let container = &candidate.template.container;
-        let task_context = create_task_context(self.state, candidate, Some(node));
-        expand::expand_volume_names(container, task_context)
+        list_volumes(self.state, candidate, Some(node))
             .try_for_each(|name| self.check_volume(&name, candidate, node))
     }
 
@@ -330,9 +329,7 @@ impl<'a> Locations<'a> {
         if self.state.level() < Level::VOLUMES {
             return events;
         }
-        let task_context =
-            create_task_context(self.state, candidate, self.state.node(node).map(|node| &**node));
-        for name in expand::expand_volume_names(&candidate.template.container, task_context) {
+        for name in list_volumes(self.state, candidate, self.state.node(node).map(|node| &**node)) {
             let name = &*name;
             let volume = self.state.volume(name);
             if let Some(volume) = volume.filter(|volume| self.csi.includes(volume)) {
@@ -378,13 +375,17 @@ fn is_placed_on_write(volume: &Volume, candidate: Candidate<'_>) -> bool {
         && candidate.template.container.directory_mounts().any(|mount| *mount.volume == *volume.name)
 }
 
-/// Returns the context for expanding the volume names of `candidate` on `node`.
-fn create_task_context<'a>(
+/// Returns the names of the volumes that `candidate` has on `node`, including its slot's image volumes.
+fn list_volumes<'a>(
     state: &'a State,
-    candidate: Candidate<'_>,
+    candidate: Candidate<'a>,
     node: Option<&'a Node>,
-) -> Option<TaskContext<'a>> {
-    Some(TaskContext::new(state.service(candidate.service)?, candidate.slot, node))
+) -> impl Iterator<Item = Cow<'a, str>> {
+    let (container, slot) = (&candidate.template.container, candidate.slot);
+    let service = state.service(candidate.service);
+    let context = service.map(|service| TaskContext::new(service, slot, node));
+    let of_image = service.into_iter().flat_map(move |service| service.list_image_volumes(container, slot));
+    expand::expand_volume_names(container, context).chain(of_image.map(|(name, _)| Cow::Borrowed(&**name)))
 }
 
 /// Returns the names of the first nodes, for an error.

@@ -29,7 +29,7 @@ pub(crate) fn is_protected(state: &State, service: &Service, template: &TaskTemp
         || service.spec.template.restart.condition == RestartCondition::None
         || container.csi_driver.is_some()
         || container.exec_in.is_some()
-        || (has_data && state.find_priority(service) >= 0)
+        || ((has_data || service.has_image_volumes(container)) && state.find_priority(service) >= 0)
 }
 
 /// Adds `tasks`, which have no node, to a copy of a node's load. Returns false if one of them does not fit.

@@ -13,9 +13,11 @@
 //! states go from `New`, `Pending` and `Assigned`, through the agent's states, to the final ones.
 //!
 //! `first_use` confirms or undoes the reservation of a task's new volumes on its node. `preemption` stops
-//! tasks to free capacity for tasks with a higher priority.
+//! tasks to free capacity for tasks with a higher priority. `image_volumes` records the volumes that reports
+//! reveal.
 
 mod first_use;
+mod image_volumes;
 pub(super) mod preemption;
 pub(super) mod task_moves;
 
@@ -224,6 +226,9 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
             let settled = first_use::settle(state, &events);
             events.extend(settled);
         }
+        // Only reports of feature level 8 name image volumes.
+        let recorded = image_volumes::record(state, &events);
+        events.extend(recorded);
         events
     })
 }
@@ -244,7 +249,7 @@ impl State {
 ///
 /// * `Preparing`: the message, which shows the progress
 /// * `Ready`: the message, which says why the task waits (since feature level 4)
-/// * `Starting` and `Running`: the pause, message, addresses, process or standalone container
+/// * `Starting` and `Running`: the pause, message, addresses, process, standalone container or image volumes
 ///
 /// Below feature level 3, no such change counts.
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
@@ -260,7 +265,10 @@ fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
                 state.level() >= Level::LIVE_MOVES && task.status.pid.is_none() && report.pid.is_some();
             let has_new_status = task.status.paused != report.paused || task.status.message != report.message;
             let has_new_location = has_new_addresses || has_arrived;
-            has_new_location || has_new_status || has_container_changes(task, report)
+            has_new_location
+                || has_new_status
+                || has_container_changes(task, report)
+                || image_volumes::has_changes(state, task, report)
         }
         _ => false,
     };

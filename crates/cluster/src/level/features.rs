@@ -203,16 +203,16 @@ impl Level {
     pub const NOTIFICATION_DETAILS: Level = Level::SEVENTH;
 }
 
-/// Health checks at level 8.
+/// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.
     pub const UNHEALTHY_STARTS: Level = Level::EIGHTH;
-/// Features of level 8: networks and ports of Compose files.
-impl Level {
     /// A new network that a stack declares with `driver: bridge` is an overlay network.
     pub const BRIDGES_ACROSS_NODES: Level = Level::EIGHTH;
     /// The parts of a small network are sized for all replicas of its services.
     pub const PARTS_FOR_REPLICAS: Level = Level::EIGHTH;
     /// A task whose port has the address of a node runs only on such a node.
     pub const PORT_ADDRESSES: Level = Level::EIGHTH;
+    /// A path that only an image declares becomes a volume of its slot when a task writes to it.
+    pub const IMAGE_VOLUMES: Level = Level::EIGHTH;
 }

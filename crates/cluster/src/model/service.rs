@@ -9,10 +9,11 @@ use super::{
     canary::Canary,
     dependency::Dependency,
     image_updates::{ImageHistory, ImagePolicy},
+    image_volume::ImageMount,
     is_default,
     rollout::{Order, Rollout, RolloutState, UpdateConfig},
     schedule::{Execution, ExecutionState, Schedule},
-    task::Task,
+    task::{Slot, Task},
     template::TaskTemplate,
 };
 use crate::{
@@ -271,6 +272,9 @@ pub struct Service {
     /// so none starts twice. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub handled_until: Timestamp,
+    /// Index of the volumes whose `image_mount` names this service, by slot and name.
+    #[serde(skip)]
+    pub image_volumes: OrdMap<Slot, BTreeMap<Arc<str>, Arc<ImageMount>>>,
 }
 
 impl Service {
@@ -369,7 +373,8 @@ impl Service {
     /// Returns whether tasks of a template version may change data that outlives them.
     #[must_use]
     pub fn writes_data(&self, version: u64) -> bool {
-        self.templates.get(&version).is_some_and(|template| template.spec.container.writes_data())
+        let container = self.templates.get(&version).map(|template| &template.spec.container);
+        container.is_some_and(|container| container.writes_data() || self.has_image_volumes(container))
     }
 }
 

@@ -148,6 +148,9 @@ pub struct Volume {
     /// Past changes to its standby. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub standby_history: super::StandbyHistory,
+    /// Present if the volume has the data at a path that only an image declares. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_mount: Option<Arc<super::ImageMount>>,
 }
 
 impl Volume {

@@ -25,6 +25,9 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     let wanted = replicas as usize;
     if slots.len() > wanted {
         sort_for_removal(context, &mut slots);
+        // A slot with an image volume goes last, because the other slots would not get its data.
+        let with_data = list_slots_with_image_volumes(context);
+        slots.sort_by_key(|slot| with_data.contains(&slot.slot));
         for slot in slots.drain(..slots.len() - wanted) {
             for task in slot.tasks {
                 changes.set_desired(task, DesiredState::Remove);
@@ -56,8 +59,15 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     rollout::continue_rollout(context, &reconciled_slots, has_all_tasks, changes);
 }
 
-/// Creates tasks in `missing` slots, those with the lowest free numbers. In a slot that is `leaving`, the new
-/// task may have to wait until the removed one has ended.
+/// Returns the slots that have data at a path that only the image declares.
+fn list_slots_with_image_volumes(context: &Context<'_>) -> BTreeSet<Slot> {
+    let volumes = context.service.list_all_image_volumes(&context.service.spec.template.container);
+    // The service may have been global before.
+    volumes.map(|(_, mount)| mount.slot).filter(|slot| matches!(slot, Slot::Replica(_))).collect()
+}
+
+/// Creates tasks in `missing` slots: first in those with image volumes, then in those with the lowest free
+/// numbers. In a slot that is `leaving`, the new task may have to wait until the removed one has ended.
 fn add_slots(
     context: &Context<'_>,
     missing: usize,
@@ -65,7 +75,9 @@ fn add_slots(
     leaving: &[SlotTasks<'_>],
     changes: &mut ReconciliationBuilder,
 ) {
-    let free = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !taken.contains(slot));
+    let with_data = list_slots_with_image_volumes(context);
+    let others = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !with_data.contains(slot));
+    let free = with_data.iter().copied().chain(others).filter(|slot| !taken.contains(slot));
     let version = fallback::choose_version(context);
     for slot in free.take(missing) {
         // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates

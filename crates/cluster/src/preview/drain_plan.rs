@@ -165,7 +165,9 @@ fn find_volumes_used_with(state: &State, name: &str) -> VolumeSet {
     for service in users.filter(|service| !service.spec.mode.is_global() && !service.is_run()) {
         // Both lists are needed: a service may have no task now, and only a task has the values for
         // placeholders in the names.
-        let declared = Vec::from_iter(service.spec.template.container.volume_names().map(Into::into));
+        let container = &service.spec.template.container;
+        let of_image = service.list_all_image_volumes(container).map(|(name, _)| &**name);
+        let declared = Vec::from_iter(container.volume_names().chain(of_image).map(Into::into));
         let used = state.tasks_of(service.id).map(|task| state.volumes_of(task));
         for names in used.chain([declared]).filter(|names| names.iter().any(|other| other == name)) {
             set.names.extend(names.into_iter().map(String::from));

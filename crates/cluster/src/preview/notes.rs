@@ -44,6 +44,9 @@ pub(super) fn create_notes(
     if has_placements {
         notes.extend(explain_directories(before, after, service));
     }
+    if has_placements || service.unplaced.contains_key(&service.template_version) {
+        notes.extend(explain_image_volume(after, service));
+    }
     notes.extend(explain_scaled_writer(before, service));
     if has_placements && matches!(service.spec.mode, Mode::Replicated { .. }) {
         notes.extend(explain_shared_nodes(after, service));
@@ -165,6 +168,19 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
     })
 }
 
+/// Returns a note that a task stays on its node, because that has data at a path that only the image declares.
+fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
+    // One volume serves as the example for all. The tasks of a global service never leave their nodes.
+    let mut volumes = service.list_all_image_volumes(&service.spec.template.container);
+    let (name, mount) = volumes.find(|(_, mount)| matches!(mount.slot, Slot::Replica(_)))?;
+    let node = after.volume(name)?.nodes.values().next()?;
+    let path = &mount.path;
+    Some(format!(
+        "the data in {path}, which its image declares, is in volume {name}, so its task waits if {node} is lost; if the data \
+         is disposable, add tmpfs: [{path}]"
+    ))
+}
+
 fn describe_continuing(tasks: usize) -> String {
     if tasks == 1 { "1 task keeps running".to_owned() } else { format!("{tasks} tasks keep running") }
 }
@@ -179,7 +195,7 @@ fn explain_data_stop(service: &Service) -> Option<String> {
     if !is_start_first || service.starts_successor_first(previous_version, version) {
         return None;
     }
-    let data = describe_data(&service.templates.get(&version)?.spec.container);
+    let data = describe_data(service, &service.templates.get(&version)?.spec.container);
     Some(format!(
         "each task stops before its successor starts, although the order is start-first: both write to {data}"
     ))
@@ -213,7 +229,7 @@ fn explain_resource_stop(before: &State, after: &State, service: &Service) -> Op
 }
 
 /// Names the mounts to which a container writes data: `db, /srv/a, ./data and 2 more`.
-fn describe_data(container: &ContainerSpec) -> String {
+fn describe_data(service: &Service, container: &ContainerSpec) -> String {
     let names: Vec<&str> = container
         .mounts
         .iter()
@@ -224,6 +240,7 @@ fn describe_data(container: &ContainerSpec) -> String {
             MountKind::Directory(directory) => Some(&directory.source),
             MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
         })
+        .chain(service.list_all_image_volumes(container).map(|(name, _)| &**name))
         .collect();
     let more = names.len().saturating_sub(MAX_NAMED_MOUNTS);
     let named = names[..names.len() - more].join(", ");

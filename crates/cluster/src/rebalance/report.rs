@@ -1,8 +1,8 @@
 //! Facts about a node that a rebalancing needs and that are not in the replicated state:
 //!
 //! * the memory that is really in use
-//! * which tasks have a volume that only their image declares (`VOLUME`). Such a volume is deleted with its
-//!   task, so a move by restart would lose the data.
+//! * which tasks have a volume that only their image declares (`VOLUME`). Unless it is a named volume yet,
+//!   its data stays on the node, so a move by restart would lose it.
 
 use crate::{ids::TaskId, model::Task};
 use std::{collections::BTreeMap, sync::Arc};

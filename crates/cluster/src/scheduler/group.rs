@@ -5,7 +5,7 @@
 //!
 //! 1. the capacity that an earlier preemption has freed for it (`claims`)
 //! 2. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
-//!    project, or if the task restarts it and so takes over its files
+//!    project or to a path that its image declares, or if the task restarts it and so takes over its files
 //! 3. the best suitable node (`node_queue`)
 //! 4. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
 //!
@@ -203,15 +203,18 @@ impl<'a> Group<'a> {
     ///
     /// Each node has its own copy of a writable path of the Compose project. The path binds tasks to a node
     /// once that node has reported a write, but a node may report it only after the task has ended. Until
-    /// then, the path counts as *unwritten*, and the successor prefers the same node.
+    /// then, the path counts as *unwritten*, and the successor prefers the same node. The same holds for the
+    /// paths that an image declares.
     fn find_node_with_possible_writes(&self, task: &Task) -> Option<NodeId> {
-        let mut volumes =
-            self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
-        if !volumes.any(|volume| volume.is_unwritten_directory()) {
+        if !self.has_replacements {
             return None;
         }
+        let mut volumes =
+            self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
+        let has_unwritten_directory = volumes.any(|volume| volume.is_unwritten_directory());
         let earlier = self.state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
-        earlier.filter_map(|other| other.node).last()
+        let writers = earlier.filter(|other| has_unwritten_directory || other.status.has_image_volumes);
+        writers.filter_map(|other| other.node).last()
     }
 
     /// Returns the node of the task that `task` restarts, where its files are.
@@ -243,6 +246,7 @@ impl<'a> Group<'a> {
     /// bind-mounted directories, or shares namespaces with the same slot of another service.
     pub(super) fn is_bound_by_slot(&self, view: &ClusterView<'_>) -> bool {
         self.template.container.is_bound_by_slot()
+            || self.service.has_image_volumes(&self.template.container)
             || self.state.has_directories(&self.service.name)
             || view.has_namespace_users(self.service.id)
     }

@@ -112,7 +112,8 @@ fn find_only_node<'a>(locations: &Locations<'a>, service: &Service) -> Option<&'
 fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     let container = &service.spec.template.container;
     let context = TaskContext::new(service, Slot::Replica(1), /* node */ None);
-    let of_volume = expand_volume_names(container, Some(context)).find_map(|name| {
+    let of_image = service.list_all_image_volumes(container).map(|(name, _)| (&**name).into());
+    let of_volume = expand_volume_names(container, Some(context)).chain(of_image).find_map(|name| {
         let volume = state.volume(&name).filter(|volume| !volume.is_shared() && volume.csi.is_none())?;
         if volume.nodes.len() == 1 { volume.nodes.keys().next().copied() } else { None }
     });

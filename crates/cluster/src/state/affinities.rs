@@ -97,7 +97,9 @@ impl State {
         // The rest checks the `Far` rules whose neighbour is this service. They must not keep a task from the
         // node with its data, or a global service from its node. In these cases, the rule's owner moves
         // instead.
-        if candidate.template.container.writes_data() || matches!(candidate.slot, Slot::Node(_)) {
+        let container = &candidate.template.container;
+        let writes_data = container.writes_data() || service.has_image_volumes(container);
+        if writes_data || matches!(candidate.slot, Slot::Node(_)) {
             return Ok(());
         }
         for (owner, rule) in self.list_affinities_about(service) {

@@ -170,6 +170,7 @@ impl Event {
             | Event::VolumeDeletionRequested { .. }
             | Event::VolumeDeletionConfirmed { .. }
             | Event::VolumeConflictsChanged { .. }
+            | Event::ImageMountChanged { .. }
             | Event::VolumeMoving { .. }
             | Event::VolumeHeld { .. }
             | Event::CsiVolumeChanged { .. }

@@ -318,7 +318,7 @@ impl State {
             SnapshotItem::ProjectContent(stack, id, content) => {
                 self.project_contents.insert((stack, id), content);
             }
-            SnapshotItem::Volume(volume) => drop(self.volumes.insert(volume.name.clone(), volume)),
+            SnapshotItem::Volume(volume) => self.restore_volume(volume),
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),

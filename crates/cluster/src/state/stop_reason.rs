@@ -111,7 +111,10 @@ impl State {
     /// Returns whether the data of a volume that a task uses moves to another node, or is already there.
     fn is_volume_leaving(&self, task: &Task) -> bool {
         let (Some(node), Some(template)) = (task.node, self.template_of(task)) else { return false };
-        template.container.volume_names().filter_map(|name| self.volume(name)).any(|volume| {
+        let service = self.service(task.service).into_iter();
+        let of_image = service.flat_map(|service| service.list_task_image_volumes(task));
+        let names = template.container.volume_names().chain(of_image.map(|(name, _)| &**name));
+        names.filter_map(|name| self.volume(name)).any(|volume| {
             volume.moving.is_some()
                 || (!volume.is_shared() && !volume.nodes.is_empty() && !volume.nodes.contains_key(&node))
         })

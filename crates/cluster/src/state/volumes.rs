@@ -1,6 +1,7 @@
 //! Queries about volumes, their users, and the nodes with their data.
 
 pub(super) mod events;
+mod image_volumes;
 mod project_directories;
 pub(super) mod standby_events;
 pub(crate) mod standby_units;
@@ -67,8 +68,10 @@ impl State {
 
     /// Returns the tasks that have a node, have not ended and use a volume.
     pub fn tasks_using_volume<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Arc<Task>> {
+        let image_mount = self.volume(volume).and_then(|volume| volume.image_mount.as_deref());
         let services = self.services().filter(move |service| {
-            service.templates.values().any(|template| self.may_use_volume(&template.spec, volume))
+            image_mount.is_some_and(|mount| mount.service == service.name)
+                || service.templates.values().any(|template| self.may_use_volume(&template.spec, volume))
         });
         let tasks = services.flat_map(|service| self.tasks_of(service.id));
         tasks.filter(move |task| {
@@ -76,7 +79,7 @@ impl State {
         })
     }
 
-    /// Returns the names of a task's named volumes.
+    /// Returns the names of a task's named volumes: those of its mounts, and then its image volumes.
     #[must_use]
     pub fn volumes_of<'a>(&'a self, task: &Task) -> Vec<Cow<'a, str>> {
         let (Some(service), Some(template)) = (self.service(task.service), self.template_of(task)) else {
@@ -84,13 +87,16 @@ impl State {
         };
         let node = task.node.and_then(|node| self.node(node)).map(|node| &**node);
         expand::expand_volume_names(&template.container, Some(TaskContext::new(service, task.slot, node)))
+            .chain(service.list_task_image_volumes(task).map(|(name, _)| Cow::Borrowed(&**name)))
             .collect()
     }
 
     /// Returns the services with a volume in their current template or in the template of a live task.
     #[must_use]
     pub fn services_using_volume(&self, name: &str) -> BTreeSet<ServiceName> {
-        self.services_using(|template| self.may_use_volume(template, name))
+        let mut users = self.services_using(|template| self.may_use_volume(template, name));
+        users.extend(self.find_image_volume_user(name).cloned());
+        users
     }
 
     /// Returns whether a task of this template can have a volume of this name.

@@ -63,6 +63,7 @@ fn report(world: &World, id: ServiceId, phase: ContainerPhase, exit_code: Option
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     }
 }
 

@@ -121,6 +121,7 @@ fn a_dependency_that_ended_at_once_has_started() {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     };
     world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
     world.run_until_idle();

@@ -59,6 +59,7 @@ fn reports_can_be_lowered_to_an_older_level() {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     };
     report.unhealthy = true;
     assert_eq!(Command::ReportTasks { reports: vec![report.clone()] }.level(), Level::SIXTH);

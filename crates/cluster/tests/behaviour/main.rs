@@ -37,6 +37,7 @@ mod ids;
 mod image_choice;
 mod image_rights;
 mod image_updates;
+mod image_volumes;
 mod job_parameters;
 mod jobs;
 mod level_six;

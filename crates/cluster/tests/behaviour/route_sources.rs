@@ -80,6 +80,7 @@ fn set_phase(world: &mut World, name: &str, phase: ContainerPhase) {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     };
     world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
 }

@@ -129,6 +129,7 @@ fn a_pause_is_recorded_from_the_third_level() {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     };
     let pause = report(true);
     let resume = report(false);
@@ -168,6 +169,7 @@ fn a_ready_task_reports_what_it_waits_for() {
             unhealthy: false,
             never_started: false,
             exposed_port: None,
+            image_volumes: None,
         };
         world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
         world.tasks("shop/web")[0].status.message.to_string()

@@ -2,7 +2,7 @@
 //! updates.
 
 use super::compose;
-use std::fmt::Write;
+use wharf_cluster::model::format_slot_volume_name;
 
 /// Returns the name of the anonymous volume that a service has at `target`, such as
 /// `shop_db_var_lib-{{.Task.Slot}}` for `/var/lib`. The cluster expands the placeholder for the slot.
@@ -16,43 +16,5 @@ pub(super) fn volume_name(
 ) -> Option<String> {
     let is_kept =
         matches!(service.deploy.mode, compose::DeployMode::Replicated | compose::DeployMode::Global);
-    is_kept.then(|| format!("{}_{}_{}-{{{{.Task.Slot}}}}", project.name, service.name, encode_path(target)))
-}
-
-/// Encodes a path for use in a name: `/` becomes `_`, and characters other than letters, digits and `-`
-/// become `.XX`. Different paths have different results.
-fn encode_path(target: &str) -> String {
-    let parts = target.split('/').filter(|part| !part.is_empty() && *part != ".");
-    let mut text = String::new();
-    for (number, part) in parts.enumerate() {
-        if number > 0 {
-            text.push('_');
-        }
-        for byte in part.bytes() {
-            if byte.is_ascii_alphanumeric() || byte == b'-' {
-                text.push(char::from(byte));
-            } else {
-                // Writing to a string cannot fail.
-                let _ = write!(text, ".{byte:02x}");
-            }
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn different_paths_have_different_names() {
-        for (target, expected) in [
-            ("/data", "data"),
-            ("//var/lib/./mysql/", "var_lib_mysql"),
-            ("/a/b_c", "a_b.5fc"),
-            ("/a.b", "a.2eb"),
-        ] {
-            assert_eq!(encode_path(target), expected);
-        }
-    }
+    is_kept.then(|| format_slot_volume_name(&project.name, &service.name, target, "{{.Task.Slot}}"))
 }

@@ -48,7 +48,9 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
             None => Vec::new(),
         });
     }
-    let volumes_to_delete = if args.volumes { volumes_by_target.concat() } else { Vec::new() };
+    let mut volumes_to_delete = if args.volumes { volumes_by_target.concat() } else { Vec::new() };
+    let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
+    let earlier_volumes = list_volumes(client, emptied_stacks).await?;
     let data = if volumes_to_delete.is_empty() {
         String::new()
     } else {
@@ -68,6 +70,9 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
         let kept: &[String] = if args.volumes { &[] } else { volumes };
         print_line(&format!("removed {}{}", target.name, describe_kept_volumes(&target.name, kept)))?;
     }
+    // A path that only an image declares becomes a volume with its first write, which may be part of the stop.
+    volumes_to_delete
+        .extend(list_volumes(client, emptied_stacks).await?.difference(&earlier_volumes).cloned());
     if volumes_to_delete.is_empty() {
         return Ok(());
     }
@@ -117,6 +122,16 @@ async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
     };
     let found = into_volumes(client.get(&request(Kind::Volume)).await?);
     Ok(found.into_iter().map(|volume| volume.name).filter(|name| !is_external(name)).collect())
+}
+
+/// Returns the names of all volumes of these stacks.
+async fn list_volumes(client: &Client, stacks: &[&str]) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for stack in stacks {
+        let request = GetRequest { stack: (*stack).to_owned(), ..list_request(Kind::Volume) };
+        names.extend(into_volumes(client.get(&request).await?).into_iter().map(|volume| volume.name));
+    }
+    Ok(names)
 }
 
 /// Names the volumes that remain after the removal of a stack, and the command that deletes them.

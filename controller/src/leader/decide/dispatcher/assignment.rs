@@ -8,7 +8,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use super::draining::DrainingTasks;
+use super::{draining::DrainingTasks, image_volumes};
 use wharf_cluster::{
     access::{Privilege, check_privilege, find_service_owner},
     expand::{self, TaskContext},
@@ -53,6 +53,7 @@ struct SentTask {
     moving: Option<u64>,
     /// Source addresses that may reach the ports which the task publishes on its own node.
     allowed_sources: AllowedSources,
+    image_volumes: image_volumes::Summary,
 }
 
 impl SentTask {
@@ -65,6 +66,7 @@ impl SentTask {
             service,
             moving,
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
+            image_volumes: image_volumes::Summary::of(state, task),
         }
     }
 }
@@ -176,6 +178,9 @@ impl Assignment {
         if let Some(run) = service.find_execution(task).filter(|run| !run.values.is_empty()) {
             container.to_mut().environment.extend((*run.values).clone());
         }
+        for mount in image_volumes::list_mounts(service, task) {
+            container.to_mut().mounts.push(mount);
+        }
         // The agent needs the settings of a volume only if it has to mount it (options or a plugin), or to
         // limit its size. Other volumes are plain directories.
         let volumes = container.volume_names().filter_map(|name| {
@@ -229,6 +234,7 @@ impl Assignment {
             csi_volumes: csi_volumes.iter().map(|volume| volume.name.to_string()).collect(),
             placed_directories: list_placed_directories(state, &container, self.node),
             standby_volumes: list_standby_volumes(state, &container),
+            image_volumes: Some(image_volumes::create_plan(state, service, task)),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
                 .allocation

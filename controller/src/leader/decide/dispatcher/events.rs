@@ -1,6 +1,8 @@
 //! Effects of events, the results of replicated commands, on the dispatcher: what it has to send to agents,
 //! and which nodes it monitors. The outbox of a session marks what its agent has to be sent.
 
+use std::sync::Arc;
+
 use super::{
     DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, list_controller_addresses,
     networks::NetworkIndex, node_tasks::NodeTasks,
@@ -8,7 +10,7 @@ use super::{
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId},
-    model::{NodeState, PortMode},
+    model::{Mode, NodeState, PortMode, Task},
     state::State,
 };
 
@@ -28,6 +30,7 @@ impl DispatcherState {
         self.observe_networks(state, event);
         self.observe_proxies(state, event);
         self.observe_floating_address(state, event);
+        self.observe_image_volumes(state, event);
         match event {
             Event::NodeRegistered { node } => {
                 self.failure_detector.expect_first_session(node.id, JOIN_TIMEOUT.max(self.node_timeout()));
@@ -74,6 +77,7 @@ impl DispatcherState {
             }
             // The observers above handle these events.
             Event::AccessStored { .. }
+            | Event::ImageMountChanged { .. }
             | Event::AccessRemoved { .. }
             | Event::ProxyRecordStored { .. }
             | Event::SiteCertificateRemoved { .. }
@@ -167,6 +171,27 @@ impl DispatcherState {
             | Event::TaskPending { .. }
             | Event::TaskPreempted { .. }
             | Event::CapacityClaimed { .. } => {}
+        }
+    }
+
+    /// Marks the tasks whose image volumes an event may change.
+    fn observe_image_volumes(&mut self, state: &State, event: &Event) {
+        let mut tasks: Vec<&Arc<Task>> = Vec::new();
+        if let Event::ImageMountChanged { mount: Some(mount), .. } = event {
+            for service in state.list_namesakes(&mount.service) {
+                tasks.extend(state.slot_tasks(service.id, mount.slot));
+            }
+        }
+        // The number of replicas decides whether the data is kept. With 0, the earlier number still counts.
+        if let Event::ServiceUpdated { id, spec, .. } = event
+            && matches!(spec.mode, Mode::Replicated { replicas: 1.. })
+        {
+            tasks
+                .extend(state.tasks_of(*id).filter(|task| task.status.has_image_volumes && task.is_wanted()));
+        }
+        for task in tasks {
+            let Some(node) = task.node else { continue };
+            self.mark_task_changed(node, task.id);
         }
     }
 

@@ -103,5 +103,6 @@ pub(super) fn report(task: TaskId, node: NodeId, state: TaskState) -> TaskReport
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     }
 }

@@ -179,6 +179,7 @@ fn create_service(state: &mut State, id: ServiceId, name: &ServiceName, spec: &A
     state.add_declared_ports(id, spec);
     let mut service = new_service(id, name.clone(), spec, state.now);
     service.change = change_records::record_creation(state, name, spec);
+    state.index_image_volumes(&mut service);
     state.services.insert(id, Arc::new(service));
 }
 
@@ -289,6 +290,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         created: now,
         updated: now,
         executions: Vec::new(),
+        image_volumes: OrdMap::new(),
         image_history: Arc::default(),
         scaling: Arc::default(),
         handled_until: if spec.schedule.is_some() { now } else { Timestamp::default() },

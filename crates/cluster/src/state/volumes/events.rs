@@ -71,8 +71,10 @@ impl Domain for Volumes {
                 clear_volume_data(state, name, *node);
             }
             Event::VolumeRemoved { name } => {
+                state.set_image_mount(name, /* mount */ None);
                 state.volumes.remove(name);
             }
+            Event::ImageMountChanged { name, mount } => state.set_image_mount(name, mount.as_ref()),
             // `held` has the names of the volumes of which the node has data.
             Event::VolumesReported { node, held } => set_reported_volumes(state, *node, held.as_ref()),
             // A node has reported data of a volume that the state does not know.
@@ -200,6 +202,11 @@ impl Domain for Volumes {
                 let drivers =
                     state.services().filter(|service| service.spec.template.container.csi_driver.is_some());
                 queue.services.extend(drivers.map(|service| service.id));
+                queue.needs_scheduling = true;
+            }
+            // The rules for tasks that write data may begin or cease to apply.
+            Event::ImageMountChanged { mount: Some(mount), .. } => {
+                queue.services.extend(state.service_named(&mount.service).map(|service| service.id));
                 queue.needs_scheduling = true;
             }
             // These events can change where tasks may be placed.

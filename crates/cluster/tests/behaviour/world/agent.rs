@@ -115,6 +115,7 @@ impl Agent {
             unhealthy: fails_check && state == TaskState::Starting,
             never_started: state.is_final() && previous.is_none_or(|previous| previous < TaskState::Starting),
             exposed_port: None,
+            image_volumes: None,
         });
     }
 }

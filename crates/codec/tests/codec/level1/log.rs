@@ -308,6 +308,7 @@ fn task_commands() -> Vec<Command> {
         unhealthy: false,
         never_started: false,
         exposed_port: None,
+        image_volumes: None,
     };
     vec![
         Command::CreateTasks {

@@ -1,0 +1,189 @@
+//! Paths that only an image declares: when they become volumes, and what that means for the tasks of a slot.
+
+use crate::world::{
+    World,
+    spec::{job, modify, replicated, volume_mount},
+};
+use std::sync::Arc;
+use wharf_cluster::{
+    command::{Command, ImageVolumeReport, TaskReport},
+    level::Level,
+    model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, Task},
+};
+
+const DB: &str = "shop/db";
+const VOLUME: &str = "shop_db_data-1";
+
+fn start(spec: ServiceSpec) -> World {
+    let mut world = World::at_newest_level(3);
+    apply(&mut world, spec);
+    world
+}
+
+fn apply(world: &mut World, spec: ServiceSpec) {
+    world.apply("shop", vec![("db", spec)]).unwrap();
+    world.run_for(60_000);
+}
+
+fn create_report(world: &World, task: &Task, written: &[&str], undeclared: &[&str]) -> TaskReport {
+    let collect = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect();
+    let volumes = ImageVolumeReport { written: collect(written), undeclared: collect(undeclared) };
+    let last = world.delivered_reports.iter().rfind(|report| report.task == task.id).unwrap();
+    TaskReport { image_volumes: Some(Arc::new(volumes)), ..last.clone() }
+}
+
+/// Lets the node of each running task report written paths.
+fn write(world: &mut World, paths: &[&str]) {
+    let reports = world.running(DB).iter().map(|task| create_report(world, task, paths, &[])).collect();
+    world.propose(Command::ReportTasks { reports }).unwrap();
+}
+
+fn scale(world: &mut World, replicas: u32) {
+    world.request(Command::ScaleServices { replicas: vec![(DB.parse().unwrap(), replicas)] }).unwrap();
+    world.run_for(60_000);
+}
+
+fn list_volumes(world: &World) -> Vec<String> {
+    world.state.volumes().map(|volume| volume.name.to_string()).collect()
+}
+
+fn lose_node_of(world: &mut World, task: &Task) {
+    world.lose_node(task.node.unwrap());
+    world.run_for(60_000);
+}
+
+#[test]
+fn a_single_replica_waits_for_its_node_only_after_a_write() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &[]);
+    let first = world.running(DB).remove(0);
+    lose_node_of(&mut world, &first);
+    let second = world.running(DB).remove(0);
+    assert_ne!(second.node, first.node);
+
+    write(&mut world, &["/data"]);
+    assert_eq!(world.state.volumes_of(&second), [VOLUME]);
+    assert_eq!(world.state.services_using_volume(VOLUME).len(), 1);
+    assert!(world.state.has_report(&create_report(&world, &second, &["/data"], &[])));
+    world.recreate_replica();
+    lose_node_of(&mut world, &second);
+    assert!(world.running(DB).is_empty());
+    assert!(world.unplaced_reason(DB).contains(VOLUME), "{}", world.unplaced_reason(DB));
+}
+
+#[test]
+fn the_volume_outlives_updates_scaling_and_its_service() {
+    let starting_first =
+        |image: &str| modify(replicated(image, 1), |spec| spec.update.order = Order::StartFirst);
+    let mut world = start(starting_first("db:1"));
+    write(&mut world, &["/data"]);
+    let node = world.running(DB)[0].node;
+    let check = |world: &World| {
+        let tasks = world.running(DB);
+        assert_eq!((tasks.len(), tasks[0].node), (1, node));
+        assert_eq!(world.state.volumes_of(&tasks[0]), [VOLUME]);
+    };
+    // The world checks that the two tasks never run at the same time.
+    apply(&mut world, starting_first("db:2"));
+    check(&world);
+    for replicas in [3, 1, 0, 1] {
+        scale(&mut world, replicas);
+    }
+    check(&world);
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(60_000);
+    assert!(world.state.services_using_volume(VOLUME).is_empty());
+    apply(&mut world, starting_first("db:2"));
+    check(&world);
+
+    // The Compose file takes the volume over.
+    let mounts = vec![volume_mount("shop_db_data-{{.Task.Slot}}")];
+    apply(&mut world, modify(starting_first("db:2"), |spec| spec.template.container.mounts = mounts));
+    check(&world);
+}
+
+#[test]
+fn a_write_during_the_stop_brings_the_successor_back() {
+    let mut world = start(replicated("db:1", 1));
+    let first = world.running(DB).remove(0);
+    world.agents.get_mut(&first.node.unwrap()).unwrap().ignores_stop = true;
+    let availability = |availability| Command::SetAvailability { node: first.node.unwrap(), availability };
+    world.request(availability(Availability::Cordoned)).unwrap();
+    apply(&mut world, replicated("db:2", 1));
+    assert!(world.tasks(DB).iter().any(|task| task.node.is_some() && task.node != first.node));
+    world.request(availability(Availability::Active)).unwrap();
+    let report = create_report(&world, &first, &["/data"], &[]);
+    world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
+    world.agents.get_mut(&first.node.unwrap()).unwrap().ignores_stop = false;
+    world.run_for(60_000);
+    let next = world.running(DB).remove(0);
+    assert_eq!((next.node, world.running_images(DB)), (first.node, vec!["db:2".to_owned()]));
+    assert_eq!(world.state.volumes_of(&next), [VOLUME]);
+}
+
+#[test]
+fn replicas_stay_on_their_nodes_but_wait_for_none() {
+    let mut world = start(replicated("db:1", 2));
+    write(&mut world, &["/data"]);
+    let list_nodes = |world: &World| Vec::from_iter(world.running(DB).iter().map(|task| task.node));
+    let before = list_nodes(&world);
+    apply(&mut world, replicated("db:2", 2));
+    assert_eq!(list_nodes(&world), before);
+    let first = world.running(DB).remove(0);
+    lose_node_of(&mut world, &first);
+    assert_eq!(world.running(DB).len(), 2);
+    assert!(list_volumes(&world).is_empty());
+}
+
+#[test]
+fn a_tmpfs_or_an_image_without_the_path_frees_the_slot() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &["/data"]);
+    let has_volume = |world: &World| !world.state.volumes_of(&world.running(DB)[0]).is_empty();
+    apply(&mut world, replicated("db:2", 1));
+    let task = world.running(DB).remove(0);
+    let report = create_report(&world, &task, &[], &["/data"]);
+    world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
+    assert!(!has_volume(&world));
+    apply(&mut world, replicated("db:1", 1));
+    assert!(has_volume(&world), "the earlier image finds its data");
+
+    let kind = MountKind::Tmpfs { size: None, mode: None, options: Vec::new() };
+    let mounts = vec![Mount { kind, target: "/data/".to_owned(), read_only: false }];
+    apply(&mut world, modify(replicated("db:1", 1), |spec| spec.template.container.mounts = mounts));
+    assert!(!has_volume(&world));
+    world.request(Command::RemoveVolume { name: VOLUME.to_owned(), force: true }).unwrap();
+    assert!(world.service(DB).image_volumes.is_empty());
+}
+
+#[test]
+fn a_report_gives_a_node_only_a_few_new_volumes_of_its_own_slot() {
+    let mut world = start(replicated("db:1", 1));
+    let task = world.running(DB).remove(0);
+    let other = world.agents.keys().copied().find(|node| Some(*node) != task.node).unwrap();
+    let report = TaskReport { node: other, ..create_report(&world, &task, &["/data"], &[]) };
+    assert_eq!(report.level(), Level::IMAGE_VOLUMES);
+    world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
+    write(&mut world, &["data", "/", "/a/../b", "/a/", "/a\n", &"/long".repeat(40)]);
+    assert!(list_volumes(&world).is_empty());
+
+    // The usual name belongs to other data.
+    world.propose(Command::ReportVolumes { node: other, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    write(&mut world, &["/data"]);
+    assert_eq!(world.state.volumes_of(&task), [format!("{VOLUME}.{}", task.id)]);
+
+    let paths = Vec::from_iter((0..40).map(|number| format!("/{number}")));
+    write(&mut world, &Vec::from_iter(paths.iter().map(String::as_str)));
+    assert_eq!(world.state.volumes_of(&task).len(), MAX_IMAGE_VOLUMES);
+}
+
+#[test]
+fn jobs_and_services_of_swarm_get_no_volumes() {
+    let of_swarm = modify(replicated("db:1", 1), |spec| spec.docker_settings = "{}".to_owned());
+    for spec in [of_swarm, job("db:1", 1, 1)] {
+        let mut world = start(spec);
+        assert_eq!(world.running(DB).len(), 1);
+        write(&mut world, &["/data"]);
+        assert!(list_volumes(&world).is_empty());
+    }
+}
