@@ -6,15 +6,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
-use wharf_cluster::model::PullPolicy;
+use wharf_cluster::model::{MAX_IMAGE_VOLUMES, PullPolicy};
 use wharf_cluster::versions::VersionRange;
-use wharf_image::{ImageName, ImagesError, PushError, StoredImage};
+use wharf_image::{ImageName, ImagesError, Platform, PushError, StoredImage};
 use wharf_proto::v1::node_images_reply::Reply;
 use wharf_proto::v1::node_images_request::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{
-    CopyImage, ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList, NodeImagesPruned,
-    NodeImagesReply, NodeImagesRequest, ProbeImage, StreamData,
+    CopyImage, DeclaredVolumes, ImageTags, ImageVariant, ImageVariants, NodeImage, NodeImageList,
+    NodeImagesPruned, NodeImagesReply, NodeImagesRequest, ProbeImage, StreamData,
 };
 
 use super::garbage_collection::CONTEXT_RETENTION;
@@ -39,6 +39,7 @@ pub(crate) async fn serve(
         Some(What::Resolve(request)) => {
             images.resolve(&request.name).await.map(|digest| Reply::Resolved(digest.to_string()))
         }
+        Some(What::Volumes(request)) => list_volumes(images, &request.name).await,
         Some(What::Probe(request)) => probe(images, &request).await,
         Some(What::Copy(request)) => return send(sender, copy(builder, request).await).await,
         Some(What::Refill(_)) | None => Ok(Reply::Error(
@@ -90,6 +91,13 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
     };
     let all = images.probe_tags(&request.name).await?;
     Ok(Reply::Tags(ImageTags::select(&range, &request.name, &all)))
+}
+
+/// Asks the registry for the paths that an image declares as volumes.
+async fn list_volumes(images: &Arc<dyn ImageSource>, name: &str) -> Result<Reply, ImageError> {
+    let variant = images.probe_variant(name, &Platform::host()).await?;
+    let paths = variant.into_iter().flat_map(|variant| variant.volumes).take(MAX_IMAGE_VOLUMES).collect();
+    Ok(Reply::Volumes(DeclaredVolumes { paths }))
 }
 
 /// Pushes the stored image `name` to `target`, a name in the registry that replaces the image's original

@@ -26,6 +26,7 @@ mod controllers;
 mod data_images;
 pub mod decryption;
 mod error;
+mod image_volumes;
 pub mod images;
 mod legacy_levels;
 mod legacy_restart_policies;

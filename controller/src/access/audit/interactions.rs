@@ -75,7 +75,7 @@ pub(crate) fn describe_node_images(request: &NodeImagesRequest) -> Option<AuditE
         What::Pull(pull) => describe("image.pull", &pull.name),
         What::Prune(_) => describe("image.prune", ""),
         What::Refill(refill) => describe("registry.refill", &refill.replacement),
-        What::List(_) | What::Resolve(_) | What::Probe(_) | What::Copy(_) => return None,
+        What::List(_) | What::Resolve(_) | What::Volumes(_) | What::Probe(_) | What::Copy(_) => return None,
     };
     Some(entry.with_detail(request.nodes.join(",")))
 }

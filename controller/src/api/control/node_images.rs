@@ -1,7 +1,7 @@
 //! Lists, pulls and deletes images on nodes. All selected nodes get the request at once.
 //!
-//! Two kinds of request are special: `Resolve` returns the digest of a tag, for which one answer suffices,
-//! and `Refill` is passed to `registry_refill`.
+//! Some requests are special: `Resolve` returns the digest of a tag and `Volumes` the paths that an image
+//! declares, for which one answer suffices, and `Refill` is passed to `registry_refill`.
 
 use std::sync::Arc;
 
@@ -73,6 +73,11 @@ pub(super) async fn send_to_nodes(
         // The result of resolving an image name is the same on all nodes, so one node is enough.
         nodes.truncate(1);
     }
+    if matches!(request.what, Some(What::Volumes(_))) {
+        let state = core.published.state();
+        let best = choose_nodes(&state, /* service */ None).into_iter().take(1);
+        nodes = best.map(|node| (node, state.node_name(node))).collect();
+    }
     let (client, replies) = mpsc::channel(QUEUE_CAPACITY);
     for (node, name) in nodes {
         // Only the controller needs the list of nodes.
@@ -87,7 +92,7 @@ pub(super) async fn send_to_nodes(
 fn find_required_action(request: &NodeImagesRequest) -> Result<Action, Status> {
     match request.what {
         Some(What::List(_)) => Ok(Action::Read),
-        Some(What::Pull(_) | What::Resolve(_)) => Ok(Action::Deploy),
+        Some(What::Pull(_) | What::Resolve(_) | What::Volumes(_)) => Ok(Action::Deploy),
         Some(What::Prune(_) | What::Refill(_)) => Ok(Action::Manage),
         Some(What::Probe(_) | What::Copy(_)) => {
             Err(Status::permission_denied("only the leader sends this request to nodes"))

@@ -36,6 +36,8 @@ pub struct ImageVariant {
     pub created: Option<u64>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
+    /// Paths that it declares as volumes.
+    pub volumes: Vec<String>,
 }
 
 impl RegistryClient {
@@ -69,6 +71,7 @@ impl RegistryClient {
             is_native: image_platform.architecture == platform.architecture,
             created: created.and_then(|time| time.as_millisecond().try_into().ok()),
             labels: config.config.labels,
+            volumes: config.config.volumes,
         }))
     }
 

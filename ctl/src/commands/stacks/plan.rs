@@ -73,6 +73,7 @@ pub(crate) async fn request_plan(
 ) -> Result<PlanStackResponse> {
     let mut planned = client.plan_stack(spec, completing_services).await?;
     directories::use_in_place(client, spec, &mut planned, completing_services).await?;
+    client.add_image_volume_notes(&mut planned, spec).await;
     let new_volumes =
         planned.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
     // Only check the volumes that the user has named. The controllers generate the names of volumes for

@@ -257,6 +257,9 @@ impl Objects {
             "NodeImages/resolve" => {
                 node_images(node_images_request::What::Resolve(v1::ResolveImage { name: image }))
             }
+            "NodeImages/volumes" => {
+                node_images(node_images_request::What::Volumes(v1::ResolveImage { name: image }))
+            }
             "Logs" => encode!(LogsRequest { target: "shop/web" }),
             "RunVolumeJob/list" => volume_job(volume_job_request::What::ListSnapshots(v1::NoArguments {})),
             "RunVolumeJob" => volume_job(volume_job_request::What::RemoveSnapshot("none".to_owned())),
