@@ -118,8 +118,8 @@ pub struct ImageVolumePlan {
     pub follows_slot: bool,
     /// Set if written data must become a named volume, and must never be deleted with its task.
     pub is_kept: bool,
-    /// Paths that have a named volume, each with the task whose directory becomes that volume. The container's
-    /// spec has a mount for each, which applies only if the image declares the path.
+    /// Paths that have a named volume, each with the task whose directory becomes that volume. The
+    /// container's spec has a mount for each, which applies only if the image declares the path.
     pub first_tasks: BTreeMap<String, TaskId>,
     /// Last task of the slot that has run on another node. The data of older tasks is outdated.
     pub last_task_elsewhere: TaskId,

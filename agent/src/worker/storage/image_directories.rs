@@ -1,7 +1,7 @@
 //! Directories that tasks have for the paths which only their image declares (`VOLUME`). All functions block.
 //!
-//! Such a directory is `.anonymous/TASK/NUMBER` in the directory of volumes, and contains `_data` like a named
-//! volume. So one rename gives it to the next task of the slot, or makes it a named volume. A running
+//! Such a directory is `.anonymous/TASK/NUMBER` in the directory of volumes, and contains `_data` like a
+//! named volume. So one rename gives it to the next task of the slot, or makes it a named volume. A running
 //! container keeps its mount then. The [`Mark`] beside `_data` moves with it, and no container can reach it.
 
 use std::collections::BTreeSet;
@@ -69,8 +69,8 @@ pub(super) fn list_locations(volumes: &Path, task: TaskId) -> io::Result<Vec<Pat
 
 /// Returns the hash of the names, sizes and times of the files in a tree; `None` stands for an empty tree.
 ///
-/// Directories, owners and modes are left out, as for the paths of projects: runtimes create mount points, and
-/// many images call `chown` at their start. Sockets and pipes contain no data.
+/// Directories, owners and modes are left out, as for the paths of projects: runtimes create mount points,
+/// and many images call `chown` at their start. Sockets and pipes contain no data.
 pub(super) fn hash_files(tree: Option<FileHandle>, mount_points: &BTreeSet<String>) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     if let Some(tree) = tree {

@@ -3,14 +3,15 @@
 //!
 //! | moment | function | effect |
 //! |---|---|---|
-//! | before the preparation | `claim_image_volumes` | directories of earlier tasks become the task's named volumes |
+//! | before the preparation | `claim_image_volumes` | earlier directories become its named volumes |
 //! | after it | `mark_image_directories` | the task's new directories get their marks |
 //! | before the start | `inherit_image_directories` | it takes the directories of the slot's ended tasks |
 //! | while it runs, and at its end | `examine_image_directories` | writes are reported |
 //! | the controllers name a volume | `name_image_volumes` | its directory is renamed while it runs |
 //! | before its removal | `rescue_image_directories` | kept data that is left becomes a volume |
 //!
-//! The directories of a task that an older agent has started get their marks later, and then take the same way.
+//! The directories of a task that an older agent has started get their marks later, and then take the same
+//! way.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -94,8 +95,8 @@ impl Worker {
         self.status(task).is_some_and(|status| status.state.is_final())
     }
 
-    /// Makes a directory a named volume of `task`. If the task that has the directory still runs, it writes to
-    /// that volume from now on, so its successor has to wait for its end. Blocks.
+    /// Makes a directory a named volume of `task`. If the task that has the directory still runs, it writes
+    /// to that volume from now on, so its successor has to wait for its end. Blocks.
     fn give_volume(&self, directory: &ImageDirectory, name: &str, task: &TaskAssignment) -> Result<()> {
         directory.become_volume(self.volumes_dir(), name)?;
         // The clean-up of a task releases its slot, and follows its final status.
@@ -108,8 +109,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a volume the directory that the controllers have chosen. Returns false if there is none, as after
-    /// an earlier call. Blocks.
+    /// Gives a volume the directory that the controllers have chosen. Returns false if there is none, as
+    /// after an earlier call. Blocks.
     fn take_first_directory(&self, task: &TaskAssignment, claim: &Claim) -> Result<bool> {
         let Some(first_task) = claim.first_task else { return Ok(false) };
         let directories = ImageDirectory::list(self.volumes_dir(), first_task)?;
@@ -204,8 +205,8 @@ impl Worker {
         Ok(paths)
     }
 
-    /// Writes the marks of a task's directories for `paths`. A new mark gets its other values from `defaults`.
-    /// Without `prepared`, the image's files are unknown, so any file counts as written. Blocks.
+    /// Writes the marks of a task's directories for `paths`. A new mark gets its other values from
+    /// `defaults`. Without `prepared`, the image's files are unknown, so any file counts as written. Blocks.
     fn write_marks(
         &self,
         task: &TaskAssignment,
@@ -275,8 +276,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a prepared task the directories of its slot's ended tasks. Returns true if its mounts have changed.
-    /// Otherwise, its directories count as used from now on. Blocks.
+    /// Gives a prepared task the directories of its slot's ended tasks. Returns true if its mounts have
+    /// changed. Otherwise, its directories count as used from now on. Blocks.
     fn replace_unused_directories(&self, task: &TaskAssignment) -> Result<bool> {
         let _lock = self.image_directories.lock();
         let mut unused = ImageDirectory::list(self.volumes_dir(), task.id)?;

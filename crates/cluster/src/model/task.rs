@@ -254,8 +254,8 @@ pub struct TaskStatus {
     /// Lowest TCP port that the image exposes, for routes that name no port. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub exposed_port: Option<u16>,
-    /// True if the node has reported on the volumes of the task's image, so that the slot may have data there.
-    /// (Since feature level 8.)
+    /// True if the node has reported on the volumes of the task's image, so that the slot may have data
+    /// there. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_image_volumes: bool,
 }

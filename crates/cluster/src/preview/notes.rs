@@ -168,7 +168,8 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
     })
 }
 
-/// Returns a note that a task stays on its node, because that has data at a path that only the image declares.
+/// Returns a note that a task stays on its node, because that has data at a path that only the image
+/// declares.
 fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
     // One volume serves as the example for all. The tasks of a global service never leave their nodes.
     let mut volumes = service.list_all_image_volumes(&service.spec.template.container);

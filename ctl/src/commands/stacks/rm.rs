@@ -70,7 +70,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
         let kept: &[String] = if args.volumes { &[] } else { volumes };
         print_line(&format!("removed {}{}", target.name, describe_kept_volumes(&target.name, kept)))?;
     }
-    // A path that only an image declares becomes a volume with its first write, which may be part of the stop.
+    // A path that only an image declares becomes a volume with its first write, which may be part of the
+    // stop.
     volumes_to_delete
         .extend(list_volumes(client, emptied_stacks).await?.difference(&earlier_volumes).cloned());
     if volumes_to_delete.is_empty() {

@@ -152,7 +152,8 @@ impl<'a> Reporter<'a> {
             && !has_irreplaceable_successor()
     }
 
-    /// Returns the name for the volume of a path. If the usual name is taken, it gets the task's id as a suffix.
+    /// Returns the name for the volume of a path. If the usual name is taken, it gets the task's id as a
+    /// suffix.
     fn choose_name(&self, path: &str, new_names: &BTreeSet<Arc<str>>) -> Option<Arc<str>> {
         let state = self.state;
         let usual = find_image_volume_name(&self.service.name, path, &self.task.slot.to_string())?;
