@@ -86,6 +86,9 @@ impl LocalObjects {
         let networks =
             if container.lifecycle.is_some() { container.networks.clone() } else { Default::default() };
         let mut described = v1::Task {
+            is_compose_container: task.follows_compose
+                && container.lifecycle.is_none()
+                && task.desired == "running",
             id: task.id,
             name: task.name,
             service: task.service,

@@ -167,7 +167,8 @@ pub(crate) use scaling::count_replicas;
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};
 pub use schedule::{Execution, ExecutionState, KEPT_EXECUTIONS, Overlap, Schedule};
 pub use service::{
-    EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec, TemplateVersion, is_declared,
+    CONTAINER_NAME_LABEL, EndpointMode, Mode, RUN_STACK, Run, Service, ServiceName, ServiceSpec,
+    TemplateVersion, is_declared,
 };
 pub use shared_namespaces::SharedNamespaces;
 pub use source::{

@@ -33,7 +33,8 @@ use crate::{
     handlers::derive_events,
     ids::NodeId,
     model::{
-        INGRESS_NETWORK, Mode, Service, ServiceName, Slot, StackSpec, Task, TaskState, keywords::Keyword,
+        CONTAINER_NAME_LABEL, INGRESS_NETWORK, Mode, Service, ServiceName, ServiceSpec, Slot, StackSpec,
+        Task, TaskState, keywords::Keyword,
     },
     scheduler::explain_no_eligible_node,
     state::{Rejection, State},
@@ -256,6 +257,9 @@ fn collect_changes(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Cha
             Event::ServiceCreated { name, .. } => (name.clone(), Action::Create, Vec::new()),
             Event::ServiceUpdated { id, spec, rollout, .. } => {
                 let Some(service) = state.service(*id) else { continue };
+                if only_records_container_name(&service.spec, spec) {
+                    continue;
+                }
                 let fields = diff_specs(&service.name.stack, &service.spec, spec);
                 let action = match rollout {
                     Some(_) => Action::Update,
@@ -273,6 +277,17 @@ fn collect_changes(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Cha
         changes.insert(service.clone(), Change { service, action, fields });
     }
     changes.into_values().collect()
+}
+
+/// Returns whether `new` only adds the label with the `container_name` to `old`. A client that did not send
+/// this label may have applied the same file, so that is no change for the user.
+fn only_records_container_name(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    if !new.labels.contains_key(CONTAINER_NAME_LABEL) {
+        return false;
+    }
+    let mut without_name = ServiceSpec { author: old.author.clone(), ..new.clone() };
+    without_name.labels.remove(CONTAINER_NAME_LABEL);
+    without_name == *old
 }
 
 /// Returns the changes of networks, volumes, secrets and configs that `events` contain, by kind and name.

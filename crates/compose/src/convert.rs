@@ -161,6 +161,9 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
 /// lowest exposed TCP port is added as a label, as the default for routes that name no port.
 fn convert_labels(service: &compose::Service) -> Labels {
     let mut labels = service.deploy.labels.clone();
+    if let Some(name) = &service.container_name {
+        labels.insert(cluster::CONTAINER_NAME_LABEL.to_owned(), name.clone());
+    }
     // Entries look like `80`, `8000-8010/tcp` or `53/udp`.
     let tcp_ports =
         service.expose.iter().map(|port| port.trim_end_matches("/tcp")).filter(|port| !port.contains('/'));

@@ -4,6 +4,7 @@
 //! * `stored_names`: translates the names in a container's settings from `data`, as at a node's socket, to
 //!   `data@node`, as in the cluster
 //! * `container`: a container with its state; `lookup`: finds containers in the cluster
+//! * `compose_names`: the labels and names that the tasks of a stack have as containers of Docker Compose
 //! * `links`: changes links and settings in networks after the creation
 //! * `control`: starts, stops, pauses and renames containers; `mounts`, `networking`, `sizes`: parts of lists
 //!   and of inspect
@@ -14,6 +15,7 @@ mod archive;
 mod attach;
 mod checkpoints;
 mod commit;
+mod compose_names;
 mod container;
 mod control;
 mod create;

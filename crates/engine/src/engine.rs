@@ -8,6 +8,7 @@ use http::HeaderMap;
 use tonic::{body::Body, transport::Channel};
 use tower::ServiceExt;
 use wharf_client::{Api, Client, Transport, create_api};
+use wharf_cluster::ids::TaskId;
 use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::GetRequest;
 
@@ -36,6 +37,8 @@ pub enum Scope {
 /// Endpoint of the Docker Engine API.
 pub struct Engine {
     transport: Transport,
+    /// Task of the client, if that is a container which has mounted the socket.
+    pub(crate) client_task: Option<TaskId>,
     shared: Arc<SharedState>,
 }
 
@@ -88,14 +91,15 @@ impl Engine {
             scope,
             socket: socket.to_owned(),
         };
-        Arc::new(Engine { transport, shared: Arc::new(shared) })
+        Arc::new(Engine { transport, client_task: None, shared: Arc::new(shared) })
     }
 
     /// Returns an endpoint for another client. It shares all state with this one, but its calls to the
-    /// control API have other headers.
+    /// control API have other headers. `client_task` is set if the client is a container.
     #[must_use]
-    pub fn with_headers(&self, headers: HeaderMap) -> Arc<Self> {
-        Arc::new(Engine { transport: add_headers(&self.channel, headers), shared: self.shared.clone() })
+    pub fn with_headers(&self, headers: HeaderMap, client_task: Option<TaskId>) -> Arc<Self> {
+        let transport = add_headers(&self.channel, headers);
+        Arc::new(Engine { transport, client_task, shared: self.shared.clone() })
     }
 
     /// Returns a client of the control API.

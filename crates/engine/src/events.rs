@@ -222,9 +222,11 @@ impl Event {
         if !filters.contains(filter) {
             return true;
         }
-        let name = self.attributes.get("name").map_or("", String::as_str);
+        // A task with a `container_name` keeps the name that it has in a swarm.
+        let names = ["name", "com.docker.swarm.task.name"].map(|key| self.attributes.get(key));
+        let is_named = |prefix: &str| names.iter().flatten().any(|name| name.starts_with(prefix));
         let mut prefixes = filters.values(filter).map(|value| value.trim_start_matches('/'));
-        self.kind == kind && prefixes.any(|prefix| self.id.starts_with(prefix) || name.starts_with(prefix))
+        self.kind == kind && prefixes.any(|prefix| self.id.starts_with(prefix) || is_named(prefix))
     }
 
     /// Applies the filter `image`. It selects the events of an image and of its containers, with or without

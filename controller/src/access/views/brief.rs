@@ -2,7 +2,8 @@
 //! are left out.
 
 use wharf_cluster::{
-    model::{ContainerSpec, Lifecycle, NetworkMode, Service, Task, TaskTemplate},
+    expand::{self, TaskContext},
+    model::{ContainerSpec, Lifecycle, NetworkMode, Service, Task, TaskTemplate, choose_hostname},
     state::State,
 };
 use wharf_proto::v1;
@@ -15,12 +16,25 @@ pub(super) fn convert_task(state: &State, service: &Service, task: &Task) -> v1:
         // The protocol calls this field `posted`: the settings as a client of Docker's API wrote them.
         posted: service.spec.docker_settings.clone(),
         removing: service.removing,
+        hostname: find_hostname(state, service, task).unwrap_or_default(),
     };
     v1::Task {
         service: service.name.to_string(),
         listed: Some(Box::new(listed)),
         ..super::task::summarize_task(state, task)
     }
+}
+
+/// Returns the host name of a task that Docker's API shows as a container of Docker Compose.
+fn find_hostname(state: &State, service: &Service, task: &Task) -> Option<String> {
+    if !super::task::is_compose_container(state, service, task) {
+        return None;
+    }
+    let node = task.node.and_then(|id| state.node(id)).map(|node| &**node);
+    let context = TaskContext { task: Some(task.id), ..TaskContext::new(service, task.slot, node) };
+    let given = state.template_of(task)?.container.hostname.as_deref();
+    let given = given.map(|hostname| expand::expand(hostname, &context));
+    Some(choose_hostname(given.as_deref(), &state.task_name(task)))
 }
 
 /// Converts a service, with the container settings of each of its templates.

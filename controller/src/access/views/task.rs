@@ -14,11 +14,11 @@ use wharf_cluster::{
     access::{Action, Rights},
     event::Event,
     ids::TaskId,
-    model::{self, DesiredState, Slot, TaskState},
+    model::{self, CONTAINER_NAME_LABEL, DesiredState, Service, Slot, TaskState},
     state::State,
 };
 use wharf_engine::redact_written_settings;
-use wharf_proto::v1;
+use wharf_proto::{convert::check_container_name, v1};
 
 impl View for v1::Task {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
@@ -145,11 +145,26 @@ fn is_current(state: &State, task: &model::Task) -> bool {
     }
 }
 
+/// Returns whether Docker's API shows a task as a container of Docker Compose. Compose has one container for
+/// each replica, and programs rely on that when they search by name or label. So replaced tasks do not count.
+pub(super) fn is_compose_container(state: &State, service: &Service, task: &model::Task) -> bool {
+    !task.lost && !service.is_standalone() && state.follows_compose(service) && is_current(state, task)
+}
+
+/// Returns the `container_name` of a task. Of several replicas, the first has it.
+fn find_container_name(service: &Service, task: &model::Task) -> Option<String> {
+    let name = service.spec.labels.get(CONTAINER_NAME_LABEL)?;
+    let is_first = matches!(task.slot, Slot::Replica(1) | Slot::Node(_));
+    (is_first && !service.is_run() && check_container_name(name).is_ok()).then(|| name.clone())
+}
+
 /// Converts the part of a task that lists of containers show.
 #[must_use]
 pub fn summarize_task(state: &State, task: &model::Task) -> v1::Task {
     let node = task.node.and_then(|id| state.node(id));
     let status = &task.status;
+    let compose_service =
+        state.service(task.service).filter(|service| is_compose_container(state, service, task));
     v1::Task {
         id: task.id.to_string(),
         service_id: task.service.to_string(),
@@ -171,6 +186,10 @@ pub fn summarize_task(state: &State, task: &model::Task) -> v1::Task {
         addresses: convert_addresses(state, task),
         container: status.container.as_deref().map(v1::ContainerState::from),
         networks: convert_networks(state, task),
+        is_compose_container: compose_service.is_some(),
+        container_name: compose_service
+            .and_then(|service| find_container_name(service, task))
+            .unwrap_or_default(),
         ..v1::Task::default()
     }
 }

@@ -117,7 +117,7 @@ impl Endpoint {
         // This reference is held until the connection ends, which tells `forget_idle_clients` that the engine
         // is in use.
         let shared_engine = self.find_engine(&caller, &actor);
-        let engine = shared_engine.with_headers(create_headers(&caller));
+        let engine = shared_engine.with_headers(create_headers(&caller), caller.container());
         let check = RightsCheck::new(self.core.clone(), caller, actor.rights);
         serve_connection(engine, CheckedConnection::new(stream, check)).await;
         drop(shared_engine);

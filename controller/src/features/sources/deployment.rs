@@ -234,6 +234,10 @@ impl Attempt<'_> {
             project.listing = None;
             project.chunks = BTreeMap::new();
         }
+        // Stored fingerprints lack this label. A new `container_name` still counts, as an alias in networks.
+        for service in compared_spec.services.values_mut() {
+            service.labels.remove(wharf_cluster::model::CONTAINER_NAME_LABEL);
+        }
         let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
         let changes = limit_lines(warnings.iter());
         Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))

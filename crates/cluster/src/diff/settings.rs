@@ -59,6 +59,7 @@ const NAMES: &[(&str, &str)] = &[
     ("rollback.", "deploy.rollback_config."),
     ("canary.", "deploy.x-wharf-canary."),
     ("parameters", "deploy.x-wharf-parameters"),
+    ("labels.wharf.container_name", "container_name"),
     ("labels.", "deploy.labels."),
     ("image_policy.", "x-wharf-update."),
     ("schedule.", "deploy.x-wharf-schedule."),

@@ -146,6 +146,10 @@ impl ServiceSpec {
     }
 }
 
+/// Label of a service with the `container_name` of its Compose file. Only Docker's API shows this name. It is
+/// not in the template, so that no task is replaced to get it.
+pub const CONTAINER_NAME_LABEL: &str = "wharf.container_name";
+
 /// Name of the stack that contains all runs. Users can no longer create a stack with this name, but may have
 /// one from an older version.
 pub const RUN_STACK: &str = "run";

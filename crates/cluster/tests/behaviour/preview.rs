@@ -9,8 +9,8 @@ use wharf_cluster::{
     command::Command,
     ids::Millis,
     model::{
-        FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, PullPolicy, Schedule, ServiceName,
-        ServiceSpec, StackSpec, UpdateConfig, VolumeSpec,
+        CONTAINER_NAME_LABEL, FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, PullPolicy,
+        Schedule, ServiceName, ServiceSpec, StackSpec, UpdateConfig, VolumeSpec,
     },
     preview::{Action, Difference, PlannedTask, Preview, Unplaced, preview},
     scheduler::explain_no_eligible_node,
@@ -52,6 +52,24 @@ fn preview_and_apply(world: &mut World, services: &[(&str, &ServiceSpec)]) -> Pr
 
 fn list_actions(preview: &Preview) -> BTreeMap<&str, Action> {
     preview.changes.iter().map(|change| (&*change.service.service, change.action)).collect()
+}
+
+#[test]
+fn the_first_record_of_a_container_name_is_no_change() {
+    let mut world = World::with_nodes(1);
+    let with_name = |name: &str| {
+        modify(replicated("web:1", 1), |spec| {
+            spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
+        })
+    };
+    preview_and_apply(&mut world, &[("web", &replicated("web:1", 1))]);
+    let task = world.running("shop/web")[0].id;
+    let recorded = preview_and_apply(&mut world, &[("web", &with_name("first"))]);
+    assert_eq!(list_actions(&recorded)["web"], Action::Unchanged);
+    assert_eq!(world.service("shop/web").spec.labels[CONTAINER_NAME_LABEL], "first");
+    let renamed = preview_and_apply(&mut world, &[("web", &with_name("second"))]);
+    assert_eq!(renamed.changes[0].fields[0].to_string(), "container_name: first -> second");
+    assert_eq!(world.running("shop/web")[0].id, task);
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub struct Service {
     pub build: Option<Build>,
     /// Configs that are mounted as files.
     pub configs: Vec<FileUse>,
+    /// Name under which Docker's API shows the container.
+    pub container_name: Option<String>,
     /// Services that have to start first, with the conditions to wait for.
     pub depends_on: BTreeMap<String, Dependency>,
     /// Number, placement, resources and updates of tasks.

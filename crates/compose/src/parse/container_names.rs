@@ -1,4 +1,4 @@
-//! Makes services reachable by their `container_name`, which is a host name in Docker's networks.
+//! Parses `container_name`, which names a container in Docker's API, and is a host name in Docker's networks.
 
 use indexmap::IndexMap;
 
@@ -10,8 +10,8 @@ use crate::report::Report;
 /// Longest alias in a network.
 const MAX_ALIAS_LENGTH: usize = 63;
 
-/// Adds each `container_name` as an alias in all networks of its service. `definitions` contains the services
-/// as they are defined in the Compose files.
+/// Records each `container_name`, and adds it as an alias in all networks of its service. `definitions`
+/// contains the services as they are defined in the Compose files.
 pub(super) fn add_aliases(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],
@@ -22,17 +22,16 @@ pub(super) fn add_aliases(
             continue;
         };
         // Services of disabled profiles are not part of the project.
-        if !services.contains_key(*name) {
-            continue;
-        }
+        let Some(named) = services.get_mut(*name) else { continue };
         let Some(alias) = field.parse_text(report) else { continue };
+        named.container_name = Some(alias.clone());
         if alias == *name {
             continue;
         }
         if !is_host_name(&alias) || alias.len() > MAX_ALIAS_LENGTH {
-            field.warn(report, "has no effect", "it cannot be a host name");
+            field.warn(report, "has no effect in networks", "it cannot be a host name");
         } else if services.contains_key(&alias) {
-            field.warn(report, "has no effect", "another service has this name");
+            field.warn(report, "has no effect in networks", "another service has this name");
         } else if let Some(service) = services.get_mut(*name)
             && let NetworkMode::Networks(networks) = &mut service.network
         {

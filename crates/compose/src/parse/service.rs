@@ -101,6 +101,8 @@ pub(super) fn parse_service(
         container,
         build,
         configs,
+        // `container_names` sets it, when all services are known.
+        container_name: None,
         depends_on,
         deploy,
         expose,

@@ -25,6 +25,7 @@ impl Print for Service {
             .with_set("cap_drop", &container.cap_drop)
             .with("command", &container.command)
             .with_set("configs", &self.configs)
+            .with("container_name", &self.container_name)
             .with_set("depends_on", &self.depends_on)
             .with("deploy", &self.deploy)
             .with("entrypoint", &container.entrypoint)

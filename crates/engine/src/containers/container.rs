@@ -3,7 +3,8 @@
 //! * A standalone container was created through Docker's API. It exists until it is removed, and can be
 //!   started again.
 //! * A container of `wharf run` ends with its program.
-//! * A task of a service has the name and the labels that it would have in Docker Swarm.
+//! * A task of a service has the name and the labels that it would have in Docker Swarm. If the service
+//!   follows Docker Compose, the task also has its `container_name` and Compose's labels.
 //!
 //! Each container of the first two kinds is stored as a service with a single task, in the stack `run`. The
 //! container `web` is the service `run/web`. If it was created at the Docker socket of the node `a1`, it is
@@ -22,7 +23,10 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-use super::definition::{Definition, Summary, join_words};
+use super::{
+    compose_names,
+    definition::{Definition, Summary, join_words},
+};
 use crate::{
     engine::Scope,
     error::ApiError,
@@ -102,8 +106,27 @@ impl Container {
         self.task.id.parse().unwrap_or(TaskId(0))
     }
 
-    /// Returns the name without a leading slash. Tasks of services have the names that they have in a swarm.
+    /// Returns the name without a leading slash.
     pub(crate) fn name(&self) -> String {
+        if self.task.container_name.is_empty() {
+            self.unique_name()
+        } else {
+            self.task.container_name.clone()
+        }
+    }
+
+    /// Returns all names with a leading slash, the result of [`Container::name`] first.
+    pub(crate) fn list_names(&self) -> Vec<String> {
+        let mut names = vec![format!("/{}", self.name())];
+        if !self.task.container_name.is_empty() {
+            names.push(format!("/{}", self.unique_name()));
+        }
+        names
+    }
+
+    /// Returns the name that no other container has, unlike a `container_name`. For the task of a service,
+    /// this is the name that it has in a swarm.
+    pub(crate) fn unique_name(&self) -> String {
         if let Some(name) = self.run_name() {
             return self.shown_name(name).to_owned();
         }
@@ -221,6 +244,10 @@ impl Container {
         labels.extend(
             self.to_swarm_task().list_labels().into_iter().map(|(key, value)| (key.to_owned(), value)),
         );
+        for (key, value) in compose_names::list_labels(self) {
+            // A label of the user has precedence.
+            labels.entry(key).or_insert(value);
+        }
         labels
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use serde_json::{Map, Value, json};
-use wharf_cluster::model::TaskState;
+use wharf_cluster::model::{TaskState, choose_hostname};
 use wharf_proto::v1::{self, Inspect, Live, interaction::What, server_frame::Frame};
 
 use super::{
@@ -135,7 +135,11 @@ fn describe(
     let mut config = definition.config.clone();
     // The default host name is the short id, except in the host's network.
     if config.hostname.is_empty() && definition.host_config.network_mode != "host" {
-        ids::short(&id).clone_into(&mut config.hostname);
+        config.hostname = if container.task.is_compose_container {
+            choose_hostname(/* given */ None, &container.task.name)
+        } else {
+            ids::short(&id).to_owned()
+        };
     }
     config.labels = container.labels();
     let command = definition.command_line();

@@ -9,6 +9,7 @@ use serde_json::Value;
 use wharf_proto::v1::NodeDetails;
 
 use super::{
+    compose_names,
     container::{Container, Status},
     lookup,
     mounts::{describe_mounts, list_nodes_with_volumes},
@@ -20,7 +21,7 @@ use crate::{
     engine::{Engine, Scope},
     error::ApiError,
     filters::Filters,
-    ids, images,
+    images,
     reply::{self, Reply},
     system, times,
     version::ApiVersion,
@@ -39,7 +40,10 @@ const NODE_LABEL: &str = "wharf.node";
 pub(super) async fn list(engine: &Arc<Engine>, call: &Call) -> Reply {
     let filters = Filters::of(call)?;
     let selection = Selection::new(engine, call, &filters).await?;
-    let containers = lookup::list(engine).await?;
+    let mut containers = lookup::list(engine).await?;
+    if compose_names::would_adopt_tasks(call) {
+        containers.retain(|container| !container.task.is_compose_container || container.run_name().is_some());
+    }
     let networks = networking::read_networks(engine, &containers).await?;
     let sizes = if call.flag("size") { Some(super::sizes::read_sizes(engine).await?) } else { None };
     // Learn the data directories of the nodes, from which the paths of volumes are derived.
@@ -79,7 +83,7 @@ async fn read_node(engine: &Arc<Engine>, containers: &[&Container]) -> NodeDetai
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Entry<'a> {
     id: String,
-    names: [String; 1],
+    names: Vec<String>,
     image: &'a str,
     #[serde(rename = "ImageID")]
     image_id: &'a str,
@@ -148,7 +152,7 @@ pub(crate) fn summarize<'a>(container: &'a Container, mountpoints: &Mountpoints,
     let summary = container.summary();
     Entry {
         id: container.id(),
-        names: [format!("/{}", container.name())],
+        names: container.list_names(),
         image: &summary.image,
         image_id: &summary.image_id,
         command: &summary.command,
@@ -236,7 +240,7 @@ impl<'a> Selection<'a> {
     fn find_position(&self, filter: &str, containers: &[Container]) -> Result<Option<usize>, ApiError> {
         let Some(name) = self.filters.values(filter).next() else { return Ok(None) };
         let plain = name.trim_start_matches('/');
-        let found = ids::find(containers, plain, Container::id, |container, name| container.name() == name)?;
+        let found = lookup::find_in_list(containers, plain, /* client */ None)?;
         let found = found.ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))?;
         Ok(containers.iter().position(|container| container.task.id == found.task.id))
     }
@@ -272,8 +276,10 @@ impl<'a> Selection<'a> {
         if !self.filters.contains("name") {
             return true;
         }
-        let name = container.name();
-        self.filters.matches_any_pattern("name", &[&format!("/{name}"), &name])
+        let matches = |name: &String| {
+            self.filters.matches_any_pattern("name", &[name.as_str(), name.trim_start_matches('/')])
+        };
+        container.list_names().iter().any(matches)
     }
 
     fn matches_labels(&self, container: &Container) -> bool {

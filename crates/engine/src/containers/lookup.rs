@@ -13,7 +13,10 @@ use wharf_cluster::{
 use wharf_proto::kinds::FromObject;
 use wharf_proto::v1::{self, GetRequest, Kind};
 
-use super::container::{Container, Status};
+use super::{
+    compose_names,
+    container::{Container, Status},
+};
 use crate::{engine::Engine, error::ApiError, ids};
 
 /// Returns all containers of the endpoint, the newest first, as Docker sorts them. They contain only what
@@ -59,17 +62,34 @@ pub(crate) async fn find(engine: &Engine, text: &str) -> Result<Container, ApiEr
     if let Some(container) = find_named(engine, &full_name).await? {
         return Ok(container);
     }
-    let task = find_by_prefix(engine, name).await?.ok_or_else(missing)?;
+    let task = find_listed(engine, name).await?.ok_or_else(missing)?;
     let found = find_task(engine, task).await?;
     found.filter(|container| container.status() != Status::Removing).ok_or_else(missing)
 }
 
-/// Finds a task by a prefix of its container's id, or by the name that the task of a service has in a swarm.
-async fn find_by_prefix(engine: &Engine, text: &str) -> Result<Option<TaskId>, ApiError> {
+/// Finds a task by a name that only lists show, or by a prefix of its container's id.
+async fn find_listed(engine: &Engine, text: &str) -> Result<Option<TaskId>, ApiError> {
     let tasks = engine.get(all_tasks(engine)).await?;
     let containers: Vec<Container> = create_containers(engine, tasks).collect();
-    let found = ids::find(&containers, text, Container::id, |container, name| container.name() == name)?;
-    Ok(found.map(Container::task_id))
+    Ok(find_in_list(&containers, text, engine.client_task)?.map(Container::task_id))
+}
+
+/// Finds a container in a list: by its unique name, by a name of Docker Compose, or by a prefix of its id. So
+/// no Compose file can take over a unique name. `client` is the task that asks.
+pub(super) fn find_in_list<'a>(
+    containers: &'a [Container],
+    text: &str,
+    client: Option<TaskId>,
+) -> Result<Option<&'a Container>, ApiError> {
+    if let Some(found) = containers.iter().find(|container| container.unique_name() == text) {
+        return Ok(Some(found));
+    }
+    if ids::parse_container_id(text).is_none()
+        && let Some(found) = compose_names::find(containers, text, client)?
+    {
+        return Ok(Some(found));
+    }
+    ids::find(containers, text, Container::id, |_, _| false)
 }
 
 /// Returns the container of a task, with all settings, also while it is being removed.
