@@ -108,6 +108,7 @@ pub fn check_interaction(interaction: &v1::Interaction) -> Result<(), Invalid> {
         // The template is checked when it is converted to the model.
         Some(What::Run(run)) => {
             limits::check_name("name", &run.name)?;
+            limits::check_text("service", &run.service)?;
             check_labels(&run.labels)
         }
         Some(What::Build(build)) => {

@@ -197,7 +197,9 @@ fn find_stack_of_files(state: &State, node: NodeId, task_id: &str, version: &str
     if !is_on_node || !state.template_of(task)?.container.project_versions().any(|used| used == version) {
         return None;
     }
-    Some(state.service(task.service)?.name.stack.clone())
+    // A one-off mounts the files of its service's stack.
+    let service = state.service(task.service)?;
+    Some(service.spec.find_origin().unwrap_or_else(|| service.name.clone()).stack)
 }
 
 fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {

@@ -34,13 +34,23 @@ impl Client {
         self.check_level(find_volume_level(spec)).await
     }
 
+    /// Checks that the controllers can give a run the settings of a service.
+    ///
+    /// # Errors
+    /// As [`Client::check_stack_level`].
+    pub async fn check_one_off_level(&self) -> Result<()> {
+        self.check_level(Some(Level::ONE_OFFS)).await
+    }
+
     /// Fails if the cluster's feature level is below `needed`. `None` means that every level suffices.
     async fn check_level(&self, needed: Option<Level>) -> Result<()> {
         let Some(needed) = needed else { return Ok(()) };
         let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
         let level = controllers.iter().map(|controller| controller.cluster_level).max();
         let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
-        let settings = if needed == Level::SEVENTH {
+        let settings = if needed == Level::EIGHTH {
+            "pre_start and wharf run --service"
+        } else if needed == Level::SEVENTH {
             "x-wharf-allow, x-wharf-standby and backups without a repository"
         } else if needed == Level::FIFTH {
             "size limits, volume plugins, backups and schedules"

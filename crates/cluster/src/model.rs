@@ -46,6 +46,7 @@ mod log_driver;
 mod network;
 mod node;
 mod notify;
+mod one_off;
 mod owners;
 mod parameters;
 mod peer_path;

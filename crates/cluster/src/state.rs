@@ -44,6 +44,7 @@ mod node_trust;
 mod nodes;
 pub(crate) mod notify;
 mod own_files;
+mod one_off;
 mod priorities;
 pub(crate) mod projects;
 pub(crate) mod proxy;

@@ -96,7 +96,7 @@ Examples:
     /// The exit code is that of the command, 126 if the command cannot be executed, or 127 if it is not
     /// found.
     Exec(Exec),
-    /// Run a one-off task from an image
+    /// Run a one-off task from an image or a service
     ///
     /// Creates the service run/NAME with a single task that is never restarted. All output of the task is
     /// shown, and its exit code is returned. The task keeps running if this client is killed, or if you

@@ -111,15 +111,49 @@ pub struct Attach {
     pub target: String,
 }
 
+/// Options of `wharf run` for the settings that `--service` takes from the service.
+const SETTINGS_OF_SERVICES: [&str; 25] = [
+    "secret",
+    "config",
+    "memory",
+    "cpus",
+    "pids_limit",
+    "hostname",
+    "network",
+    "add_host",
+    "dns",
+    "label",
+    "device",
+    "group_add",
+    "security_opt",
+    "sysctl",
+    "ulimit",
+    "shm_size",
+    "stop_signal",
+    "pull",
+    "platform",
+    "init",
+    "read_only",
+    "cap_add",
+    "cap_drop",
+    "privileged",
+    "runtime",
+];
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   wharf run --rm -it alpine:3 sh
+  wharf run --rm --service shop/web ./manage.py migrate
   wharf run --rm -m 256m --cpus 1 -e MODE=fast registry:5000/report:7 --all > report.txt
   wharf run --rm -it --network shop_back busybox nslookup db
   wharf run -d --name db-check --node a3 -v data:/data busybox du -s /data
   wharf logs run/db-check; wharf rm run/db-check")]
 pub struct Run {
+    /// Take the name of a service in place of the image, and use its variables, secrets, mounts, user and
+    /// networks, as docker compose run does
+    #[arg(long, conflicts_with_all = SETTINGS_OF_SERVICES)]
+    pub service: bool,
     /// Remove the service and its task after the task exits
     #[arg(long)]
     pub rm: bool,
@@ -247,7 +281,7 @@ pub struct Run {
     /// Node to run the task on
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Image to run
+    /// Image to run, or the service with --service
     pub image: String,
     /// Command with its arguments [default: the command of the image]
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]

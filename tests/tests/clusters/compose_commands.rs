@@ -7,6 +7,7 @@ fn the_commands_of_compose_have_counterparts() {
     let cluster = Cluster::start_with_one_controller();
     let (image, _files) = import_program(&cluster, "request", "1");
     check_names_at_the_socket(&cluster, &image);
+    check_one_off_commands(&cluster, &image);
 }
 
 /// Two stacks have the same `container_name` and host names, and each container finds those of its own stack.
@@ -52,4 +53,54 @@ services:
     for stack in ["first", "second"] {
         cluster.run_ok(&["rm", "stack", stack, "--yes"]);
     }
+}
+
+/// A deployer sets a service up before its first start, and runs commands beside it later.
+fn check_one_off_commands(cluster: &Cluster, image: &str) {
+    for (user, role) in [("ann", "deploy:shop"), ("bob", "operate:shop")] {
+        let file = cluster.path(&format!("{user}.json"));
+        cluster.run_line(&format!("user add {user} --context-file {file} --role {role}"));
+        cluster.run_line(&format!("context add {file} --name {user}"));
+    }
+    cluster.write_file("settings.txt", "from-project\n");
+    let apply = |replicas: u32| {
+        cluster.apply(&format!(
+            "name: shop
+services:
+  db: {{image: '{image}', command: [httpd, -f, -h, /etc], stop_signal: SIGKILL}}
+  web:
+    image: {image}
+    command: [httpd, -f, -h, /data]
+    stop_signal: SIGKILL
+    scale: {replicas}
+    environment: {{WORD: from-service}}
+    ports: ['8661:80']
+    secrets: [key]
+    volumes: ['data:/data', './settings.txt:/settings.txt:ro']
+    healthcheck: {{test: [CMD, test, -f, /data/ready], interval: 1s}}
+secrets: {{key: {{content: from-secret}}}}
+volumes: {{data: }}
+"
+        ))
+    };
+    let run = |script: &str| {
+        let line = "--context ann run --rm -e MORE=from-client --service shop/web sh -c";
+        cluster.run_ok(&Vec::from_iter(line.split(' ').chain([script])))
+    };
+    apply(0);
+    let fetch_version = "for i in $(seq 100); do wget -qO- db/version && exit; sleep 0.2; done; exit 1";
+    let seen = run(&format!(
+        "echo $WORD $MORE $(cat /run/secrets/key) $(cat /settings.txt) | tee /data/ready; {fetch_version}"
+    ));
+    assert_eq!(seen, "from-service from-client from-secret from-project\n1");
+
+    apply(1);
+    let task = cluster.wait_for_running("shop/web", 1, 60).remove(0);
+    assert_eq!(run("echo $WHARF_NODE; cat /data/ready | wc -w"), format!("{}\n4\n", task.node));
+    assert_eq!(cluster.running_tasks("shop/web")[0].id, task.id);
+    let (code, _) = cluster.run_err(&["run", "--rm", "--service", "shop/web", "sh", "-c", "exit 7"]);
+    assert_eq!(code, 7);
+    let (_, refusal) = cluster.run_err(&["--context", "bob", "run", "--rm", "--service", "shop/web", "true"]);
+    assert!(refusal.contains("deploy"), "{refusal}");
+    cluster.run_ok(&["rm", "stack", "shop", "--yes"]);
 }

@@ -362,8 +362,8 @@ impl Worker {
         let links = find_named_links(&spec.extra_hosts);
         // The stack whose services the container finds first in DNS. Containers that were created at the
         // Docker socket of a node form a stack of their own for this.
-        let naming_stack =
-            task.service.parse().map_or_else(|_| task.stack.clone(), |service| find_naming_stack(&service));
+        let name = task.service.split_once('/').map_or("", |(_, name)| name);
+        let naming_stack = find_naming_stack(&wharf_cluster::model::ServiceName::new(&task.stack, name));
         let has_health_check = spec::find_health_check(spec, &image.config).is_some();
         let compose = match task.service_id.parse() {
             Ok(service) if task.follows_compose => {

@@ -176,6 +176,7 @@ fn create_spec(
         run: Some(model::Run {
             remove: request.remove,
             created_by_node_user: creator != Creator::ClusterClient,
+            is_one_off: false,
         }),
         ..ServiceSpec::default()
     })

@@ -7,12 +7,14 @@
 //! * `waking`: wakes a service that is scaled to zero, and keeps it awake
 //! * `relay`: passes frames between client and agent
 //! * `run`: creates a run, which is the service with the task of `wharf run`
+//! * `one_off`: gives a run the settings of a service
 //! * `abandoned`: removes a run whose client is gone
 
 mod abandoned;
 mod decision;
 mod images;
 mod node_choice;
+mod one_off;
 mod relay;
 mod run;
 mod target;

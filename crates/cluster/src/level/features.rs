@@ -215,4 +215,6 @@ impl Level {
     pub const PORT_ADDRESSES: Level = Level::EIGHTH;
     /// A path that only an image declares becomes a volume of its slot when a task writes to it.
     pub const IMAGE_VOLUMES: Level = Level::EIGHTH;
+    /// A run can have the settings of a stack's service, with its networks and the files of its project.
+    pub const ONE_OFFS: Level = Level::EIGHTH;
 }

@@ -204,6 +204,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if self.is_one_off() {
+            return Level::ONE_OFFS.max(template.container.level());
+        }
         if !allowed_sources.is_empty() || template.container.level() >= Level::SEVENTH {
             return Level::SEVENTH.max(template.container.level());
         }
@@ -225,8 +228,8 @@ impl ServiceSpec {
         }
         let TaskTemplate { container, resources: _, restart: _, placement: _, restarted: _ } = template;
         let run_level = match run {
-            Some(Run { remove: _, created_by_node_user: true }) => Level::FOURTH,
-            Some(Run { remove: _, created_by_node_user: false }) => Level::THIRD,
+            Some(Run { remove: _, created_by_node_user: true, is_one_off: _ }) => Level::FOURTH,
+            Some(Run { remove: _, created_by_node_user: false, is_one_off: _ }) => Level::THIRD,
             None => Level::FIRST,
         };
         let docker_level = if docker_settings.is_empty() { Level::FIRST } else { Level::FOURTH };

@@ -174,6 +174,10 @@ pub struct Run {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "local", skip_serializing_if = "is_default")]
     pub created_by_node_user: bool,
+    /// True if it is a *one-off*: it has the settings of a stack's service, as with `docker compose run`. The
+    /// labels of its spec name that service. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_one_off: bool,
 }
 
 /// Number of tasks of a service, and whether they are to complete.

@@ -3,7 +3,8 @@
 //! A task that writes to a bind mount leaves its data on its node. So the state records the directory for the
 //! task's slot, and later tasks of the slot must run on the same node. Only replicated services have such
 //! records: a global service uses the directories of each node, and a *run* (a container of `wharf run` or
-//! `docker run`) never changes its node.
+//! `docker run`) never changes its node. A run with the settings of a service (a *one-off*) uses the records
+//! of that service's first slot, so that both find the data that the other has written.
 
 use super::{Candidate, DirectoryElsewhere, Reason, ReconcileQueue, State, domain::Domain};
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        DirectoryEvidence, DirectoryKey, Node, ServiceName, Slot, SlotDirectory,
+        DirectoryEvidence, DirectoryKey, Node, Service, ServiceName, Slot, SlotDirectory,
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
@@ -83,11 +84,25 @@ impl State {
         self.directories.insert(directory.key.clone(), directory);
     }
 
+    /// Returns the service under whose name the directories of `candidate` are recorded.
+    fn find_directory_owner(&self, candidate: Candidate<'_>) -> Option<&Arc<Service>> {
+        let service = self.service(candidate.service)?;
+        if !service.is_run() {
+            return Some(service);
+        }
+        self.service_named(&service.spec.find_origin()?).filter(|origin| !origin.spec.mode.is_global())
+    }
+
     /// Returns the bind mounts of `candidate` that may contain its data.
     pub(crate) fn data_directories(&self, candidate: Candidate<'_>) -> Vec<DirectoryKey> {
-        let service = self.service(candidate.service).filter(|service| !service.is_run());
+        let service = self.find_directory_owner(candidate);
         let (Some(service), Slot::Replica(slot)) = (service, candidate.slot) else { return Vec::new() };
-        let sources = candidate.template.container.data_directories();
+        // A one-off can have further mounts, which do not concern the service.
+        let is_of_service = |source: &&str| {
+            service.id == candidate.service
+                || service.spec.template.container.data_directories().any(|own| own == *source)
+        };
+        let sources = candidate.template.container.data_directories().filter(is_of_service);
         let key = |source: &str| DirectoryKey { service: service.name.clone(), slot, source: source.into() };
         sources.map(key).collect()
     }
@@ -101,7 +116,7 @@ impl State {
         if !has_directories || planted_bugs::is_active(Bug::DirectoriesIgnored) {
             return Ok(());
         }
-        let service = self.service(candidate.service).filter(|service| !service.is_run());
+        let service = self.find_directory_owner(candidate);
         let (Some(service), Slot::Replica(slot)) = (service, candidate.slot) else { return Ok(()) };
         let is_used = |source: &str| container.data_directories().any(|used| used == source);
         let mut directories = self.directories_of(&service.name, slot);

@@ -214,7 +214,7 @@ fn a_container_with_rm_is_removed_with_its_anonymous_volumes() {
         world.request(Command::CreateVolume { name: name.to_owned(), spec, node: Some(node) }).unwrap();
     }
     let spec = create_container(|spec| {
-        spec.run = Some(Run { remove: true, created_by_node_user: false });
+        spec.run = Some(Run { remove: true, ..Run::default() });
         spec.template.container.mounts = vec![volume_mount("a1"), volume_mount("data")];
     });
     let id = create(&mut world, "once", spec, node);

@@ -50,6 +50,7 @@ mod networks;
 mod node_trouble;
 mod nodes;
 mod own_files;
+mod one_offs;
 mod owners_and_issuers;
 mod placeholders;
 mod placement;

@@ -1,4 +1,4 @@
-//! `wharf run`: runs a single task from an image, without a Compose file.
+//! `wharf run`: runs a single task from an image, without a Compose file, or with the settings of a service.
 
 pub(in crate::commands) mod compose;
 
@@ -8,7 +8,7 @@ use crate::{
     client::{Client, request_id},
     failure::Result,
     interact::{SessionOptions, Terminal, open_run_session},
-    output,
+    names, output,
     registries::Registries,
     suggestions,
 };
@@ -39,12 +39,19 @@ pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
         ..SessionOptions::from_detach_args(&args.detach_args)?
     };
     let mut spec = compose::create_service(&args)?;
-    let image = &mut spec.template.container.image;
-    *image = Registries::fetch(client).await?.resolve_image(client, image).await?;
-    if args.pull.is_none() {
-        spec.template.container.pull_policy =
-            choose_pull_policy(client, &spec.template.container.image).await;
-    }
+    let container = &mut spec.template.container;
+    let service = if args.service {
+        client.check_one_off_level().await?;
+        // The controller adds the image and the other settings of the service.
+        container.image.clear();
+        names::resolve_service(client, &args.image).await?
+    } else {
+        container.image = Registries::fetch(client).await?.resolve_image(client, &container.image).await?;
+        if args.pull.is_none() {
+            container.pull_policy = choose_pull_policy(client, &container.image).await;
+        }
+        String::new()
+    };
     let size = if args.tty { Terminal::size().unwrap_or_default() } else { v1::WindowSize::default() };
     let to_u16 = |number| u16::try_from(number).unwrap_or(u16::MAX);
     spec.template.container.terminal = TerminalSpec {
@@ -66,6 +73,7 @@ pub(crate) async fn run(client: &Client, args: Run) -> Result<()> {
         input: args.interactive,
         // `open_run_session` repeats the request if the connection is lost, so controllers must keep the run.
         resumable: true,
+        service,
     };
     let session = open_run_session(client, run).await?;
     if args.detach {

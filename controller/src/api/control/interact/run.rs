@@ -10,7 +10,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     super::{run_owner::assign_owner, stack_spec},
-    QUEUE_CAPACITY, ResponseStream, abandoned,
+    QUEUE_CAPACITY, ResponseStream, abandoned, one_off,
     relay::{self, Attachment, Relay, RelayEnd},
     target::InteractionTarget,
 };
@@ -48,17 +48,26 @@ pub(super) async fn run(
     let input = run.input;
     let resumable = run.resumable;
     let name = run.name.clone();
-    let mut spec = create_spec(run)?;
     let state = core.published.state();
+    let mut spec = create_spec(call, &state, run)?;
     // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());
-    state.qualify_image(&mut spec.template.container.image);
-    stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
     stack_spec::check_local_volumes(&state, &spec.template.container)?;
-    // For a non-admin user, this checks the permissions and labels the run with the user's stack.
-    assign_owner(call, request_id, &name, &mut spec).await?;
+    if let Some(origin) = spec.find_origin() {
+        one_off::assign_deployer(call, request_id, &name, &origin, &mut spec).await?;
+    } else {
+        state.qualify_image(&mut spec.template.container.image);
+        stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
+        // For a non-admin user, this checks the permissions and labels the run with the user's stack.
+        assign_owner(call, request_id, &name, &mut spec).await?;
+    }
     let spec = Arc::new(spec);
-    let node = choose_node(core.published.state(), name.clone(), spec.clone()).await;
+    // Only the scheduler's placement considers the directories that a one-off shares with its service.
+    let node = if spec.is_one_off() {
+        None
+    } else {
+        choose_node(core.published.state(), name.clone(), spec.clone()).await
+    };
     let command = Command::Run { name: name.clone(), spec, node };
     call.propose(request_id, command).await?;
     let service = ServiceName::new(RUN_STACK, &name);
@@ -82,8 +91,16 @@ pub(super) async fn run(
     Ok(Box::pin(ReceiverStream::new(stream)))
 }
 
-fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
-    let mut template: TaskTemplate = run.template.unwrap_or_default().try_into()?;
+fn create_spec(call: &Call, state: &State, run: Run) -> Result<ServiceSpec, Status> {
+    let requested = run.template.unwrap_or_default();
+    let is_one_off = !run.service.is_empty();
+    let (mut template, labels) = if is_one_off {
+        let parsed = run.service.parse::<ServiceName>();
+        let origin = parsed.map_err(|error| Status::invalid_argument(format!("service: {error}")))?;
+        (one_off::create_template(call, state, &origin, requested)?, origin.to_one_off_labels())
+    } else {
+        (TaskTemplate::try_from(requested)?, run.labels)
+    };
     // `lifecycle` marks a standalone container, which another call creates.
     if template.container.lifecycle.is_some() {
         return Err(Status::invalid_argument(
@@ -94,9 +111,9 @@ fn create_spec(run: Run) -> Result<ServiceSpec, Status> {
     template.container.terminal.awaits_client = !run.detach;
     Ok(ServiceSpec {
         mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
-        labels: run.labels,
+        labels,
         template,
-        run: Some(model::Run { remove: run.remove, created_by_node_user: false }),
+        run: Some(model::Run { remove: run.remove, created_by_node_user: false, is_one_off }),
         ..ServiceSpec::default()
     })
 }

@@ -215,7 +215,8 @@ impl Assignment {
         Some(AssignedTask {
             id: id.to_string(),
             name: state.task_name(task),
-            stack: service.name.stack.to_string(),
+            // A one-off resolves names as the tasks of its service do.
+            stack: service.spec.find_origin().as_ref().unwrap_or(&service.name).stack.to_string(),
             service: service.name.to_string(),
             service_id: service.id.to_string(),
             slot: match task.slot {

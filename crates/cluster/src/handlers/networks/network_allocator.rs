@@ -278,17 +278,19 @@ impl<'a> NetworkAllocator<'a> {
     }
 
     /// Assigns addresses to the service of a `wharf run` or `docker run`. Only attachable networks accept it,
-    /// because no stack declares it.
+    /// because no stack declares it. A one-off is an exception, because it has the networks of a service.
     pub(crate) fn add_run(
         &mut self,
         id: ServiceId,
         service: &ServiceName,
         spec: &ServiceSpec,
     ) -> Result<(), Rejection> {
-        let networks = spec.template.container.networks.keys();
-        networks
-            .filter_map(|name| self.networks.get(name.as_str()))
-            .try_for_each(|network| check_attachable(network))?;
+        if !spec.is_one_off() {
+            let networks = spec.template.container.networks.keys();
+            networks
+                .filter_map(|name| self.networks.get(name.as_str()))
+                .try_for_each(|network| check_attachable(network))?;
+        }
         self.add_service(id, service, spec)
     }
 

@@ -10,6 +10,7 @@ use crate::{
     feasibility::{Candidate, Locations, compute_allocation},
     handlers::{
         networks::{network_allocator::NetworkAllocator, ports},
+        projects,
         rules::{EventsResult, Handler, Rules},
     },
     ids::{NodeId, ServiceId, TaskId},
@@ -76,7 +77,7 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
             "there is already a run {name}: choose another name, or delete it with its files (wharf rm service {name})"
         )));
     }
-    check_settings(&name, spec)?;
+    check_settings(state, &name, spec)?;
     let mut spec = spec.clone();
     let is_standalone = spec.template.container.is_standalone();
     ports::assign_numbers(state, [(name.clone(), &mut spec.template.container)].into_iter())?;
@@ -122,7 +123,7 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
 }
 
 /// Rejects the settings that only the services of a stack can have.
-fn check_settings(name: &ServiceName, spec: &ServiceSpec) -> Result<(), Rejection> {
+fn check_settings(state: &State, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Rejection> {
     let container = &spec.template.container;
     if container.volume_names().any(has_placeholder)
         || container.exec_in.is_some()
@@ -137,6 +138,9 @@ fn check_settings(name: &ServiceName, spec: &ServiceSpec) -> Result<(), Rejectio
         return Err(Rejection::Invalid(format!(
             "{name} is a run, which cannot have affinities: use a service"
         )));
+    }
+    if let Some(origin) = spec.find_origin() {
+        return projects::check_files(state, &origin.stack, container);
     }
     if container.uses_project_files() || container.directory_mounts().next().is_some() {
         return Err(Rejection::Invalid(format!(

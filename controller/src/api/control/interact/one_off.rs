@@ -1,0 +1,57 @@
+//! Completes the spec of a *one-off*: a run with the settings of a service (`wharf run --service`).
+//!
+//! The client needs the right to deploy that service, and the spec is checked like a new spec of its stack.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use super::super::run_owner::assign_owner;
+use crate::{
+    access::{Call, refuse},
+    core::propose::WriteError,
+};
+use wharf_cluster::{
+    access::SocketUpdate,
+    ids::RequestId,
+    model::{ServiceName, ServiceSpec, TaskTemplate},
+    state::State,
+};
+use wharf_proto::{missing_error, v1};
+
+/// Returns the template for a one-off of the service `origin`. `requested` has the client's additions.
+pub(super) fn create_template(
+    call: &Call,
+    state: &State,
+    origin: &ServiceName,
+    mut requested: v1::TaskTemplate,
+) -> Result<TaskTemplate, Status> {
+    // Authorize first, because later errors could reveal what the stack contains.
+    call.rights().check_creation(&origin.stack).map_err(refuse)?;
+    let service = state.service_named(origin).ok_or_else(|| missing_error("service", origin))?;
+    // The client sends no image, so that a controller without one-offs rejects the request. This name only
+    // lets the rest be validated.
+    requested.container.get_or_insert_default().image = "scratch".to_owned();
+    state.create_one_off(service, requested.try_into()?).map_err(|error| WriteError::Rejected(error).into())
+}
+
+/// Does what `assign_owner` does for other runs. But the program is that of the service's deployer, so an
+/// admin who runs it does not lend it an admin's rights.
+pub(super) async fn assign_deployer(
+    call: &Call,
+    request: RequestId,
+    name: &str,
+    origin: &ServiceName,
+    spec: &mut ServiceSpec,
+) -> Result<(), Status> {
+    assign_owner(call, request, name, spec).await?;
+    let state = call.published.state();
+    let service = state.service_named(origin).ok_or_else(|| missing_error("service", origin))?;
+    // This keeps the service's account for Docker's socket, unless that has more rights than the client.
+    call.prepare_spec(&state, Some(origin), spec, &BTreeMap::new(), SocketUpdate::Partial)?;
+    if call.rights().is_admin() {
+        let template = service.templates.get(&service.template_version);
+        spec.author = template.and_then(|template| template.author.clone());
+    }
+    Ok(())
+}
