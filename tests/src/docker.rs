@@ -30,7 +30,7 @@ pub struct Docker<'a> {
 ///
 /// # Panics
 /// If they are not installed.
-fn find_clients(name: &str) -> PathBuf {
+pub(crate) fn find_clients(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target").join(name);
     assert!(
         directory.join("complete").exists(),

@@ -3,6 +3,7 @@
 use nix::sched::{CloneFlags, setns};
 use std::{
     fs::File,
+    path::PathBuf,
     process::Command,
     sync::atomic::{AtomicU32, Ordering},
     thread::{self, JoinHandle},
@@ -119,12 +120,18 @@ impl Host {
         command
     }
 
+    /// Returns the file of its network namespace.
+    #[must_use]
+    pub fn network(&self) -> PathBuf {
+        format!("/run/netns/{}", self.namespace).into()
+    }
+
     /// Runs `task` on a thread in this host's network namespace, so that its connections start there.
     ///
     /// # Panics
     /// If the thread cannot be started or cannot enter the namespace.
     pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        let namespace = format!("/run/netns/{}", self.namespace);
+        let namespace = self.network();
         let run = move || {
             let file = File::open(&namespace).expect("the host exists");
             setns(file, CloneFlags::CLONE_NEWNET).expect("root may enter a host");

@@ -84,7 +84,11 @@ pub fn import_program(cluster: &Cluster, program: &str, tag: &str) -> (String, T
 }
 
 /// Compiles a program of `tests/guest`, unless another test has compiled this source. Returns its path.
-fn compile_guest(program: &str) -> PathBuf {
+///
+/// # Panics
+/// If that fails.
+#[must_use]
+pub fn compile_guest(program: &str) -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let source = tests.join(format!("guest/{program}.rs"));
     let cache = tests.join("../target/guests");

@@ -9,7 +9,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use std::{fs, path::Path, sync::Arc, thread::JoinHandle};
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, Mutex},
+    thread::JoinHandle,
+};
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::oneshot};
 
@@ -22,6 +27,7 @@ const TOKEN: &str = "a-token-for-the-password";
 pub struct PasswordRegistry {
     /// Address as `host:port`.
     pub address: String,
+    store: Arc<Store>,
     stop: Option<oneshot::Sender<()>>,
     server: Option<JoinHandle<()>>,
 }
@@ -34,7 +40,7 @@ struct Store {
     /// Value of the `Authorization` header that is accepted for a token.
     user: String,
     /// Digest of the image's manifest.
-    manifest: String,
+    manifest: Mutex<String>,
 }
 
 impl PasswordRegistry {
@@ -45,24 +51,18 @@ impl PasswordRegistry {
     #[must_use]
     pub fn start(cluster: &Cluster, image: &str, user: &str, password: &str) -> Self {
         let directory = tempfile::tempdir().expect("a directory can be created");
-        let archive = directory.path().join("image.tar");
-        cluster.run_ok(&["image", "save", image, "-o", archive.to_str().expect("temporary paths are UTF-8")]);
-        let file = fs::File::open(&archive).expect("the archive was written");
-        tar::Archive::new(file).unpack(directory.path()).expect("an archive can be unpacked");
-        let index = fs::read(directory.path().join("index.json")).expect("the archive has an index");
-        let index: serde_json::Value = serde_json::from_slice(&index).expect("the index is JSON");
-        let manifest = index["manifests"][0]["digest"].as_str().expect("the index has a manifest").to_owned();
+        let manifest = Mutex::new(unpack_image(cluster, image, directory.path()));
         let host = cluster.client_host();
         let address = format!("{}:{PORT}", host.address);
         let user = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
         let store = Arc::new(Store { directory, address: address.clone(), user, manifest });
         let (stop, stop_requested) = oneshot::channel::<()>();
         let (ready, ready_signal) = std::sync::mpsc::channel();
-        let listen = address.clone();
+        let (listen, served) = (address.clone(), Arc::clone(&store));
         let server = host.spawn(async move {
             let listener = TcpListener::bind(&listen).await.expect("the port is free");
             ready.send(()).expect("the test waits for the registry");
-            let routes = Router::new().fallback(handle_request).with_state(store);
+            let routes = Router::new().fallback(handle_request).with_state(served);
             let serving = axum::serve(listener, routes).with_graceful_shutdown(async {
                 // A dropped sender stops the server too.
                 let _ = stop_requested.await;
@@ -70,8 +70,29 @@ impl PasswordRegistry {
             serving.await.expect("the registry serves requests");
         });
         ready_signal.recv().expect("the registry starts");
-        PasswordRegistry { address, stop: Some(stop), server: Some(server) }
+        PasswordRegistry { address, store, stop: Some(stop), server: Some(server) }
     }
+
+    /// Lets every tag refer to another image of the cluster's registry. Earlier images keep their digests.
+    ///
+    /// # Panics
+    /// If the image cannot be exported.
+    pub fn move_tags(&self, cluster: &Cluster, image: &str) {
+        let manifest = unpack_image(cluster, image, self.store.directory.path());
+        *self.store.manifest.lock().expect("no request has panicked") = manifest;
+    }
+}
+
+/// Adds the blobs of an image to `directory`, and returns the digest of its manifest.
+fn unpack_image(cluster: &Cluster, image: &str, directory: &Path) -> String {
+    let archive = directory.join("image.tar");
+    cluster.run_ok(&["image", "save", image, "-o", archive.to_str().expect("temporary paths are UTF-8")]);
+    let file = fs::File::open(&archive).expect("the archive was written");
+    tar::Archive::new(file).unpack(directory).expect("an archive can be unpacked");
+    fs::remove_file(archive).expect("a file can be removed");
+    let index = fs::read(directory.join("index.json")).expect("the archive has an index");
+    let index: serde_json::Value = serde_json::from_slice(&index).expect("the index is JSON");
+    index["manifests"][0]["digest"].as_str().expect("the index has a manifest").to_owned()
 }
 
 impl Drop for PasswordRegistry {
@@ -106,7 +127,8 @@ async fn handle_request(State(store): State<Arc<Store>>, request: Request) -> Re
     }
     let last = path.rsplit('/').next().unwrap_or_default();
     // A manifest is requested by tag or by digest. Every tag refers to the same image.
-    let digest = if path.contains("/manifests/") && !last.contains(':') { &store.manifest } else { last };
+    let manifest = store.manifest.lock().expect("no request has panicked").clone();
+    let digest = if path.contains("/manifests/") && !last.contains(':') { manifest.as_str() } else { last };
     match (request.method(), read_blob(store.directory.path(), digest)) {
         (&Method::GET | &Method::HEAD, Some(bytes)) => {
             let kind = serde_json::from_slice::<serde_json::Value>(&bytes).unwrap_or_default();

@@ -98,6 +98,20 @@ install_newest_docker_clients() {
     touch "$newest_docker_clients/complete"
 }
 
+dockerd=$root_dir/target/dockerd
+
+# Unpacks dockerd 26 of Debian 13, with which the tests compare Wharf. Installing it would start it, and replace this machine's Docker.
+# runc is that of Debian 12, because the newer one needs a newer C library.
+install_dockerd() {
+    install_packages iptables
+    [ ! -e "$dockerd/complete" ] || return 0
+    print_step "Unpacking dockerd in $dockerd"
+    rm -rf "$dockerd"
+    unpack_packages trixie "$dockerd" download docker.io containerd tini || exit
+    unpack_packages bookworm "$dockerd" download runc || exit
+    touch "$dockerd/complete"
+}
+
 # Provider of OpenID Connect for the tests of logins.
 login_provider=$root_dir/target/login-provider
 

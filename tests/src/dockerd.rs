@@ -1,0 +1,153 @@
+//! A real dockerd on a machine of its own, which consists of namespaces for the network, mounts and
+//! processes. It has no route to the outside, and shares no file or socket with another Docker daemon.
+
+use crate::{docker::find_clients, node_resources::children, process::Process, wait::wait_until};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// First process of the machine.
+const BOOT: &str = r#"set -e
+# Copies of the mounts of other tests would keep their file systems and loop devices busy.
+findmnt -rno TARGET | grep -E '^(/tmp|/var/tmp|/run)/' | sort -r | while read -r path; do
+    case "$DIRECTORY/ $PROGRAMS/" in *"$path/"*) ;; *) echo "$path" ;; esac
+done | xargs -r umount -cnl || true
+mount -nt tmpfs run /run
+mkdir /run/programs
+mount -n --bind "$PROGRAMS" /run/programs
+PATH=/run/programs/usr/sbin:/run/programs/usr/bin:$PATH
+# containerd creates a directory there.
+mount -nt tmpfs opt /opt
+ip link set lo up
+ip address add "$ADDRESS/32" dev lo
+echo '{}' >/run/daemon.json
+# With this variable, dockerd loads no AppArmor profile into the kernel. With --dns, unknown names fail at once.
+container=test exec docker-init -- dockerd --config-file /run/daemon.json --log-level warn --group root \
+    --host "unix://$DIRECTORY/socket" --host unix:///run/docker.sock --pidfile /run/docker.pid \
+    --data-root "$DIRECTORY/data" --exec-root /run/docker --storage-driver overlay2 \
+    --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent "/$CGROUP" \
+    --default-address-pool base=10.200.0.0/16,size=24 --dns 127.0.0.1"#;
+
+/// Running dockerd. Dropping it ends its containers.
+#[derive(Debug)]
+pub struct Dockerd {
+    directory: PathBuf,
+    address: String,
+    machine: Process,
+}
+
+impl Dockerd {
+    /// Starts a machine with this IPv4 address, and waits until its dockerd responds. Its data is in
+    /// `directory`, which the caller deletes.
+    ///
+    /// # Panics
+    /// If dockerd is not installed, or does not start.
+    #[must_use]
+    pub fn start(directory: &Path, address: &str) -> Self {
+        fs::create_dir_all(directory).expect("a directory can be created");
+        let machine = boot(directory, address);
+        let dockerd = Dockerd { directory: directory.to_owned(), address: address.to_owned(), machine };
+        dockerd.wait_until_ready();
+        dockerd
+    }
+
+    /// Cuts the power, starts the machine again, and waits until its dockerd responds.
+    pub fn reboot(&mut self) {
+        self.cut_power();
+        self.machine = boot(&self.directory, &self.address);
+        self.wait_until_ready();
+    }
+
+    /// Returns the file of the machine's network namespace.
+    #[must_use]
+    pub fn network(&self) -> PathBuf {
+        format!("/proc/{}/ns/net", self.machine.pid()).into()
+    }
+
+    /// Returns a command of the newest `docker` or `docker-compose` for this dockerd.
+    ///
+    /// # Panics
+    /// If they are not installed.
+    #[must_use]
+    pub fn client_command(&self, program: &str) -> Command {
+        let mut command = Command::new(find_clients("newest-docker-clients").join("bin").join(program));
+        command.env_clear().env("DOCKER_CONFIG", self.directory.join("client")).env("HOME", &self.directory);
+        command.env("DOCKER_HOST", format!("unix://{}/socket", self.directory.display()));
+        command
+    }
+
+    /// Runs `docker` and returns its standard output.
+    ///
+    /// # Panics
+    /// If it fails.
+    pub fn run_ok(&self, args: &[&str]) -> String {
+        let output = self.client_command("docker").args(args).output().expect("docker can be run");
+        assert!(output.status.success(), "docker {args:?}: {output:?}\n{}", self.machine.output());
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn wait_until_ready(&self) {
+        let ask = || {
+            let output = self.client_command("docker").arg("ps").output().expect("docker can be run");
+            (output.status.success(), self.machine.output())
+        };
+        wait_until("dockerd responds", 30, ask, |(is_ready, _)| *is_ready);
+    }
+
+    /// Kills the first process. The kernel then ends all others, and removes the mounts and the network.
+    fn cut_power(&mut self) {
+        for pid in children(&[self.machine.pid()]) {
+            // The process may have ended by itself.
+            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+        }
+        self.machine.wait();
+        let root = Path::new("/sys/fs/cgroup");
+        // With cgroup v1, each resource has its own hierarchy.
+        let hierarchies = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+        for parent in hierarchies.chain([root.to_owned()]).map(|path| path.join(name_cgroup())) {
+            let containers = fs::read_dir(&parent).into_iter().flatten().flatten().map(|entry| entry.path());
+            for path in containers.chain([parent]) {
+                // Most entries are files, which go with their cgroup.
+                let _ = fs::remove_dir(path);
+            }
+        }
+    }
+}
+
+impl Drop for Dockerd {
+    fn drop(&mut self) {
+        self.cut_power();
+    }
+}
+
+fn name_cgroup() -> String {
+    format!("wharf-test-dockerd-{}", std::process::id())
+}
+
+fn boot(directory: &Path, address: &str) -> Process {
+    let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/dockerd");
+    assert!(programs.join("complete").exists(), "deploy/test all creates {}", programs.display());
+    let mut command = Command::new("setpriv");
+    // The machine ends with the calling thread, also if the test is killed.
+    command.args(["--pdeathsig=KILL", "unshare"]);
+    command.args([
+        "--net",
+        "--pid",
+        "--kill-child",
+        "--mount-proc",
+        "--propagation=private",
+        "sh",
+        "-c",
+        BOOT,
+    ]);
+    // A proxy in the test's variables must not get requests of dockerd.
+    command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("CGROUP", name_cgroup());
+    command.env("DIRECTORY", directory).env("PROGRAMS", programs).env("ADDRESS", address);
+    Process::spawn(command, &directory.join("log"))
+}
