@@ -9,6 +9,7 @@ mod log_drivers;
 mod log_fields;
 mod logging;
 mod mounts;
+mod pre_start;
 mod process;
 
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ pub(crate) use mounts::replace_cluster_socket;
 pub use mounts::{
     MountRequest, MountSource, anonymous_volumes_dir, list_mount_requests, list_task_mounts, volume_data_dir,
 };
+pub(crate) use pre_start::{create_step_container, describe_step};
 pub use process::{build_environment, choose_command};
 pub use wharf_cluster::model::choose_hostname;
 

@@ -13,6 +13,7 @@ use wharf_image::Healthcheck;
 fn task(spec: ContainerSpec) -> TaskAssignment {
     TaskAssignment {
         namespace_owners: BTreeMap::new(),
+        skips_pre_start: false,
         devices: Vec::new(),
         blocks_metadata: false,
         creates_read_only_sources: false,

@@ -76,6 +76,8 @@ pub struct TaskAssignment {
     pub namespace_owners: BTreeMap<String, TaskId>,
     /// Full names of the devices that are reserved for the task.
     pub devices: Vec<String>,
+    /// Set if another task has run the steps of `pre_start`.
+    pub skips_pre_start: bool,
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next
     /// attachment.
     pub blocks_metadata: bool,
@@ -246,6 +248,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             depends_on: message.depends_on,
             namespace_owners: namespace_owners.collect::<Result<_>>()?,
             devices: message.devices,
+            skips_pre_start: message.skips_pre_start,
             blocks_metadata: message.blocks_metadata,
             creates_read_only_sources: message.creates_read_only_sources,
             is_awaited: message.is_awaited,

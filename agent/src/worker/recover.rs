@@ -15,6 +15,7 @@ use wharf_files::if_exists;
 use wharf_runtime::api::{Started, Status as ContainerStatus};
 
 use super::slot_writer::SlotWriter;
+use super::steps::pre_start::find_step_id;
 use super::{Assignment, Components, PreparedContainer, TaskEntry};
 use crate::error::format_error;
 use crate::spec::anonymous_volumes_dir;
@@ -61,6 +62,15 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
     if let Some(directory) = anonymous_volumes_dir(&components.node_config.volumes_dir, any_task).parent() {
         for id in list_task_ids(directory)? {
             find_or_add(&mut observed, id);
+        }
+    }
+    // The container of a step of `pre_start` belongs to its task, whose runner takes it over. After a restart
+    // of the machine, its task is not known, and it is removed like a task that is no longer assigned.
+    for id in list_task_ids(tasks_dir)? {
+        let Some(step) = find_step_id(&components.node_config.task_dir(id), id) else { continue };
+        observed.remove(&step);
+        if containers.remove(&step).is_some() {
+            containers.entry(id).or_insert(FoundContainer { started: None });
         }
     }
     for (id, task_state) in &mut observed {

@@ -483,6 +483,8 @@ impl Runner {
         if !self.read_exit().await {
             return;
         }
+        // An earlier agent may have left a step of `pre_start` running.
+        Box::pin(self.end_step()).await;
         // The successor may need the volumes on another node as soon as this end is reported, so they are
         // unmounted first.
         Box::pin(self.worker.unmount_plugin_volumes(self.id)).await;

@@ -1,6 +1,7 @@
 //! Steps that a task goes through on its node, in their order: `prepare`, `start`, `monitor`, `drain` (before
 //! a stop), `cleanup`.
 //!
+//! * `pre_start`: runs containers that have to succeed before the start
 //! * `hooks`: runs a service's commands after the start and before the stop
 //! * `command`: starts a task that is only a command in another task's container
 //! * `own_files`: passes the root filesystem of an ended task to its restart
@@ -17,5 +18,6 @@ pub(super) mod hooks;
 pub(super) mod monitor;
 mod own_files;
 mod postpone;
+pub(super) mod pre_start;
 pub(super) mod prepare;
 pub(super) mod start;

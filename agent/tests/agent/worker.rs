@@ -451,7 +451,7 @@ async fn a_shutdown_runs_hooks_and_does_not_wait_for_a_container_beyond_its_time
     node.runtime.ignoring_stop.lock().insert("1".into());
     let pre_stop = vec![Hook { command: vec!["save".into()], ..Hook::default() }];
     let task = web_task_with(1, |spec| {
-        spec.hooks = Some(Hooks { post_start: Vec::new(), pre_stop });
+        spec.hooks = Some(Hooks { pre_stop, ..Hooks::default() });
         spec.stop_grace_period = 3_600_000;
     });
     node.assign(&[task]).await;
@@ -487,7 +487,7 @@ async fn a_restarted_agent_does_not_repeat_hooks_that_have_ended() {
     let node = Node::new().await;
     *node.runtime.check.lock() = Some(passed_check());
     let hook = |name: &str| Hook { command: vec![name.into()], ..Hook::default() };
-    let hooks = Hooks { post_start: vec![hook("first"), hook(ENDLESS)], pre_stop: Vec::new() };
+    let hooks = Hooks { post_start: vec![hook("first"), hook(ENDLESS)], ..Hooks::default() };
     node.assign(&[web_task_with(1, |spec| spec.hooks = Some(hooks))]).await;
     wait_until("the second hook to run", || *node.runtime.commands.lock() == ["first", ENDLESS]).await;
     let node = node.restart().await;

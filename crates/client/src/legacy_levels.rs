@@ -65,10 +65,16 @@ impl Client {
 
 /// Returns the feature level that a service needs, if older controllers would ignore a part of it.
 fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
+    let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
+    if container
+        .and_then(|container| container.hooks.as_ref())
+        .is_some_and(|hooks| !hooks.pre_start.is_empty())
+    {
+        return Some(Level::PRE_START);
+    }
     if !spec.allowed_sources.is_empty() {
         return Some(Level::SEVENTH);
     }
-    let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
     let placement = spec.template.as_ref().and_then(|template| template.placement.as_ref());
     if placement.is_some_and(|placement| placement.priority != 0 || !placement.affinities.is_empty()) {
         return Some(Level::SIXTH);

@@ -176,7 +176,22 @@ pub fn schedule(state: &State) -> Decisions {
     claims::renew_claims(&mut view, &groups);
     sleepers::reserve_all_capacity(&mut view);
     let mut decisions = order::place_groups(&view, &groups);
+    defer_for_pre_start(state, &groups, &mut decisions.placed);
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();
     decisions
+}
+
+/// Keeps only the first placement of each service whose steps of `pre_start` have yet to run. The next call
+/// finds that the other tasks wait for this one.
+fn defer_for_pre_start(state: &State, groups: &[Group<'_>], placed: &mut Vec<(TaskId, NodeId)>) {
+    let with_steps = groups.iter().filter(|group| state.needs_pre_start(group.service, group.version));
+    let with_steps: BTreeSet<ServiceId> = with_steps.map(|group| group.service.id).collect();
+    if with_steps.is_empty() {
+        return;
+    }
+    let mut begun = BTreeSet::new();
+    placed.retain(|(id, _)| {
+        state.task(*id).is_none_or(|task| !with_steps.contains(&task.service) || begun.insert(task.service))
+    });
 }

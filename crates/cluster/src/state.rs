@@ -45,6 +45,7 @@ mod nodes;
 pub(crate) mod notify;
 mod own_files;
 mod one_off;
+mod pre_start;
 mod priorities;
 pub(crate) mod projects;
 pub(crate) mod proxy;

@@ -82,7 +82,7 @@ pub(crate) fn expand_service(
     if let Some(entry) = map.get_mut("networks") {
         expand_networks(&mut entry.value, &join_path(path, "networks"), report);
     }
-    for name in ["post_start", "pre_stop"] {
+    for name in ["post_start", "pre_start", "pre_stop"] {
         if let Some(entry) = map.get_mut(name) {
             expand_hooks(&mut entry.value, &join_path(path, name), settings, report);
         }

@@ -2,6 +2,7 @@
 //! errors that suggest a similar key. Keys that are not supported are errors, or warnings if the service also
 //! works without them.
 
+mod pre_start;
 mod tables;
 
 use crate::report::{Pos, Report};
@@ -324,13 +325,13 @@ mod tests {
     #[test]
     fn unsupported_keys_are_reported() {
         let found = check_text(
-            "models: {}\nservices:\n  web:\n    pre_start: [{command: a}]\n    volumes:\n      - {type: bind, bind: {selinux: z}}\n",
+            "models: {}\nservices:\n  web:\n    image: a\n    volumes:\n      - {type: bind, bind: {selinux: z}}\njobs: {a: b}\n",
         );
         assert_eq!(
             found,
             [
-                "4:5 services.web: the key \"pre_start\" is not supported / run the command in a separate service, and wait for it with depends_on",
                 "6:29 services.web.volumes[0].bind.selinux: has no effect / label the files on nodes that use SELinux",
+                "7:1 top level: the key \"jobs\" is not supported / move each job to services, with deploy.x-wharf-schedule for fixed times, or deploy.x-wharf-parameters for runs on request",
             ]
         );
     }

@@ -108,6 +108,9 @@ fn check_initial_files(initial_files: &BTreeMap<String, String>, mounts: &[Mount
 /// With `exec_in`, the task runs a command in the container of that service, and has no container of its own.
 /// Such a spec must have no image, so that agents which do not know `exec_in` reject it.
 fn check_image(message: &v1::ContainerSpec) -> Result<(), Invalid> {
+    let has_steps = message.hooks.as_ref().is_some_and(|hooks| !hooks.pre_start.is_empty());
+    let would_skip_steps = has_steps && (message.exec_in.is_some() || message.lifecycle.is_some());
+    reject_if(would_skip_steps, "pre_start", "cannot be combined with exec_in or a lifecycle")?;
     let Some(service) = &message.exec_in else {
         return reject_if(message.image.is_empty(), "image", "must not be empty");
     };

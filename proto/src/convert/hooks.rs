@@ -1,4 +1,4 @@
-//! Conversion of hooks: commands that run inside a container after its start or before its stop.
+//! Conversion of hooks: commands that run before the start of a container, after it, or before its stop.
 
 use super::Invalid;
 use crate::{limits, v1};
@@ -6,6 +6,8 @@ use wharf_cluster::model::{Hook, Hooks};
 
 /// Largest number of hooks of one kind.
 const MAX_HOOKS: usize = 64;
+/// Kind of the hooks that have containers of their own.
+const PRE_START: &str = "pre_start";
 
 impl TryFrom<v1::Hooks> for Hooks {
     type Error = Invalid;
@@ -14,6 +16,7 @@ impl TryFrom<v1::Hooks> for Hooks {
         Ok(Hooks {
             post_start: convert_hooks("post_start", message.post_start)?,
             pre_stop: convert_hooks("pre_stop", message.pre_stop)?,
+            pre_start: convert_hooks(PRE_START, message.pre_start)?,
         })
     }
 }
@@ -27,10 +30,15 @@ fn convert_hooks(field: &str, messages: Vec<v1::Hook>) -> Result<Vec<Hook>, Inva
     }
     let checked = messages.into_iter().map(|message| {
         limits::check_texts(field, message.command.iter())?;
-        if message.command.first().is_none_or(String::is_empty) {
+        // A container of its own can run the command of its image.
+        let has_container = field == PRE_START;
+        if message.image.as_ref().is_some_and(|image| image.is_empty() || !has_container) {
+            return Err(Invalid::new(field, "contains a hook with an empty image, or that cannot have one"));
+        }
+        if !has_container && message.command.first().is_none_or(String::is_empty) {
             return Err(Invalid::new(field, "contains a hook without a command"));
         }
-        for text in [&message.user, &message.working_dir].into_iter().flatten() {
+        for text in [&message.user, &message.working_dir, &message.image].into_iter().flatten() {
             limits::check_text(field, text)?;
         }
         limits::check_texts(field, message.environment.keys())?;
@@ -44,6 +52,7 @@ fn convert_hooks(field: &str, messages: Vec<v1::Hook>) -> Result<Vec<Hook>, Inva
             privileged: message.privileged,
             working_dir: message.working_dir,
             environment: message.environment,
+            image: message.image,
         })
     });
     checked.collect()
@@ -52,7 +61,11 @@ fn convert_hooks(field: &str, messages: Vec<v1::Hook>) -> Result<Vec<Hook>, Inva
 impl From<&Hooks> for v1::Hooks {
     fn from(hooks: &Hooks) -> Self {
         let convert = |hooks: &[Hook]| hooks.iter().map(v1::Hook::from).collect();
-        v1::Hooks { post_start: convert(&hooks.post_start), pre_stop: convert(&hooks.pre_stop) }
+        v1::Hooks {
+            post_start: convert(&hooks.post_start),
+            pre_stop: convert(&hooks.pre_stop),
+            pre_start: convert(&hooks.pre_start),
+        }
     }
 }
 
@@ -64,6 +77,7 @@ impl From<&Hook> for v1::Hook {
             privileged: hook.privileged,
             working_dir: hook.working_dir.clone(),
             environment: hook.environment.clone(),
+            image: hook.image.clone(),
         }
     }
 }

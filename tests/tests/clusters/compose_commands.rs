@@ -1,6 +1,6 @@
 //! Tests what the instructions of applications expect of Docker Compose, on real nodes.
 
-use wharf_tests::{Cluster, import_program, wait_until};
+use wharf_tests::{Cluster, import_busybox, import_program, wait_until};
 
 #[test]
 fn the_commands_of_compose_have_counterparts() {
@@ -8,6 +8,7 @@ fn the_commands_of_compose_have_counterparts() {
     let (image, _files) = import_program(&cluster, "request", "1");
     check_names_at_the_socket(&cluster, &image);
     check_one_off_commands(&cluster, &image);
+    check_steps_before_the_start(&cluster, &image);
 }
 
 /// Two stacks have the same `container_name` and host names, and each container finds those of its own stack.
@@ -103,4 +104,45 @@ volumes: {{data: }}
     let (_, refusal) = cluster.run_err(&["--context", "bob", "run", "--rm", "--service", "shop/web", "true"]);
     assert!(refusal.contains("deploy"), "{refusal}");
     cluster.run_ok(&["rm", "stack", "shop", "--yes"]);
+}
+
+/// Steps run in order, once for all replicas of a version, and a failed one prevents the start.
+fn check_steps_before_the_start(cluster: &Cluster, image: &str) {
+    let tools = import_busybox(cluster, "tools");
+    let format_stack = |script: &str| {
+        format!(
+            "name: blog
+services:
+  web:
+    image: {image}
+    command: [sleep, 1h]
+    stop_signal: SIGKILL
+    user: nobody
+    scale: 2
+    environment: {{WORD: from-service, OTHER: kept}}
+    volumes: ['data:/data']
+    pre_start:
+      - {{image: '{tools}', command: [sh, -c, 'echo $$(cat /etc/version) $$(id -un) >> /data/log']}}
+      - {{command: [sh, -c, '{script}'], environment: {{WORD: from-step}}}}
+volumes: {{data: }}
+"
+        )
+    };
+    let read_log = || cluster.run_ok(&["exec", "blog/web.1", "cat", "/data/log"]);
+    cluster.apply(&format_stack("echo $$WORD $$OTHER $$(cat /etc/version) >> /data/log"));
+    cluster.wait_for_running("blog/web", 2, 60);
+    let once = "tools root\nfrom-step kept 1\n";
+    assert_eq!(read_log(), once);
+    cluster.run_line("scale blog/web=3");
+    cluster.wait_for_running("blog/web", 3, 60);
+    assert_eq!(read_log(), once);
+
+    let file = cluster.write_file("failing.yaml", &format_stack("echo not today; exit 3"));
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
+    let list_messages = || Vec::from_iter(cluster.all_tasks("blog/web").into_iter().map(|task| task.message));
+    let has_failure = |messages: &Vec<String>| {
+        messages.iter().any(|message| message.contains("pre_start[1] failed: exit code 3: not today"))
+    };
+    wait_until("the step fails", 60, list_messages, has_failure);
+    cluster.run_ok(&["rm", "stack", "blog", "--yes"]);
 }

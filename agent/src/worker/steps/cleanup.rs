@@ -26,6 +26,7 @@ impl Worker {
 
     async fn remove_components(&self, id: TaskId) -> Result<()> {
         let components = &self.components;
+        self.remove_step(id).await?;
         components.runtime.delete(&id.to_string()).await?;
         // No process of the task is left, so its successor may write to the same volumes.
         self.release_slot(id);

@@ -88,7 +88,7 @@ impl Runner {
         if !self.wait_for_secrets(spec).await {
             return;
         }
-        let Some(image) = self.pull_image(spec).await else { return };
+        let Some(image) = Box::pin(self.pull_images(task, spec)).await else { return };
         let is_postponed = handover == Handover::Later || self.must_postpone(task, spec);
         if image.is_ok() && !is_postponed && !self.wait_for_volumes(task).await {
             return;

@@ -46,7 +46,7 @@ impl Runner {
             Some(Err(reason)) => return self.report_failure(PreparationFailure::temporary(reason)).await,
             None => return,
         };
-        if !self.announce_fixed_address().await {
+        if !Box::pin(self.run_pre_start(task)).await || !self.announce_fixed_address().await {
             return;
         }
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.

@@ -55,8 +55,10 @@ pub(super) fn redact_container(container: &mut v1::ContainerSpec, shows_hashes: 
     if !shows_hashes {
         mask_password_labels(&mut container.labels);
     }
-    let hooks =
-        container.hooks.iter_mut().flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop));
+    let hooks = container
+        .hooks
+        .iter_mut()
+        .flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop).chain(&mut hooks.pre_start));
     let variables =
         hooks.flat_map(|hook| hook.environment.values_mut()).chain(container.environment.values_mut());
     for value in variables {

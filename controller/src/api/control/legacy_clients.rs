@@ -33,6 +33,15 @@ pub(super) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpe
     }
 }
 
+/// Copies the steps of `pre_start` in the same way, so that such a client's new image does not start without
+/// its migrations.
+pub(super) fn keep_pre_start(changed: &mut ServiceSpec, known: &ServiceSpec) {
+    let steps = &mut changed.template.container.hooks.pre_start;
+    if steps.is_empty() {
+        steps.clone_from(&known.template.container.hooks.pre_start);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

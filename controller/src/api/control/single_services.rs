@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use super::{
-    legacy_clients::keep_allowed_sources, stack_spec::check_local_volumes, stacks::parse_service_name,
+    legacy_clients::{keep_allowed_sources, keep_pre_start},
+    stack_spec::check_local_volumes,
+    stacks::parse_service_name,
     visibility::convert_written_service,
 };
 use crate::{access::Call, core::propose::parse_request_id};
@@ -31,6 +33,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let state = call.published.state();
     if let Some(known) = state.service_named(&service) {
         keep_allowed_sources(&mut spec, &known.spec);
+        keep_pre_start(&mut spec, &known.spec);
     }
     // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());

@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::legacy_clients::{keep_allowed_sources, keep_unknown_mounts};
+use super::legacy_clients::{keep_allowed_sources, keep_pre_start, keep_unknown_mounts};
 use crate::access::{Call, refuse};
 use wharf_cluster::{
     access::SocketUpdate,
@@ -69,6 +69,7 @@ fn complete_changes(
         let known = services.get_mut(&service);
         let known = known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))?;
         keep_allowed_sources(&mut changed, known);
+        keep_pre_start(&mut changed, known);
         *known = changed;
     }
     Ok(state.complete_spec(stack, services))

@@ -255,11 +255,9 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         || ulimits
             .keys()
             .any(|name| ["rtprio", "nice"].iter().any(|limit| name.to_ascii_lowercase().contains(limit)));
+    let mut all_hooks = hooks.pre_start.iter().chain(&hooks.post_start).chain(&hooks.pre_stop);
     let flags = [
-        (
-            *privileged || hooks.post_start.iter().chain(&hooks.pre_stop).any(|hook| hook.privileged),
-            "privileged",
-        ),
+        (*privileged || all_hooks.any(|hook| hook.privileged), "privileged"),
         (*network_mode == NetworkMode::Host, "host-network"),
         (has_host_namespace, "host-namespaces"),
         (*seccomp != Seccomp::Default || apparmor.is_some() || *has_unmasked_paths, "unconfined"),

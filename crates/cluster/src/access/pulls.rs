@@ -48,7 +48,9 @@ fn has_task_with(state: &State, node: NodeId, image: &str) -> bool {
     live.filter_map(|id| state.task(*id)).any(|task| {
         // The desired state is `Ready` or `Running`, so the task was not asked to stop.
         task.desired <= DesiredState::Running
-            && state.template_of(task).is_some_and(|template| template.container.image == image)
+            && state
+                .template_of(task)
+                .is_some_and(|template| template.container.list_images().any(|name| name == image))
             && state.service(task.service).is_some_and(|service| !is_of_node_user(service))
     })
 }

@@ -217,4 +217,6 @@ impl Level {
     pub const IMAGE_VOLUMES: Level = Level::EIGHTH;
     /// A run can have the settings of a stack's service, with its networks and the files of its project.
     pub const ONE_OFFS: Level = Level::EIGHTH;
+    /// A container can have the steps of `pre_start`, and a node says whether its agent runs them.
+    pub const PRE_START: Level = Level::EIGHTH;
 }

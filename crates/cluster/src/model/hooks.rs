@@ -1,9 +1,10 @@
-//! Hooks: commands that run inside a container after its start or before its end.
+//! Hooks: commands that run before the start of a container, or inside it after its start or before its end.
 
+use super::is_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Commands that run inside a container beside its own program.
+/// Commands that run beside a container's own program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hooks {
@@ -12,13 +13,17 @@ pub struct Hooks {
     pub post_start: Vec<Hook>,
     /// Hooks before the container gets its stop signal.
     pub pre_stop: Vec<Hook>,
+    /// Steps before the first container of a template starts. Each has a container of its own, and the
+    /// defaults of its image. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub pre_start: Vec<Hook>,
 }
 
 /// Command that runs inside a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hook {
-    /// Program and arguments.
+    /// Program and arguments. A step of `pre_start` passes them to its image's entrypoint, and may have none.
     pub command: Vec<String>,
     /// User as `user[:group]`, by name or number; `None` uses the container's.
     pub user: Option<String>,
@@ -28,4 +33,16 @@ pub struct Hook {
     pub working_dir: Option<String>,
     /// Environment variables, added to the container's.
     pub environment: BTreeMap<String, String>,
+    /// Image of a step of `pre_start`; `None` uses the container's. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub image: Option<String>,
+}
+
+impl super::ContainerSpec {
+    /// Returns the container's image, and those of its steps of `pre_start`. A command in the container of
+    /// another task has none.
+    pub fn list_images(&self) -> impl Iterator<Item = &str> {
+        let of_steps = self.hooks.pre_start.iter().filter_map(|step| step.image.as_deref());
+        std::iter::once(self.image.as_str()).chain(of_steps).filter(|image| !image.is_empty())
+    }
 }

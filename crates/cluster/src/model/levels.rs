@@ -103,6 +103,7 @@ impl NodeDescription {
             translated_address,
             unreached_nodes,
             has_project_files,
+            runs_pre_start,
             limits_sources,
             has_directories,
             keeps_standbys,
@@ -110,6 +111,9 @@ impl NodeDescription {
             routed_subnets,
             limitations,
         } = self;
+        if *runs_pre_start {
+            return Level::PRE_START;
+        }
         let seventh_level_features = [
             trouble_cause.is_some(),
             *limits_sources,
@@ -145,6 +149,7 @@ impl NodeDescription {
     #[must_use]
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
+        lowered.runs_pre_start &= level >= Level::PRE_START;
         if level < Level::SEVENTH {
             lowered.limits_sources = false;
             lowered.trouble_cause = None;
@@ -305,6 +310,9 @@ impl ContainerSpec {
             joins_ingress,
             initial_files: _,
         } = self;
+        if !hooks.pre_start.is_empty() {
+            return Level::PRE_START;
+        }
         if isolation.apparmor.is_some() || self.directory_mounts().next().is_some() {
             return Level::SEVENTH;
         }

@@ -189,6 +189,9 @@ pub struct NodeDescription {
     /// level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_project_files: bool,
+    /// True if the agent runs the steps of `pre_start`. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub runs_pre_start: bool,
     /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limits_sources: bool,

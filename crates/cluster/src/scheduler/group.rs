@@ -436,11 +436,15 @@ impl<'a> Group<'a> {
     }
 
     /// Returns why the tasks wait for another service: a condition of `depends_on`, a service that has to
-    /// wake from zero tasks, or a service that they must be near.
+    /// wake from zero tasks, or a service that they must be near. They also wait for `pre_start`.
     pub(super) fn find_wait(&self) -> Option<String> {
         self.find_unmet_dependency()
             .or_else(|| sleep::find_wait(self.state, self.service))
             .or_else(|| neighbours::find_wait(self))
+            .or_else(|| {
+                let first = self.state.find_pre_start_task(self.service, self.version)?;
+                Some(format!("waiting for {} to run pre_start", self.state.task_name(first)))
+            })
     }
 
     /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template

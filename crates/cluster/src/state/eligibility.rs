@@ -61,6 +61,8 @@ pub enum Reason {
     UntrustedForSocket,
     /// The task uses files of its project, and the node's agent is too old for that.
     ProjectFiles,
+    /// The task has steps of `pre_start`, which the node's agent would skip.
+    PreStart,
     /// The task publishes limited ports on its own node, and the node's agent is too old for that.
     AllowedSources,
 }
@@ -88,6 +90,7 @@ impl fmt::Display for Reason {
             Reason::ProjectFiles => {
                 f.write_str("its agent is too old for the files of a project (wharf upgrade)")
             }
+            Reason::PreStart => f.write_str("its agent is too old for pre_start (wharf upgrade)"),
             Reason::AllowedSources => f.write_str("its agent is too old for x-wharf-allow (wharf upgrade)"),
             Reason::Directory(elsewhere) => elsewhere.fmt(f),
             Reason::Affinity(text)
@@ -163,6 +166,9 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         || (!node.description.has_directories && container.directory_mounts().next().is_some())
     {
         return Err(Reason::ProjectFiles);
+    }
+    if !node.description.runs_pre_start && !container.hooks.pre_start.is_empty() {
+        return Err(Reason::PreStart);
     }
     // A writable path of the project is a volume that may be tied to another node. A global service must get
     // no task on this node then. Replicas are rejected later, by the check of volumes, which gives a more

@@ -63,8 +63,7 @@ impl State {
     #[must_use]
     pub fn images_in_use(&self) -> BTreeSet<&str> {
         let templates = self.services().flat_map(|service| service.templates.values());
-        // A command in the container of another task has no image.
-        templates.map(|template| &*template.spec.container.image).filter(|image| !image.is_empty()).collect()
+        templates.flat_map(|template| template.spec.container.list_images()).collect()
     }
 
     /// Adds the default registry to the image names of a stack that contain none, so that a later change of
@@ -73,6 +72,7 @@ impl State {
         for service in spec.services.values_mut() {
             self.qualify_image(&mut service.template.container.image);
         }
+        self.qualify_step_images(spec);
     }
 
     /// Adds the default registry to an image name that contains none.

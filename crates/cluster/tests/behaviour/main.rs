@@ -54,6 +54,7 @@ mod one_offs;
 mod owners_and_issuers;
 mod placeholders;
 mod placement;
+mod pre_start;
 mod preview;
 mod priorities;
 mod project_directories;

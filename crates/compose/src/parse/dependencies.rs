@@ -1,11 +1,11 @@
-//! Parses `depends_on` and the hooks `post_start` and `pre_stop`, and checks that the dependencies between
-//! services exist and form no cycle.
+//! Parses `depends_on` and the hooks `pre_start`, `post_start` and `pre_stop`, and checks that the
+//! dependencies between services exist and form no cycle.
 
 use std::collections::BTreeMap;
 
 use wharf_cluster::model::{Condition, Dependency, Hook};
 
-use super::field::Field;
+use super::field::{Field, Object};
 use super::{command, neighbours, service};
 use crate::model::CONDITIONS;
 use crate::report::{Pos, Report};
@@ -193,13 +193,37 @@ pub(super) fn parse_hooks(field: &Field<'_>, report: &mut Report) -> Vec<Hook> {
             command.error(report, "must not be empty");
         }
         let Some(words) = words else { continue };
-        hooks.push(Hook {
-            command: words,
-            user: object.parse("user", report, service::parse_user),
-            privileged: object.parse_flag("privileged", report),
-            working_dir: object.parse("working_dir", report, service::parse_working_dir),
-            environment: object.parse("environment", report, Field::parse_pairs),
-        });
+        hooks.push(parse_hook(&object, words, report));
     }
     hooks
+}
+
+/// Parses `pre_start`: steps that run in containers of their own, with the command of their image by default.
+pub(super) fn parse_steps(field: &Field<'_>, report: &mut Report) -> Vec<Hook> {
+    let mut steps = Vec::new();
+    for item in field.parse_items(report) {
+        let Some(object) = item.parse_object(report) else { continue };
+        if let Some(field) = object.field("per_replica")
+            && field.parse_boolean(report) == Some(true)
+        {
+            let hint = "remove it to run the step once for the service, or run the command in the entrypoint";
+            field.error_hint(report, "true is not supported", hint);
+        }
+        let words = object.parse("command", report, command::parse_command).unwrap_or_default();
+        let image = object.parse("image", report, service::parse_image_name);
+        steps.push(Hook { image, ..parse_hook(&object, words, report) });
+    }
+    steps
+}
+
+/// Parses the keys that all hooks have beside their command.
+fn parse_hook(object: &Object<'_>, command: Vec<String>, report: &mut Report) -> Hook {
+    Hook {
+        command,
+        user: object.parse("user", report, service::parse_user),
+        privileged: object.parse_flag("privileged", report),
+        working_dir: object.parse("working_dir", report, service::parse_working_dir),
+        environment: object.parse("environment", report, Field::parse_pairs),
+        image: None,
+    }
 }

@@ -154,6 +154,7 @@ fn parse_process(service: &Object<'_>, container: &mut ContainerSpec, report: &m
     container.entrypoint =
         service.raw_field("entrypoint").and_then(|field| command::parse_command(&field, report));
     container.hooks.post_start = service.parse("post_start", report, dependencies::parse_hooks);
+    container.hooks.pre_start = service.parse("pre_start", report, dependencies::parse_steps);
     container.hooks.pre_stop = service.parse("pre_stop", report, dependencies::parse_hooks);
     container.read_only = service.parse_flag("read_only", report);
     container.runtime = service.parse("runtime", report, Field::parse_non_empty_text);
@@ -176,6 +177,10 @@ fn parse_image(service: &Field<'_>, object: &Object<'_>, report: &mut Report) ->
         }
         return None;
     };
+    parse_image_name(&field, report)
+}
+
+pub(super) fn parse_image_name(field: &Field<'_>, report: &mut Report) -> Option<String> {
     let image = field.parse_non_empty_text(report)?;
     if image.contains(['“', '”', '„', '‘', '’', '«', '»']) {
         let unquoted = image.replace(['“', '”', '„', '‘', '’', '«', '»'], "");

@@ -42,6 +42,7 @@ impl Print for Service {
             .with("platform", &self.platform)
             .with_set("ports", &self.ports)
             .with_set("post_start", &container.hooks.post_start)
+            .with_set("pre_start", &container.hooks.pre_start)
             .with_set("pre_stop", &container.hooks.pre_stop)
             .with_text("pull_policy", self.pull_policy)
             .with_set("read_only", &container.read_only)
@@ -216,7 +217,8 @@ impl Print for Dependency {
 impl Print for Hook {
     fn print(&self) -> Value {
         Mapping::default()
-            .with("command", &self.command)
+            .with("image", &self.image)
+            .with_set("command", &self.command)
             .with("user", &self.user)
             .with_set("privileged", &self.privileged)
             .with("working_dir", &self.working_dir)

@@ -38,6 +38,7 @@
 
 use super::Kind::{Free, List, Named, Object, Value};
 use super::Merge::{Append, Deep, Files, Keyed, Logging, Ports, Replace, Targets, Unique};
+use super::pre_start::STEP;
 use super::{Key, Shape, Unsupported, ignored, key, merge_keys, unsupported_with_hint};
 use crate::parse::kernel_settings;
 
@@ -315,6 +316,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("platform", Value, Replace),
     key("ports", List(&PORT), Ports),
     key("post_start", List(&HOOK), Append),
+    key("pre_start", List(&STEP), Append),
     key("pre_stop", List(&HOOK), Append),
     key("privileged", Value, Replace),
     key("profiles", Value, Unique),
@@ -354,10 +356,6 @@ const SERVICE_UNSUPPORTED: &[Unsupported] = &[
     ignored("external_links", "use extra_hosts with the address of the other container, or share a network"),
     ignored("isolation", "it applies only to Windows"),
     ignored("models", "Wharf does not run AI models: set the variables that refer to them"),
-    unsupported_with_hint(
-        "pre_start",
-        "run the command in a separate service, and wait for it with depends_on",
-    ),
     ignored("pull_refresh_after", "use pull_policy to choose when images are pulled"),
     ignored(
         "storage_opt",

@@ -51,6 +51,7 @@ services:
     platform: linux/x86_64
     ports: ["80", "127.0.0.1:81:81/udp", "8000-8003:82", {name: w, target: 83, mode: host}]
     post_start: [{command: a b, user: u, privileged: true, working_dir: /w, environment: {A: b}}]
+    pre_start: [{image: i, per_replica: false}, {command: a b, user: u, working_dir: /w, environment: [A=b]}]
     pre_stop: [{command: [x]}]
     pull_policy: missing
     read_only: true

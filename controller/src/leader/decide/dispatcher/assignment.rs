@@ -254,6 +254,8 @@ impl Assignment {
             },
             creates_read_only_sources: may_create_read_only_sources(state, service, task, &container),
             survives_unhealthy_start: may_survive_unhealthy_start(state, service, task),
+            skips_pre_start: !container.hooks.pre_start.is_empty()
+                && !state.needs_pre_start(service, task.template_version),
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
             // Requests may wait for a task of a service that scales to zero, so the agent checks its health

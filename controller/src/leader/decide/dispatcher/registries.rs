@@ -82,9 +82,9 @@ fn list_image_registries(state: &State, tasks: impl IntoIterator<Item = TaskId>)
     // Only tasks that have neither ended nor been asked to stop need their image.
     let wanted = tasks
         .filter(|task| !task.is_final() && task.desired <= DesiredState::Running && !is_of_node_user(task));
-    let images = wanted.filter_map(|task| Some(&state.template_of(task)?.container.image));
+    let templates = wanted.filter_map(|task| state.template_of(task));
     // A command in the container of another task has no image, and gives its node no access to a registry.
-    images.filter(|image| !image.is_empty()).map(|image| image_registry(image)).collect()
+    templates.flat_map(|template| template.container.list_images()).map(image_registry).collect()
 }
 
 /// Returns the credentials that an agent needs for a requested stream, with encrypted passwords.
@@ -93,7 +93,7 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
     let hosts = match &stream.what {
         Some(open_stream::What::Images(request)) => match &request.what {
             Some(Images::Pull(pull)) => vec![image_registry(&pull.name)],
-            Some(Images::Resolve(resolve)) => vec![image_registry(&resolve.name)],
+            Some(Images::Resolve(resolve) | Images::Volumes(resolve)) => vec![image_registry(&resolve.name)],
             Some(Images::Probe(probe)) => vec![image_registry(&probe.name)],
             Some(Images::Copy(copy)) => vec![image_registry(&copy.target)],
             Some(Images::List(_) | Images::Prune(_) | Images::Refill(_)) | None => Vec::new(),

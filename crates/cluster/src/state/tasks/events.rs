@@ -228,6 +228,9 @@ impl Domain for Tasks {
                     && let Some(task) = state.task(report.task)
                 {
                     queue.add_dependents(state, task.service);
+                    // Other tasks of the template may have waited for its steps of `pre_start`.
+                    queue.needs_scheduling |=
+                        service.is_some_and(|service| service.has_pre_start(task.template_version));
                 }
             }
             Event::TaskDesired { id, .. }

@@ -18,9 +18,10 @@ use wharf_cluster::{
 #[test]
 fn each_way_to_root_on_a_node_needs_its_own_permit() {
     type Change = fn(&mut ContainerSpec);
-    let cases: [(&str, Change); 34] = [
+    let cases: [(&str, Change); 35] = [
         ("privileged", |c| c.isolation.privileged = true),
         ("privileged", |c| c.hooks.pre_stop.push(Hook { privileged: true, ..Hook::default() })),
+        ("privileged", |c| c.hooks.pre_start.push(Hook { privileged: true, ..Hook::default() })),
         ("host-network", |c| c.network_mode = NetworkMode::Host),
         ("host-namespaces", |c| c.isolation.host_pid = true),
         ("host-namespaces", |c| c.isolation.ipc = IpcMode::Host),

@@ -100,6 +100,7 @@ fn node_commands() -> Vec<Command> {
         translated_address: String::new(),
         unreached_nodes: Vec::new(),
         has_project_files: false,
+        runs_pre_start: false,
         limits_sources: false,
         trouble_cause: None,
         has_directories: false,

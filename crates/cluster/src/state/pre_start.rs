@@ -1,0 +1,78 @@
+//! Decides which task runs the steps of `pre_start`, and chooses their images.
+//!
+//! The steps run once for each template of a service, not once for each task. Nothing records their success:
+//! a task starts only after them, so a started task is the proof. Until there is one, the scheduler gives
+//! only one task of the template a node.
+
+use super::State;
+use crate::model::{ImageParts, Service, StackSpec, Task};
+
+impl State {
+    /// Returns whether the next task of a template version has to run steps of `pre_start`.
+    #[must_use]
+    pub fn needs_pre_start(&self, service: &Service, version: u64) -> bool {
+        if !service.has_pre_start(version) {
+            return false;
+        }
+        let is_same = |task: &Task| service.has_equivalent_templates(task.template_version, version);
+        let started = || self.tasks_of(service.id).filter(|task| task.status.has_started() && is_same(task));
+        if started().any(|task| !task.is_final()) {
+            return false;
+        }
+        // A later template may have changed what the steps have set up, so they run again after a rollback.
+        let others = self.tasks_of(service.id).filter(|task| task.node.is_some() && !is_same(task));
+        let last_other = others.map(|task| task.id).max();
+        !started().any(|task| Some(task.id) > last_other)
+    }
+
+    /// Returns the task that runs the steps of a template version, or is about to.
+    pub(crate) fn find_pre_start_task(&self, service: &Service, version: u64) -> Option<&Task> {
+        if !self.needs_pre_start(service, version) {
+            return None;
+        }
+        let mut placed = self.tasks_of(service.id).filter(|task| task.node.is_some() && task.is_wanted());
+        placed
+            .find(|task| service.has_equivalent_templates(task.template_version, version))
+            .map(|task| &**task)
+    }
+
+    /// Gives the images of the steps their full names. A step that names the image of one of the stack's
+    /// services gets it from the same registry and with the same digest, so that a migration never runs
+    /// from an older build.
+    pub(super) fn qualify_step_images(&self, spec: &mut StackSpec) {
+        let images: Vec<String> =
+            spec.services.values().map(|service| service.template.container.image.clone()).collect();
+        for service in spec.services.values_mut() {
+            let container = &mut service.template.container;
+            for step in &mut container.hooks.pre_start {
+                let Some(name) = &mut step.image else { continue };
+                if refers_to(name, &container.image) {
+                    // Without a name, the step also follows later updates of the service's image.
+                    step.image = None;
+                } else if let Some(image) = images.iter().find(|image| refers_to(name, image)) {
+                    name.clone_from(image);
+                } else {
+                    self.qualify_image(name);
+                }
+            }
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether a template version has steps of `pre_start`.
+    pub(crate) fn has_pre_start(&self, version: u64) -> bool {
+        self.templates
+            .get(&version)
+            .is_some_and(|template| !template.spec.container.hooks.pre_start.is_empty())
+    }
+}
+
+/// Returns whether `name` is `image` as a file has it, before a registry and a digest were added.
+fn refers_to(name: &str, image: &str) -> bool {
+    let (short, full) = (ImageParts::split(name), ImageParts::split(image));
+    let registry = crate::model::explicit_registry(image);
+    let path = registry.and_then(|host| full.repository.strip_prefix(host)?.strip_prefix('/'));
+    let is_same_repository = short.repository == full.repository || Some(short.repository) == path;
+    short.digest.is_none() && short.tag == full.tag && is_same_repository
+}
