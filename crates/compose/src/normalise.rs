@@ -237,6 +237,9 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
     if let Some(entry) = map.get_mut("extra_hosts") {
         hosts::expand_short_forms(&mut entry.value, &join_path(path, "extra_hosts"), report);
     }
+    if let Some(entry) = map.get_mut("ssh") {
+        expand_ssh(&mut entry.value, &join_path(path, "ssh"), settings, report);
+    }
     if let Some(args) = map.get_mut("args") {
         inherit_variables(&mut args.value, settings.variables);
     }
@@ -258,6 +261,20 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
                 report,
             );
         }
+    }
+}
+
+/// Converts `build.ssh` to a mapping from ids to absolute paths, of which each id can have several.
+fn expand_ssh(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
+    wrap_in_list(node);
+    convert_pairs_to_map(node, path, report);
+    let home = settings.variables.get("HOME").map(String::as_str);
+    // A path such as `~/key` is no error where there is no home directory, because nothing there uses keys.
+    let resolve = |key: &str| resolve_host_path(settings.dir, key, home).unwrap_or_else(|_| key.to_owned());
+    for (_, entry) in node.as_map_mut().into_iter().flatten() {
+        let Some(text) = entry.value.as_text().filter(|text| !text.is_empty()) else { continue };
+        let keys: Vec<String> = text.split(',').map(resolve).collect();
+        entry.value = Node::text(entry.value.pos, keys.join(","));
     }
 }
 

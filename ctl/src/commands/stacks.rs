@@ -9,6 +9,7 @@ mod directories;
 pub(super) mod down;
 pub(super) mod download;
 pub(super) mod follow;
+mod git_context;
 pub(super) mod image_names;
 pub(super) mod pin;
 pub(super) mod plan;

@@ -1,6 +1,7 @@
 //! Tests what the instructions of applications expect of Docker Compose, on real nodes.
 
-use wharf_tests::{Cluster, import_busybox, import_program, wait_until};
+use std::{fs, process::Command};
+use wharf_tests::{Cluster, GitServer, import_busybox, import_program, wait_until};
 
 #[test]
 fn the_commands_of_compose_have_counterparts() {
@@ -9,6 +10,7 @@ fn the_commands_of_compose_have_counterparts() {
     check_names_at_the_socket(&cluster, &image);
     check_one_off_commands(&cluster, &image);
     check_steps_before_the_start(&cluster, &image);
+    check_builds_from_a_repository(&cluster, &image);
 }
 
 /// Two stacks have the same `container_name` and host names, and each container finds those of its own stack.
@@ -145,4 +147,40 @@ volumes: {{data: }}
     };
     wait_until("the step fails", 60, list_messages, has_failure);
     cluster.run_ok(&["rm", "stack", "blog", "--yes"]);
+}
+
+/// The context is a directory of a private repository. The download and `RUN` use the key of `build.ssh`.
+fn check_builds_from_a_repository(cluster: &Cluster, image: &str) {
+    let server = GitServer::start(cluster);
+    let key = cluster.path("build-key");
+    let created = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]).status();
+    assert!(created.unwrap().success());
+    server.authorize(fs::read_to_string(format!("{key}.pub")).unwrap().trim());
+    let dockerfile =
+        format!("FROM {image}\nCOPY . /app\nRUN --mount=type=ssh,required test -S $SSH_AUTH_SOCK\n");
+    server.create("app").commit(&[
+        ("web/Dockerfile", dockerfile.as_str()),
+        ("web/.dockerignore", "Dockerfile\n"),
+        ("web/page", "text\n"),
+        ("outside", "text\n"),
+    ]);
+    let stack = format!(
+        "name: built
+services:
+  web:
+    image: {}/built/web
+    build: {{context: '{}#main:web', ssh: [default=./build-key]}}
+    command: [sleep, 1h]
+    stop_signal: SIGKILL
+",
+        cluster.registry_address(),
+        server.ssh_url("app")
+    );
+    let file = cluster.write_file("built.yaml", &stack);
+    cluster.run_ok(&["apply", "--yes", "--build", "-f", &file]);
+    let task = cluster.wait_for_running("built/web", 1, 60).remove(0);
+    assert_eq!(cluster.run_ok(&["exec", "built/web", "ls", "/app"]), "page\n");
+    // The image has the same name without a build.
+    cluster.run_ok(&["apply", "--yes", "-f", &file]);
+    assert_eq!(cluster.running_tasks("built/web")[0].id, task.id);
 }

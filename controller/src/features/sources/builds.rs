@@ -75,6 +75,29 @@ struct BuiltImage {
     image: String,
 }
 
+/// Returns whether a source runs a build. A commit must not make the cluster contact a repository of its
+/// choice for the context.
+fn is_built(build: &Build) -> bool {
+    build.repository.is_none()
+}
+
+/// Returns warnings about the settings of builds that only `wharf apply --build` uses. The paths in
+/// `build.ssh` would be those of the leader's machine.
+pub(super) fn list_ignored_settings(project: &Project) -> Vec<String> {
+    let warnings = project.services.iter().filter_map(|(name, service)| {
+        let build = service.build.as_ref()?;
+        let text = if !is_built(build) {
+            "context: sources do not build other repositories; add it as a submodule"
+        } else if !build.ssh.is_empty() {
+            "ssh: has no effect in sources; pass the key in build.secrets"
+        } else {
+            return None;
+        };
+        Some(format!("warning: services.{name}.build.{text}"))
+    });
+    warnings.collect()
+}
+
 impl Builder<'_> {
     /// Builds the images, and pins the services to their digests. Returns the images by the digests of their
     /// inputs.
@@ -90,7 +113,7 @@ impl Builder<'_> {
             .collect();
         let mut built = BTreeMap::new();
         for (service, build) in stack.project.sort_builds().map_err(AttemptError::permanent)? {
-            let Some(name) = images.get(service).cloned() else { continue };
+            let Some(name) = images.get(service).filter(|_| is_built(build)).cloned() else { continue };
             let add_place = |error: AttemptError| {
                 let text =
                     format!("cannot build {service}: {}", self.checkout.shorten_paths(&error.to_string()));
@@ -103,8 +126,14 @@ impl Builder<'_> {
             let BuiltImage { inputs_digest, image } =
                 self.build_image(&stack.project, build, &name, &images).await.map_err(add_place)?;
             // Pin this service, and the services without a build that name the same image.
-            let has_no_build =
-                |other: &str| stack.project.services.get(other).is_none_or(|other| other.build.is_none());
+            let has_no_build = |other: &str| {
+                !stack
+                    .project
+                    .services
+                    .get(other)
+                    .and_then(|other| other.build.as_ref())
+                    .is_some_and(is_built)
+            };
             for (other, other_image) in &mut images {
                 if other == service || (*other_image == name && has_no_build(other)) {
                     other_image.clone_from(&image);

@@ -219,6 +219,7 @@ impl Attempt<'_> {
         };
         warnings.extend(client.decrypt_stack(&mut stack, &keys).await?);
         warnings.extend(stack.warnings.iter().map(|warning| checkout.shorten_paths(&warning.to_string())));
+        warnings.extend(super::builds::list_ignored_settings(&stack.project));
         let earlier = self.list_earlier_builds(&state);
         let builder =
             Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };

@@ -9,8 +9,11 @@ use super::FileUse;
 /// Settings for building the image of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Build {
-    /// Absolute path of the context directory. `None` if the build only needs the Dockerfile.
+    /// Absolute path of the context directory. `None` if the build only needs the Dockerfile, or has a
+    /// `repository`.
     pub context: Option<String>,
+    /// Address of the Git repository that is the context, such as `https://host/app.git#v1:docs`.
+    pub repository: Option<String>,
     /// Contexts by name. They replace stages and images with the same name in the Dockerfile.
     pub additional_contexts: BTreeMap<String, BuildContext>,
     /// Path of the Dockerfile, relative to the context.
@@ -27,6 +30,8 @@ pub struct Build {
     pub tags: Vec<String>,
     /// Secrets for `RUN --mount=type=secret`. The file name of the target is the secret's id.
     pub secrets: Vec<FileUse>,
+    /// Paths of private keys or of the sockets of SSH agents, by id. An empty path means the user's agent.
+    pub ssh: BTreeMap<String, String>,
     /// Images to import caches from.
     pub cache_from: Vec<String>,
     /// Image to export the cache to, at most one: `NAME`, or `type=registry,ref=NAME,mode=min` to export only

@@ -13,7 +13,7 @@ use crate::model::{Build, BuildContext, BuildNetwork, StoredFile};
 use crate::report::Report;
 
 /// Parses the build settings of a service. `declared` contains the secrets of the project. Returns `None`
-/// after an error that makes the build impossible, and for a remote context.
+/// after an error that makes the build impossible, and for a remote context that is no Git repository.
 pub(super) fn parse_build(
     field: &Field<'_>,
     declared: &IndexMap<String, StoredFile>,
@@ -25,6 +25,7 @@ pub(super) fn parse_build(
     };
     let mut build = Build {
         context: text("context", report),
+        repository: None,
         additional_contexts: object.parse("additional_contexts", report, parse_contexts),
         dockerfile: text("dockerfile", report),
         dockerfile_inline: text("dockerfile_inline", report),
@@ -37,6 +38,7 @@ pub(super) fn parse_build(
             let mut used_targets = BTreeSet::new();
             stored_files::parse_references(field, FileKind::Secret, declared, &mut used_targets, report)
         }),
+        ssh: object.parse("ssh", report, Field::parse_pairs),
         cache_from: object
             .parse("cache_from", report, |field, report| parse_caches(field, CacheUse::Import, report)),
         cache_to: object
@@ -61,13 +63,14 @@ pub(super) fn parse_build(
     if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
         return field.reject(report, "dockerfile and dockerfile_inline cannot be combined");
     }
+    build.repository = build.context.take_if(|context| is_repository(context));
     if let Some(context) = object.field("context")
         && build.context.as_deref().is_some_and(is_remote)
     {
         context.warn(
             report,
             "is a remote context, so the image is not built",
-            "download it, and give its directory",
+            "download it and give its directory, or end the address of a Git repository with .git",
         );
         return None;
     }
@@ -173,4 +176,16 @@ pub(crate) fn parse_context(text: &str) -> Option<BuildContext> {
 /// Returns whether a context is a URL or a Git repository instead of a local directory.
 pub(crate) fn is_remote(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@")
+}
+
+/// Returns whether a context is a Git repository. As in BuildKit, other URLs are those of archives.
+fn is_repository(context: &str) -> bool {
+    let address = context.split(['#', '?']).next().unwrap_or(context);
+    match address.split_once("://") {
+        Some(("http" | "https", rest)) => {
+            rest.split_once('/').is_some_and(|(_, path)| path.ends_with(".git"))
+        }
+        Some((scheme, _)) => matches!(scheme, "git" | "ssh"),
+        None => address.starts_with("git@"),
+    }
 }

@@ -170,7 +170,7 @@ impl Print for Build {
         let network = (self.network != BuildNetwork::Default).then(|| self.network.as_str());
         let entitlements = Vec::from_iter(self.allow_host_network.then(|| Build::HOST_NETWORK.to_owned()));
         Mapping::default()
-            .with("context", &self.context)
+            .with_text("context", self.context.as_ref().or(self.repository.as_ref()))
             .with_set("additional_contexts", &self.additional_contexts)
             .with("dockerfile", &self.dockerfile)
             .with("dockerfile_inline", &self.dockerfile_inline)
@@ -179,6 +179,7 @@ impl Print for Build {
             .with_set("labels", &self.labels)
             .with_set("tags", &self.tags)
             .with_set("secrets", &self.secrets)
+            .with_set("ssh", &self.ssh)
             .with_set("cache_from", &self.cache_from)
             .with_set("cache_to", &self.cache_to)
             .with_set("platforms", &self.platforms)

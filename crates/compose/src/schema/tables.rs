@@ -385,6 +385,7 @@ static BUILD: Shape = Shape {
         key("pull", Value, Replace),
         key("secrets", List(&FILE_USE), Files),
         key("shm_size", Value, Replace),
+        key("ssh", Free, Keyed),
         key("tags", Value, Unique),
         key("target", Value, Replace),
         key("ulimits", Named(&ULIMIT), Deep),
@@ -395,7 +396,6 @@ static BUILD: Shape = Shape {
         ignored("privileged", "build commands are never privileged: a step that needs more privileges fails"),
         ignored("provenance", "Wharf does not create attestations"),
         ignored("sbom", "Wharf does not create attestations"),
-        ignored("ssh", "a step that needs the key fails: pass the key as a secret"),
     ],
 };
 

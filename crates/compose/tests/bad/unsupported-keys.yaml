@@ -1,7 +1,7 @@
 models: {a: {}}
 services:
   web:
-    build: {context: ., ssh: [default]}
+    build: {context: ., sbom: true}
     image: nginx
     container_name: web
     depends_on: [db]

@@ -36,6 +36,8 @@ services:
       dockerfile_inline: |
         FROM alpine
         RUN apk add --no-cache curl
+  docs:
+    build: {context: "git@example.com:app/docs.git#v1:site", ssh: [default, deploy=./deploy-key]}
   db:
     image: postgres:17-alpine
     environment: {POSTGRES_USER: app, POSTGRES_PASSWORD: app}

@@ -34,7 +34,8 @@ pub(crate) async fn apply<'a>(
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
     // A move means that an image name without a registry now leads to another registry than before.
-    let mut moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    let mut moves =
+        image_names::resolve_image_names(client, &registries, &mut spec, &project, args.build).await?;
     // That needs no confirmation if this command builds and pushes the image itself.
     let is_built_now = |name: &String| {
         args.build && project.services.get(name).is_some_and(|service| service.build.is_some())

@@ -1,6 +1,7 @@
 //! Builds of the images that the Compose file of a stack defines, for `wharf apply --build`. Also parses the
 //! build options that Compose files and `wharf image build` share.
 
+use super::git_context;
 use crate::commands::image::{
     self,
     build::{ContextSource, Dockerfile, Job, Output, ProgressMode},
@@ -48,11 +49,15 @@ pub(crate) async fn build_images(
         // The spec has every service of the project, so this never skips a build.
         let Some(image) = images.get(service).cloned() else { continue };
         eprintln!("building {image} for {}/{service}", project.name);
-        let mut job = build_job(client, registries, image.clone(), project, build)?;
+        let mut job = build_job(client, registries, &image, project, build)?;
         job.contexts = resolve_contexts(build, &images)?;
         for (id, content) in &mut job.secrets {
             *content = decrypt_file(client, &project.name, id, std::mem::take(content)).await?;
         }
+        let _downloaded = match &build.repository {
+            Some(address) => Some(git_context::download(client, &mut job, address).await?),
+            None => None,
+        };
         let names: Vec<ImageName> = job.names.iter().filter_map(|name| name.parse().ok()).collect();
         let built = image::build::run_job(client, job).await?;
         eprintln!("{image} {}", built.digest);
@@ -96,12 +101,12 @@ pub(in crate::commands) fn resolve_contexts(
 fn build_job(
     client: &Client,
     registries: &Registries,
-    image: String,
+    image: &str,
     project: &Project,
     build: &Build,
 ) -> Result<Job> {
     let full_name = |name: &str| Ok(registries.resolve_target(client, name)?.to_string());
-    let mut names = vec![image];
+    let mut names = vec![full_name(image)?];
     for tag in &build.tags {
         names.push(full_name(tag)?);
     }
@@ -115,6 +120,8 @@ fn build_job(
             Dockerfile::File(context.as_deref().unwrap_or(Path::new(".")).join(file))
         }
     };
+    let format_agent =
+        |(id, paths): (&String, &String)| if paths.is_empty() { id.clone() } else { format!("{id}={paths}") };
     Ok(Job {
         names,
         registries: registries.clone(),
@@ -125,7 +132,7 @@ fn build_job(
         platforms: parse_platforms(&build.platforms)?,
         labels: build.labels.clone(),
         secrets: read_secrets(project, build)?,
-        ssh: Vec::new(),
+        ssh: build.ssh.iter().map(format_agent).collect(),
         command_settings: command_settings(build),
         // `build_images` sets them, because they can refer to images that it has built before.
         contexts: BTreeMap::new(),
@@ -209,6 +216,24 @@ mod tests {
             ("type=registry,ref=a,mode=all", None),
         ] {
             assert_eq!(parse_cache("cache-to", text).ok(), wanted, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_context_can_be_a_repository() {
+        for (context, is_repository) in [
+            ("https://example.com/app.git#v1:docs", true),
+            ("git@example.com:app", true),
+            ("ssh://git@example.com/app", true),
+            ("https://example.com/app.tar.gz", false),
+        ] {
+            let build = format!("{{context: '{context}', ssh: [default, other=/keys/a]}}");
+            let project = load_text(&format!("name: a\nservices: {{web: {{build: {build}}}}}\n"));
+            let build = project.services["web"].build.as_ref();
+            assert_eq!(build.is_some(), is_repository, "{context}");
+            let Some(build) = build else { continue };
+            assert_eq!((&build.context, build.repository.as_deref()), (&None, Some(context)));
+            assert_eq!([&build.ssh["default"], &build.ssh["other"]], ["", "/keys/a"]);
         }
     }
 

@@ -31,7 +31,8 @@ use wharf_proto::v1::StackSpec;
 /// * one of the stack's services already uses the image from there, or
 /// * that registry has the image.
 ///
-/// Otherwise, the name refers to the cluster's default registry.
+/// Otherwise, the name refers to the cluster's default registry. An image with a Git repository as its
+/// context is often published, too, so it only counts as built if the command `builds_now`.
 ///
 /// # Errors
 /// If an image name is invalid, or a request fails.
@@ -40,14 +41,21 @@ pub(crate) async fn resolve_image_names(
     registries: &Registries,
     spec: &mut StackSpec,
     project: &Project,
+    builds_now: bool,
 ) -> Result<Vec<ImageProblem>> {
     let short_names = ShortNames::find(spec);
     // Built images get the name to which they are pushed. `built` collects those in the context's registry,
     // because services without a build section may use them too.
     let mut built = BTreeSet::new();
     for Image { service, container } in list_images(spec) {
-        if project.services.get(service).is_some_and(|service| service.build.is_some()) {
+        let Some(build) = project.services.get(service).and_then(|service| service.build.as_ref()) else {
+            continue;
+        };
+        if build.repository.is_none() || builds_now {
             built.extend(registries.qualify_with_context_registry(client, &container.image));
+        }
+        // With a repository, the name has to be the same with and without a build.
+        if build.repository.is_none() {
             container.image = registries.resolve_target(client, &container.image)?.to_string();
         }
     }

@@ -37,7 +37,14 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
     // A move means that an image name without a registry now leads to another registry than before.
-    let moves = image_names::resolve_image_names(client, &registries, &mut spec, &project).await?;
+    let moves = image_names::resolve_image_names(
+        client,
+        &registries,
+        &mut spec,
+        &project,
+        /* builds_now */ false,
+    )
+    .await?;
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
     let pin::UnpinnedImages { missing, mut notes } =
