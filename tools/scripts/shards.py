@@ -5,6 +5,7 @@ tests/shards.toml divides the tests. tests/shards.tsv has the last pass of each 
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import tomllib
@@ -24,7 +25,8 @@ MAX_SHARD_SECONDS = 480
 # Ages of a shard's last pass, in commits.
 MAX_AGE = 200
 WARNING_AGE = 150
-# The other variables of Wharf change what the tests do, or how long they take.
+# Variables that begin like this change what the tests do, or how long they take, except for the harmless ones.
+TEST_VARIABLES = ("WHARF_", "PROPTEST_", "UPDATE_EXPECT")
 HARMLESS_VARIABLES = {"WHARF_HAS_SESSION", "WHARF_KEEP", "WHARF_TEST_LOG_LINES"}
 
 
@@ -186,17 +188,32 @@ def require_commits():
     return count_commits() or sys.exit("error: the ages of the shards need a clone with the whole history; run: git fetch --unshallow")
 
 
-def record_pass(plan, passes, name, seconds):
-    commits = count_commits()
-    settings = sorted(name for name in os.environ if name.startswith("WHARF_") and name not in HARMLESS_VARIABLES)
-    if settings:
-        print(f"The pass of {name} is not recorded, because {settings[0]} is set")
-    elif commits is None:
-        print(f"The pass of {name} is not recorded, because this is no clone with the whole history")
-    elif run_git("status", "--porcelain", "--", ".", f":!{PASSES.relative_to(ROOT)}"):
-        print(f"The pass of {name} is not recorded, because there are uncommitted changes")
+def find_obstacle():
+    """Returns why a pass would not count for the present commit, or None."""
+    for name in sorted(os.environ):
+        if name.startswith(TEST_VARIABLES) and name not in HARMLESS_VARIABLES:
+            return f"{name} is set"
+    if count_commits() is None:
+        return "this is no clone with the whole history"
+    if changes := run_git("status", "--porcelain", "--", ".", f":!{PASSES.relative_to(ROOT)}"):
+        return f"{changes.splitlines()[0].split(maxsplit=1)[1]} is not committed"
+    return None
+
+
+def print_tested_commit():
+    """Prints the commit that is about to be built, or says why no pass will be recorded."""
+    if obstacle := find_obstacle():
+        print(f"warning: no pass will be recorded, because {obstacle}", file=sys.stderr)
     else:
-        write_passes(plan, passes | {name: Pass(commits, max(1, seconds))})
+        print(run_git("rev-parse", "HEAD"))
+
+
+def record_pass(plan, passes, name, seconds, tested_commit):
+    obstacle = find_obstacle() if run_git("rev-parse", "HEAD") == tested_commit else "another commit was built"
+    if obstacle:
+        print(f"The pass of {name} is not recorded, because {obstacle}")
+    else:
+        write_passes(plan, passes | {name: Pass(count_commits(), max(1, seconds))})
 
 
 def print_report(path):
@@ -214,6 +231,8 @@ def report(path, faults, warnings=()):
 
 
 def main():
+    # The reader ends early if another step has failed.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     plan, passes = read_file(PLAN, tomllib.loads), read_file(PASSES, parse_passes)
     match sys.argv[1:]:
         case ["names", *names]:
@@ -234,8 +253,10 @@ def main():
             report(PASSES, *check_passes(plan, passes, require_commits(), passed))
         case ["next", seconds_left, core_seconds, *started]:
             print(choose_next(plan, passes, started, int(seconds_left), int(core_seconds)) or "")
-        case ["record", name, seconds]:
-            record_pass(plan, passes, name, int(seconds))
+        case ["tested-commit"]:
+            print_tested_commit()
+        case ["record", name, seconds, tested_commit]:
+            record_pass(plan, passes, name, int(seconds), tested_commit)
         case ["count", path]:
             print_report(path)
         case ["rest", *started]:

@@ -17,7 +17,7 @@ prepare_machine() {
     install_packages python3 python3-venv
     # A fault in the files of the shards would otherwise show only after the build.
     shards names >/dev/null
-    wait "$fetching"
+    wait "$fetching" || die "cannot download the libraries; see the messages of cargo above"
 }
 
 # install_needs SHARD...
@@ -36,7 +36,7 @@ build_tests() {
     local installing=$!
     print_step "Building the tests"
     mkdir -p target
-    cargo build "${test_build[@]}" "$@" 2>&1 | tee target/build.log
+    cargo build "${test_build[@]}" "$@" 2>&1 | tee target/build.log || die "the build has failed; see the messages of cargo above"
     wait "$installing"
     nextest list "${test_build[@]}" "${test_targets[@]}" --list-type binaries-only --message-format json >target/tests.json
 }
