@@ -7,7 +7,7 @@
 use crate::{
     event::Event,
     image_updates::find_policy,
-    model::{PullPolicy, Service, ServiceName, ServiceSpec, StackSpec},
+    model::{PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(super) fn list_images_to_keep(
     for event in events {
         let Event::ServiceUpdated { id, spec: updated, .. } = event else { continue };
         let Some(service) = state.service(*id) else { continue };
-        if !has_only_new_digest(&service.spec, updated) || !has_data(state, service) {
+        if !has_only_new_digest(&service.spec, updated) || !service.writes_data(service.template_version) {
             continue;
         }
         let present = &service.spec.template.container.image;
@@ -62,19 +62,4 @@ fn has_only_new_digest(before: &ServiceSpec, after: &ServiceSpec) -> bool {
 /// Returns whether the keys of a service ask for the newest image of its tag.
 fn follows_tag(state: &State, spec: &ServiceSpec) -> bool {
     spec.template.container.pull_policy == PullPolicy::Always || find_policy(state, spec).is_some()
-}
-
-/// Returns whether a service writes data, to a mount or to a path that only its image declares.
-fn has_data(state: &State, service: &Service) -> bool {
-    if service.spec.template.container.writes_data() {
-        return true;
-    }
-    // The volume for such a path is named `STACK_SERVICE_PATH-SLOT`. Mistaking another volume for it only
-    // delays an image, and the plan says so.
-    let prefix = format!("{}_{}_", service.name.stack, service.name.service);
-    let mut volumes =
-        state.volumes().filter(|volume| volume.name.starts_with(&prefix) && !volume.nodes.is_empty());
-    volumes.any(|volume| {
-        state.tasks_of(service.id).any(|task| volume.name.ends_with(&format!("-{}", task.slot)))
-    })
 }

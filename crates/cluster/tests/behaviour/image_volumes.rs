@@ -8,7 +8,8 @@ use std::sync::Arc;
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
     level::Level,
-    model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, Task},
+    model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, StackSpec, Task},
+    preview::preview,
 };
 
 const DB: &str = "shop/db";
@@ -186,4 +187,20 @@ fn jobs_and_services_of_swarm_get_no_volumes() {
         write(&mut world, &["/data"]);
         assert!(list_volumes(&world).is_empty());
     }
+}
+
+#[test]
+fn only_an_image_volume_of_its_own_keeps_the_image_of_a_service() {
+    let mut world = start(replicated("db:1@old", 1));
+    let count_kept = |world: &World| {
+        let services = [("db".to_owned(), replicated("db:1@new", 1))].into();
+        let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        preview(&world.state, &spec).unwrap().images_to_keep.len()
+    };
+    assert_eq!(count_kept(&world), 0);
+    // The name of this volume gets a suffix.
+    let node = world.running(DB)[0].node.unwrap();
+    world.propose(Command::ReportVolumes { node, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    write(&mut world, &["/data"]);
+    assert_eq!(count_kept(&world), 1);
 }
