@@ -5,9 +5,9 @@ use crate::world::{
     World,
     spec::{modify, replicated, volume_mount},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wharf_cluster::{
-    command::Command,
+    command::{Command, ImageVolumeReport, TaskReport},
     ids::{Millis, NodeId},
     model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
@@ -273,6 +273,35 @@ fn the_plan_says_why_a_volume_gets_no_standby() {
     assert!(notes.contains("shop/db also needs volume shop_logs, which has no x-wharf-standby"), "{notes}");
     let notes = list_notes(&World::at_newest_level(3), &[DATA, LOGS]);
     assert!(notes.contains("it needs btrfs-progs"), "{notes}");
+}
+
+/// Reports that the database has written to a path that only its image declares.
+fn write_to_image_path(world: &mut World) {
+    let task = world.running("shop/db")[0].id;
+    let volumes = ImageVolumeReport { written: ["/cache".to_owned()].into(), ..ImageVolumeReport::default() };
+    let last = world.delivered_reports.iter().rfind(|report| report.task == task).unwrap();
+    let report = TaskReport { image_volumes: Some(Arc::new(volumes)), ..last.clone() };
+    world.propose(Command::ReportTasks { reports: vec![report] }).unwrap();
+}
+
+#[test]
+fn a_path_of_the_image_does_not_keep_a_service_from_failing_over() {
+    let (mut world, writer, standby) = start();
+    write_to_image_path(&mut world);
+    world.lose_node(writer);
+    (0..4).for_each(|_| lead(&mut world, Duration::from_secs(3)));
+    assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
+}
+
+#[test]
+fn an_earlier_image_volume_is_named_as_the_obstacle_to_a_standby() {
+    let mut world = create_world();
+    world.request(Command::ApplyStack { spec: create_stack(&[]), expected_version: None }).unwrap();
+    world.run_for(1_000);
+    write_to_image_path(&mut world);
+    world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
+    let reason = world.state.explain_missing_standby(world.state.volume(DATA).unwrap()).unwrap().0;
+    assert!(reason.contains("also needs volume shop_db_cache-1"), "{reason}");
 }
 
 /// Gives the database further volumes with a standby.

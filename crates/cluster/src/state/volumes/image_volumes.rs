@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 impl State {
     /// Returns who owns the data in the image volumes of a service. Several replicas stand in for each other,
-    /// so their data must not keep them from leaving a lost node.
+    /// so their data must not keep them from leaving a lost node. Nor must it keep a service from following
+    /// its other volumes to their standby.
     #[must_use]
     pub fn find_image_volume_scope(&self, service: &Service) -> ImageVolumeScope {
         if service.is_run() || !self.follows_compose(service) {
@@ -21,7 +22,10 @@ impl State {
             Mode::Global => ImageVolumeScope::Cluster,
             Mode::Replicated { replicas } => {
                 let most = service.spec.active_scale().map_or(replicas, |policy| policy.max);
-                if most > 1 { ImageVolumeScope::Node } else { ImageVolumeScope::Cluster }
+                let names = service.spec.template.container.volume_names();
+                let has_standby =
+                    names.filter_map(|name| self.volume(name)).any(|volume| volume.spec.standby.is_some());
+                if most > 1 || has_standby { ImageVolumeScope::Node } else { ImageVolumeScope::Cluster }
             }
         }
     }

@@ -209,6 +209,13 @@ impl State {
         if let Some(other) = template.container.volume_names().find(stays_behind) {
             return Err(Obstacle(format!("{name} also needs volume {other}, which has no x-wharf-standby")));
         }
+        if let Some((other, mount)) = service.list_all_image_volumes(&template.container).next() {
+            return Err(Obstacle(format!(
+                "{name} also needs volume {other} for a path of its image; mount a volume with \
+                 x-wharf-standby at {}, or a tmpfs",
+                mount.path
+            )));
+        }
         // The checks need a slot. The first one stands for all slots of the service.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
         let checked = check_placement_rules(candidate, node)
