@@ -120,8 +120,7 @@ fn dns_data(clients: &[(IpAddr, &[u32])]) -> DnsData {
         ]
         .into(),
     };
-    let client_networks =
-        clients.iter().map(|(address, networks)| (*address, networks.iter().copied().collect()));
+    let client_networks = clients.iter().map(|(address, networks)| (*address, networks.to_vec()));
     DnsData { view, client_networks: client_networks.collect(), ..DnsData::default() }
 }
 

@@ -154,8 +154,8 @@ fn check_builds_from_a_repository(cluster: &Cluster, image: &str) {
     let server = GitServer::start(cluster);
     let key = cluster.path("build-key");
     let created = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]).status();
-    assert!(created.unwrap().success());
-    server.authorize(fs::read_to_string(format!("{key}.pub")).unwrap().trim());
+    assert!(created.expect("run ssh-keygen").success());
+    server.authorize(fs::read_to_string(format!("{key}.pub")).expect("read the key").trim());
     let dockerfile =
         format!("FROM {image}\nCOPY . /app\nRUN --mount=type=ssh,required test -S $SSH_AUTH_SOCK\n");
     server.create("app").commit(&[

@@ -41,8 +41,9 @@ fn wait_for_unhealthy_start(cluster: &Cluster, previous: &str) -> TaskView {
 fn check_unhealthy_start(cluster: &mut Cluster, image: &str) {
     let file = cluster.write_file("slow.yaml", &SLOW.replace("IMAGE", image));
     let mut command = cluster.client_command(&["apply", "--yes", "--timeout", "180s", "-f", &file]);
-    let mut apply = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(apply.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut apply = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("start wharf");
+    let mut lines =
+        BufReader::new(apply.stderr.take().expect("stderr is a pipe")).lines().map_while(Result::ok);
     let mut printed = Vec::new();
     let warning = lines.find(|line| {
         printed.push(line.clone());
@@ -64,7 +65,7 @@ fn check_unhealthy_start(cluster: &mut Cluster, image: &str) {
 
     cluster.run_ok(&["exec", &first.id, "--", "touch", "/tmp/ready"]);
     printed.extend(lines);
-    assert!(apply.wait().unwrap().success(), "{printed:#?}");
+    assert!(apply.wait().expect("wait for wharf").success(), "{printed:#?}");
     assert_eq!(cluster.wait_for_running("slow/app", 1, 60)[0].id, first.id);
 
     // The task was healthy, so it is replaced now. Its stop may end the command early.

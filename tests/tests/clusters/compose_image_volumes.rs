@@ -88,9 +88,9 @@ fn check_older_agent(cluster: &mut Cluster) {
         cluster.kill_agent(index);
     }
     for task in &tasks {
-        fs::remove_file(locate(cluster, task).join("image-volume.json")).unwrap();
+        fs::remove_file(locate(cluster, task).join("image-volume.json")).expect("delete the mark");
     }
-    fs::write(locate(cluster, &tasks[0]).join("_data/rows"), "before-upgrade").unwrap();
+    fs::write(locate(cluster, &tasks[0]).join("_data/rows"), "before-upgrade").expect("write a file");
     for index in 0..2 {
         cluster.start_agent(index);
     }

@@ -77,7 +77,7 @@ fn a_service_starts_where_its_one_off_has_written() {
     let mut world = World::at_newest_level(3);
     let web = |replicas| {
         modify(replicated("web:1", replicas), |spec| {
-            spec.template.container.mounts.push(bind_mount("/srv/web"))
+            spec.template.container.mounts.push(bind_mount("/srv/web"));
         })
     };
     world.apply("shop", vec![("web", web(0))]).unwrap();
