@@ -182,6 +182,9 @@ fn mount_filesystems(args: &HoldArgs) -> Result<()> {
     // Later mounts of the machine also appear here, but not vice versa.
     mount(none, "/", none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none).context("/")?;
     let cgroups = "/sys/fs/cgroup";
+    // The kernel refuses to mount a file system directly on a mount of itself, which a machine with only
+    // cgroup v2 has here. A user cannot unmount it, so a tmpfs separates the two.
+    mount(Some("tmpfs"), cgroups, Some("tmpfs"), MsFlags::MS_RDONLY, none).context(cgroups)?;
     mount(Some("cgroup2"), cgroups, Some("cgroup2"), MsFlags::empty(), none).context(cgroups)?;
     if args.cgroup {
         // The kernel only enables controllers such as `memory` for child cgroups if the parent has no
