@@ -3,13 +3,20 @@
 use std::collections::BTreeSet;
 use wharf_tests::{Cluster, Options, fetch, import_hello, wait_for, wait_until};
 
-/// Settings that the stacks share. A server of `*base` answers with its host name.
+/// Settings that the stacks share. A server of `*base` answers with its host name. Busybox listens only
+/// at an address, so `ping` resolves the name.
 const BASE: &str = r#"
 x-base: &base
   image: IMAGE
   init: true
   stop_grace_period: 1s
-  command: [sh, -c, 'hostname >/tmp/index.html; exec httpd -f -p "$${LISTEN:-$$(hostname):3000}" -h /tmp']
+  command:
+    - sh
+    - -c
+    - |
+      hostname >/tmp/index.html
+      address=$$(ping -c 1 -W 1 "$${LISTEN:-$$(hostname)}" | sed -n '1s/.*(\(.*\)).*/\1/p')
+      exec httpd -f -p "$$address:3000" -h /tmp
 x-check: &check {interval: 1h, start_period: 10m, start_interval: 300ms}
 x-first: &first {placement: {constraints: [node.hostname == a1]}, update_config: {monitor: 1s}}
 x-second: &second {placement: {constraints: [node.hostname == a2]}, update_config: {monitor: 1s}}
@@ -55,7 +62,7 @@ services:
   store:
     <<: *base
     container_name: the-store
-    environment: {LISTEN: "the-store:3000"}
+    environment: {LISTEN: the-store}
     ports: ["8083:3000"]
     x-wharf-route: "http://store.test:3000"
     deploy: *first
