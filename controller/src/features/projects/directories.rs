@@ -356,8 +356,13 @@ impl<'a> Staging<'a> {
         if !mount.is_in_place && !self.project.is_relocated {
             text.push_str(". It is a copy: only an apply adds files to it, and no write comes back");
         }
+        let is_missing = if mount.is_in_place {
+            offer.content() == Content::Missing
+        } else {
+            matches!(content, SourceContent::Nothing)
+        };
         // Only the node knows whether the image has a file at the target. Here, the names give a hint.
-        if matches!(content, SourceContent::Nothing) && !mount.is_in_place && !self.has_node(&mount.volume) {
+        if is_missing && !self.has_node(&mount.volume) {
             let OfferedMount { source, target, .. } = offer;
             if has_file_names(Path::new(source), Path::new(target)) {
                 let warning = format!(
