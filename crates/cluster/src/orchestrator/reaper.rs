@@ -7,7 +7,10 @@ use super::{
 };
 use crate::ids::TaskId;
 use crate::model::{DesiredState, NodeState, Service, Task};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// Time for which a task stays after it has got an image volume with an unusual name.
+const NAMING_TIME: Duration = Duration::from_secs(5);
 
 /// Deletes ended tasks of a service: all tasks that are marked for removal, and the oldest of the remaining
 /// tasks. Also marks lost tasks as orphaned.
@@ -17,12 +20,15 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
         let ended = slot.tasks.iter().copied().filter(|task| task.is_final());
         let (removed, history): (Vec<_>, Vec<_>) =
             ended.partition(|task| task.desired == DesiredState::Remove);
-        let of_executions = select_tasks_of_executions(context.service, &history);
+        let mut needed = select_tasks_of_executions(context.service, &history);
+        needed.extend(select_tasks_with_data(&history));
         // The tasks are sorted from the oldest to the newest, so the newest `max_kept` stay.
         let oldest = &history[..history.len().saturating_sub(max_kept)];
-        let surplus = oldest.iter().copied().filter(|task| !of_executions.contains(&task.id));
+        let surplus = oldest.iter().copied().filter(|task| !needed.contains(&task.id));
         for task in removed.into_iter().chain(surplus) {
-            changes.delete_task(task);
+            if !wait_for_naming(context, task, changes) {
+                changes.delete_task(task);
+            }
         }
         for task in slot.tasks.iter().filter(|task| !task.is_final()) {
             orphan_lost_task(context, task, changes);
@@ -45,6 +51,32 @@ fn select_tasks_of_executions(service: &Service, ended: &[&Arc<Task>]) -> Vec<Ta
     first_attempts.into_values().chain(last_attempts.into_values()).collect()
 }
 
+/// Returns those of the `ended` tasks of a slot that may have its data at the paths of an image. Nodes delete
+/// the data of replicas with the task, so these stay, however many successors fail. A task takes the data
+/// just before its start, so it is with the last one that has started, or the last one that was prepared.
+fn select_tasks_with_data(ended: &[&Arc<Task>]) -> Vec<TaskId> {
+    let prepared = ended.iter().rfind(|task| task.status.has_image_volumes);
+    let started = ended.iter().rfind(|task| task.status.has_image_volumes && task.status.has_started());
+    prepared.into_iter().chain(started).map(|task| task.id).collect()
+}
+
+/// Returns true, and asks for another reconciliation, if a task has just got an image volume with its id as a
+/// suffix. Its node learns this name only with the task. Without it, the node would store the data under the
+/// usual name, where no later task finds it.
+fn wait_for_naming(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBuilder) -> bool {
+    let Some(volumes) = context.service.image_volumes.get(&task.slot) else { return false };
+    let suffix = format!(".{}", task.id);
+    let unusual = volumes.keys().filter(|name| name.ends_with(suffix.as_str()));
+    let created = unusual.filter_map(|name| context.state.volume(name)).map(|volume| volume.created).max();
+    match created.map(|created| created.plus(NAMING_TIME)) {
+        Some(until) if until > context.now => {
+            changes.reconcile_at(context.service.id, until);
+            true
+        }
+        _ => false,
+    }
+}
+
 /// Stops a service that is being removed, after the services that depend on it, and deletes it when it has no
 /// tasks left.
 pub(super) fn remove_service(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
@@ -60,7 +92,11 @@ pub(super) fn remove_service(context: &Context<'_>, changes: &mut Reconciliation
         }
         changes.set_desired(task, DesiredState::Remove);
         if task.is_final() {
-            changes.delete_task(task);
+            if wait_for_naming(context, task, changes) {
+                has_tasks = true;
+            } else {
+                changes.delete_task(task);
+            }
         } else if task.node.is_some() {
             has_tasks = true;
             orphan_lost_task(context, task, changes);

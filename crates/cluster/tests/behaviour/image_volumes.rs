@@ -204,3 +204,34 @@ fn only_an_image_volume_of_its_own_keeps_the_image_of_a_service() {
     write(&mut world, &["/data"]);
     assert_eq!(count_kept(&world), 1);
 }
+
+#[test]
+fn the_task_with_the_data_of_a_replica_outlives_failing_successors() {
+    let mut world = World::at_newest_level(3);
+    world.limits.max_ended_tasks = 2;
+    world.failing = false;
+    apply(&mut world, replicated("missing:1", 2));
+    write(&mut world, &[]);
+    let first = world.running(DB).remove(0);
+    world.failing = true;
+    let now = world.now;
+    world.agents.get_mut(&first.node.unwrap()).unwrap().fail(first.id, now);
+    world.run_for(600_000);
+    let ended =
+        Vec::from_iter(world.tasks(DB).into_iter().filter(|task| task.is_final() && task.slot == first.slot));
+    assert_eq!((ended.len(), ended[0].id), (3, first.id));
+}
+
+#[test]
+fn a_removed_task_stays_until_its_node_can_know_the_name_of_its_volume() {
+    let mut world = start(replicated("db:1", 1));
+    let task = world.running(DB).remove(0);
+    let other = world.agents.keys().copied().find(|node| Some(*node) != task.node).unwrap();
+    world.propose(Command::ReportVolumes { node: other, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    write(&mut world, &["/data"]);
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(2_000);
+    assert!(world.state.task(task.id).is_some_and(|task| task.is_final()));
+    world.run_for(10_000);
+    assert!(world.state.task(task.id).is_none());
+}
