@@ -235,3 +235,12 @@ fn a_removed_task_stays_until_its_node_can_know_the_name_of_its_volume() {
     world.run_for(10_000);
     assert!(world.state.task(task.id).is_none());
 }
+
+#[test]
+fn a_path_does_not_take_a_name_of_another_stack() {
+    let mut world = start(replicated("db:1", 1));
+    world.apply("shop_db", vec![("web", replicated("web:1", 1))]).unwrap();
+    write(&mut world, &["/web/data"]);
+    let task = world.running(DB).remove(0);
+    assert_eq!(world.state.volumes_of(&task), [format!("shop_db_web_data-1.{}", task.id)]);
+}

@@ -171,7 +171,12 @@ impl<'a> Reporter<'a> {
         };
         // Another service may mount the name, and not have created its volume yet.
         let is_reserved = state.services_using_volume(&usual).iter().any(|user| *user != self.service.name);
-        if is_free(&usual) && !is_reserved {
+        // As for other volumes, the name `shop_eu_db_data-1` belongs to `shop_eu` rather than to `shop`.
+        // Otherwise, the path in an image could choose a name that the other stack is going to mount.
+        let is_of_other_stack = usual
+            .match_indices('_')
+            .any(|(end, _)| end > self.service.name.stack.len() && state.stack(&usual[..end]).is_some());
+        if is_free(&usual) && !is_reserved && !is_of_other_stack {
             return Some(usual.into());
         }
         Some(format!("{usual}.{}", self.task.id)).filter(is_free).map(Arc::from)
