@@ -13,6 +13,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::SocketUpdate,
+    expand::has_placeholder,
     ids::RequestId,
     model::{ServiceName, ServiceSpec, TaskTemplate},
     state::State,
@@ -36,22 +37,26 @@ pub(super) fn create_template(
 }
 
 /// Does what `assign_owner` does for other runs. But the program is that of the service's deployer, so an
-/// admin who runs it does not lend it an admin's rights.
+/// admin who runs it does not lend it an admin's rights. `state` must be the one that the template is from.
 pub(super) async fn assign_deployer(
     call: &Call,
+    state: &State,
     request: RequestId,
     name: &str,
     origin: &ServiceName,
     spec: &mut ServiceSpec,
 ) -> Result<(), Status> {
     assign_owner(call, request, name, spec).await?;
-    let state = call.published.state();
     let service = state.service_named(origin).ok_or_else(|| missing_error("service", origin))?;
     // This keeps the service's account for Docker's socket, unless that has more rights than the client.
-    call.prepare_spec(&state, Some(origin), spec, &BTreeMap::new(), SocketUpdate::Partial)?;
+    call.prepare_spec(state, Some(origin), spec, &BTreeMap::new(), SocketUpdate::Partial)?;
     if call.rights().is_admin() {
         let template = service.templates.get(&service.template_version);
         spec.author = template.and_then(|template| template.author.clone());
+        // The writer of the service's labels may have chosen the values of these placeholders.
+        if spec.author.is_none() && service.spec.template.container.volume_names().any(has_placeholder) {
+            spec.author.clone_from(&service.spec.author);
+        }
     }
     Ok(())
 }

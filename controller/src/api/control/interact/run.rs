@@ -54,7 +54,7 @@ pub(super) async fn run(
     spec.lower_to(state.level());
     stack_spec::check_local_volumes(&state, &spec.template.container)?;
     if let Some(origin) = spec.find_origin() {
-        one_off::assign_deployer(call, request_id, &name, &origin, &mut spec).await?;
+        one_off::assign_deployer(call, &state, request_id, &name, &origin, &mut spec).await?;
     } else {
         state.qualify_image(&mut spec.template.container.image);
         stack_spec::set_file_versions(&state, &mut spec.template.container.files)?;
