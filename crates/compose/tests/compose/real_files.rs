@@ -88,8 +88,8 @@ fn warnings_are_grouped_and_do_not_fail() {
     assert_eq!((loaded.project.services.len(), loaded.warnings.len()), (300, 2));
     assert_contains(
         &loaded.warnings[0].message,
-        // One warning names the first service and eight others. The remaining 291 are only counted.
-        &["s0.attach: has no effect", "s1.attach", "and 291 more"],
+        // One warning names the first service and seven others. The remaining 292 are only counted.
+        &["s0.attach: has no effect", "s1.attach", "and 292 more"],
     );
 }
 
