@@ -66,6 +66,14 @@ pub(super) fn choose_hostname(task: &TaskAssignment, spec: &ContainerSpec) -> St
     if spec.isolation.host_uts { read_node_hostname().unwrap_or(own_name) } else { own_name }
 }
 
+/// Sets `HOSTNAME` for a container that has the node's host name. The runtime sets it for the others.
+pub(super) fn add_hostname_variable(container: &mut wharf_runtime::spec::ContainerSpec) {
+    let is_set = container.env.iter().any(|variable| variable.starts_with("HOSTNAME="));
+    if container.hostname.is_none() && !is_set {
+        container.env.extend(read_node_hostname().map(|name| format!("HOSTNAME={name}")));
+    }
+}
+
 fn read_node_hostname() -> Option<String> {
     nix::unistd::gethostname().ok()?.into_string().ok()
 }

@@ -118,7 +118,7 @@ pub struct ContainerSpec {
     pub unmasked: bool,
     /// Run a small init as pid 1, which forwards signals and reaps orphans.
     pub init: bool,
-    /// File that is mounted at `/etc/hosts`. The container can write to it.
+    /// File that is mounted at `/etc/hosts`. The container can write to it, unless it is `read_only`.
     pub hosts_file: Option<PathBuf>,
     /// File that is mounted at `/etc/resolv.conf`. The container can write to it.
     pub resolv_conf_file: Option<PathBuf>,

@@ -167,6 +167,7 @@ fn use_names_of(container: &mut ContainerSpec, owner: Option<ContainerSpec>, has
     if !has_own_hostname && !container.host_uts {
         container.hostname = owner.hostname;
         container.hostname_file = owner.hostname_file;
+        container.domainname = container.domainname.take().or(owner.domainname);
     }
 }
 

@@ -27,6 +27,7 @@ use crate::network::{AttachOptions, Attachment, NetworkError};
 use crate::spec::{self, MountRequest, NodeContext, SpecError};
 use crate::tasks::encrypted_values::insert_encrypted_values;
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::worker::etc_files::add_hostname_variable;
 use crate::worker::networks::list_requested_networks;
 use crate::worker::ordering::links::find_named_links;
 use crate::worker::ordering::permit::run_with_permit;
@@ -428,6 +429,7 @@ impl Worker {
             }),
         };
         let mut container = spec::create_container_spec(task, spec, &image.config, context)?;
+        add_hostname_variable(&mut container);
         insert_encrypted_values(&components.secrets, &spec.files, &node_config.tasks_dir, &mut container.env)
             .map_err(PreparationFailure::temporary)?;
         // A container with a replicated volume may only run under a lease, which its shim enforces.

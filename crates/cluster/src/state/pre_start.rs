@@ -14,7 +14,7 @@ impl State {
         if !service.has_pre_start(version) {
             return false;
         }
-        let is_same = |task: &Task| service.has_equivalent_templates(task.template_version, version);
+        let is_same = |task: &Task| service.has_same_steps(task.template_version, version);
         let started = || self.tasks_of(service.id).filter(|task| task.status.has_started() && is_same(task));
         if started().any(|task| !task.is_final()) {
             return false;
@@ -31,9 +31,7 @@ impl State {
             return None;
         }
         let mut placed = self.tasks_of(service.id).filter(|task| task.node.is_some() && task.is_wanted());
-        placed
-            .find(|task| service.has_equivalent_templates(task.template_version, version))
-            .map(|task| &**task)
+        placed.find(|task| service.has_same_steps(task.template_version, version)).map(|task| &**task)
     }
 
     /// Gives the images of the steps their full names. A step that names the image of one of the stack's
@@ -60,6 +58,13 @@ impl State {
 }
 
 impl Service {
+    /// Returns whether the steps of one template version also serve the other. A restart is no new version
+    /// for them, as with `docker compose restart`.
+    fn has_same_steps(&self, first: u64, second: u64) -> bool {
+        let templates = self.templates.get(&first).zip(self.templates.get(&second));
+        first == second || templates.is_some_and(|(first, second)| first.spec.has_same_settings(&second.spec))
+    }
+
     /// Returns whether a template version has steps of `pre_start`.
     pub(crate) fn has_pre_start(&self, version: u64) -> bool {
         self.templates

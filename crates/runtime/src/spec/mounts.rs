@@ -32,9 +32,10 @@ pub(crate) fn build_oci_mounts(
         ("/etc/resolv.conf", &spec.resolv_conf_file),
         ("/etc/hostname", &spec.hostname_file),
     ];
+    let options: &[&str] = if spec.read_only { &["rbind", "rprivate", "ro"] } else { &["rbind", "rprivate"] };
     for (target, source) in files {
         if let Some(source) = source {
-            custom.push(new_bind_mount(source, target, &["rbind", "rprivate"]));
+            custom.push(new_bind_mount(source, target, options));
         }
     }
     if spec.init
