@@ -116,7 +116,8 @@ impl Comparison {
         let docker = Side::create(locate("on-docker"), vec![dockerd.network()]);
         let nodes = (0..3).map(|index| cluster.agent_host(index).network()).collect();
         let wharf = Side::create(locate("on-wharf"), nodes);
-        let variables = format!("IMAGES={registry}\nMOVING_IMAGE={moving}\nWORD=word\n");
+        let run = cluster.agent_dirs(0).0.with_file_name("sources").display().to_string();
+        let variables = format!("IMAGES={registry}\nMOVING_IMAGE={moving}\nRUN={run}\nWORD=word\n");
         Comparison { dockerd, outside, cluster, docker, wharf, variables, differences: Vec::new() }
     }
 

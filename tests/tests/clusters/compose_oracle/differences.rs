@@ -25,7 +25,12 @@ type Covers = fn(&Project, &Difference) -> bool;
 /// Phrases of the list "Differences from Docker Compose", each with the differences that it explains.
 const ALLOWANCES: &[(&str, Covers)] = &[
     ("variables that begin with `WHARF_`", |_, it| it.fact.starts_with("variable WHARF_")),
-    ("default host name", |_, it| it.fact == "process hostname" && it.docker == "an id"),
+    ("default host name", |project, it| {
+        // In the machine's UTS namespace, Docker's variable still has the id.
+        let is_of_machine = it.fact == "variable HOSTNAME" && it.wharf == "the host name";
+        (it.fact == "process hostname" && it.docker == "an id")
+            || (is_of_machine && project.text.contains("uts: host"))
+    }),
     ("one virtual IP", |_, it| it.fact == "addresses web" && it.docker != "0" && it.wharf == "1"),
     ("without `restart` restarts after a failure", |project, it| {
         project.tags.contains("default-restart") && it.service == "solo" && it.is_between_ups()
@@ -80,7 +85,9 @@ pub fn find_differences(project: &Project, event: Event, docker: &Facts, wharf: 
             && !["running", "notes"].contains(&fact.as_str());
         let [docker, wharf] =
             [docker, wharf].map(|facts| facts.get(key).map_or(ABSENT, String::as_str).to_owned());
-        if docker != wharf && !is_consequence {
+        // After a restart, runc gives a tmpfs the mode of the mount point that it has left behind itself.
+        let is_fault_of_runc = fact == "owner /scratch" && docker == "0:0 755";
+        if docker != wharf && !is_consequence && !is_fault_of_runc {
             found.push(Difference { seed: project.seed, event, service, fact, docker, wharf });
         }
     }

@@ -120,7 +120,8 @@ services: {@ANY: {volumes: ["./conf:/project"]}}
 #local
 services: {@ANY: {volumes: ["./inbox:/inbox"]}}
 --- # missing-source 2
-services: {web: {volumes: ["${SIDE}/missing@N:/missing:ro"]}}
+# Among several nodes, only a path of the system is created. dockerd has its own /run.
+services: {web: {volumes: ["${RUN}/missing@N:/missing:ro"]}}
 --- # mistyped-source 6 typo
 services: {web: {environment: {READ_MOUNT: /etc/app.conf},
   volumes: [{type: bind, source: "./app${TYPO:-}.conf", target: /etc/app.conf, bind: {create_host_path: false}}]}}
