@@ -80,6 +80,7 @@ fn exec_forwards_streams_and_exit_codes() {
     let all = cluster.run_ok(&[&["exec", "--privileged", TASK], print_capabilities.as_slice()].concat());
     let status = fs::read_to_string("/proc/self/status").expect("read the status");
     assert!(status.contains(&format!("CapEff:\t{all}")), "{all}");
+    cluster.run_ok(&["exec", "--privileged", "-u", "nobody", TASK, "true"]);
     let (code, output) = cluster.run_err(&["exec", TASK, "no-such-command"]);
     assert_eq!(code, 127, "{output}");
     assert!(output.contains("not found"), "{output}");

@@ -17,6 +17,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::container::{Container, ContainerStatus};
+use libcontainer::oci_spec::runtime::Process;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -34,7 +35,7 @@ use super::propagation;
 use super::report::{Outcome, StatusReport};
 use super::seccomp::CompiledFilter;
 use super::{devices, loopback, mount_view, sysctls, user_namespace};
-use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig};
+use crate::layout::{CONSOLE_SOCKET, SECCOMP, ShimConfig, read_json};
 use crate::namespace_thread::run_on_new_thread;
 
 /// Creates and starts the container whose bundle is the current directory. Its first process gets `stdio` as
@@ -225,14 +226,28 @@ fn join_container(
     console: Option<&Path>,
     report: &StatusReport,
 ) -> Result<i32> {
+    let mut executor = create_executor(config, bundle, report)?;
+    if executor.capabilities.is_some() {
+        hand_over_capabilities(process, &mut executor)?;
+    }
     let pid = ContainerBuilder::new(config.id.clone(), SyscallType::default())
         .with_root_path(&config.oci_root)?
         .with_console_socket(console)
         .with_pid_file(Some(pid_file))?
-        .with_executor(create_executor(config, bundle, report)?)
+        .with_executor(executor)
         .as_tenant()
         .with_detach(true)
         .with_process(Some(process))
         .build()?;
     Ok(pid.as_raw())
+}
+
+/// Moves the capabilities of a privileged command from its description in the file `path` to the executor,
+/// which would otherwise leave it only those of the container.
+fn hand_over_capabilities(path: &Path, executor: &mut CommandExecutor) -> Result<()> {
+    let mut process: Process = read_json(path)?.context("the description of the process is missing")?;
+    let Some(names) = user_namespace::list_capabilities(&process) else { return Ok(()) };
+    executor.capabilities = Some(names);
+    process.set_capabilities(None);
+    std::fs::write(path, serde_json::to_vec(&process)?).context("cannot write the description of the process")
 }

@@ -83,7 +83,7 @@ pub(super) fn start(
 }
 
 /// Returns the names of the capabilities in the process's bounding set, such as `CAP_CHOWN`, if it has one.
-fn list_capabilities(process: &Process) -> Option<Vec<String>> {
+pub(super) fn list_capabilities(process: &Process) -> Option<Vec<String>> {
     let bounding = process.capabilities().as_ref()?.bounding().as_ref()?;
     Some(bounding.iter().map(|capability| format!("CAP_{capability}")).collect())
 }
