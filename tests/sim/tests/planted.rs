@@ -47,7 +47,10 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::FailedVersionRestored => &[Check::FailedVersionRestored],
         Bug::DirectoriesIgnored => &[Check::EmptyDirectory],
         Bug::LostRunRepeated => &[Check::RunRepeated],
-        Bug::ArrivalUnmarked => &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost],
+        Bug::ArrivalUnmarked => {
+            // If the move is given up first, the new node stops its container of a task that is still wanted.
+            &[Check::SlotHeldTwice, Check::TwoWriters, Check::DataLost, Check::WantedTaskStopped]
+        }
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
         Bug::VictimsNotSpared => &[Check::PreemptedInVain],
@@ -68,7 +71,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::LostRunRepeated => 66,
         Bug::VoteForgotten | Bug::ReportsGoBack => 39,
         Bug::NodeLossIgnored => 41,
-        Bug::ArrivalUnmarked => 84,
+        Bug::ArrivalUnmarked => 127,
         _ => 1,
     }
 }
