@@ -190,7 +190,7 @@ impl Clients {
                 other => Err(format!("{path}: {other:?}")),
             };
         for task in &self.tasks {
-            for service in ["web", "db"] {
+            for service in ["api", "db"] {
                 check(service, task, &|| ask_by_http((resolve(service)?, 80).into()))?;
             }
             // Each IPv6 address ends with the IPv4 address.
@@ -241,6 +241,7 @@ fn start_shop() -> (Cluster, Clients) {
         "name: shop
 services:
   web: {{{common}, networks: [front, back], ports: ['8080:80', '8081:81/udp'], x-wharf-route: 'http://web.test:80'}}
+  api: {{{common}, networks: [front]}}
   db: {{{common}, networks: [back], mac_address: '02:00:00:00:00:42'}}
 networks:
   front:
