@@ -110,17 +110,31 @@ impl BindMount<'_> {
     }
 }
 
-/// Checks the sources of a container's bind mounts, and creates missing ones. Blocks.
+/// Checks the sources of a container's bind mounts and whole volumes, and creates missing sources of bind
+/// mounts. Blocks.
 pub(in crate::worker) fn prepare_sources(
     requests: &[MountRequest],
     rootfs: &Path,
     node: &str,
 ) -> Result<(), MountError> {
     for request in requests {
-        if let MountSource::Bind { path, create, .. } = &request.source {
-            let target = request.target.as_path();
-            let rootfs = (!is_covered(target, requests)).then_some(rootfs);
-            BindMount { path, target, create: *create, rootfs, node }.prepare()?;
+        let target = request.target.as_path();
+        let rootfs = (!is_covered(target, requests)).then_some(rootfs);
+        match &request.source {
+            MountSource::Bind { path, create, .. } => {
+                BindMount { path, target, create: *create, rootfs, node }.prepare()?;
+            }
+            // The runtime would notice this only at the start, when the previous task has stopped.
+            MountSource::Volume { directory, subpath: None, .. } => {
+                let volume = BindMount { path: directory, target, create: false, rootfs, node };
+                if volume.find_covered() == CoveredContent::File {
+                    let target = target.display();
+                    return Err(volume.reject(format!(
+                        "{target} needs a file, as in the image, but its source is a directory: correct the mount"
+                    )));
+                }
+            }
+            MountSource::Volume { .. } | MountSource::Tmpfs { .. } => {}
         }
     }
     Ok(())
