@@ -119,8 +119,8 @@ impl Cluster {
         self.run_ok(&Vec::from_iter(line.split(' ')))
     }
 
-    /// Repeats `wharf`, with arguments that are separated by spaces, until it succeeds, and its output and its
-    /// errors together contain all `expected` texts. Returns both. Use it to read the effect of a change,
+    /// Repeats `wharf`, with arguments that are separated by spaces, until it succeeds, and its output and
+    /// its errors together contain all `expected` texts. Returns both. Use it to read the effect of a change,
     /// because an effect can reach another process after the command has returned.
     ///
     /// # Panics

@@ -127,20 +127,3 @@ pub fn find_image_volume_name(service: &ServiceName, path: &str, slot: &str) -> 
     let name = format_slot_volume_name(&service.stack, &service.service, path, slot);
     (is_normalized && !path.contains(char::is_control) && name.len() <= MAX_NAME_LENGTH).then_some(name)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn different_paths_have_different_names() {
-        for (path, expected) in [
-            ("/data", "s_db_data-1"),
-            ("//var/lib/./mysql/", "s_db_var_lib_mysql-1"),
-            ("/a/b_c", "s_db_a_b.5fc-1"),
-            ("/a.b", "s_db_a.2eb-1"),
-        ] {
-            assert_eq!(format_slot_volume_name("s", "db", path, "1"), expected);
-        }
-    }
-}

@@ -244,3 +244,15 @@ fn a_path_does_not_take_a_name_of_another_stack() {
     let task = world.running(DB).remove(0);
     assert_eq!(world.state.volumes_of(&task), [format!("shop_db_web_data-1.{}", task.id)]);
 }
+
+#[test]
+fn different_paths_have_different_names() {
+    for (path, expected) in [
+        ("/data", "s_db_data-1"),
+        ("//var/lib/./mysql/", "s_db_var_lib_mysql-1"),
+        ("/a/b_c", "s_db_a_b.5fc-1"),
+        ("/a.b", "s_db_a.2eb-1"),
+    ] {
+        assert_eq!(wharf_cluster::model::format_slot_volume_name("s", "db", path, "1"), expected);
+    }
+}
