@@ -16,7 +16,6 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         skips_pre_start: false,
         devices: Vec::new(),
         blocks_metadata: false,
-        creates_read_only_sources: false,
         is_awaited: false,
         follows_compose: false,
         awaits_release: false,

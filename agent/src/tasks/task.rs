@@ -81,8 +81,6 @@ pub struct TaskAssignment {
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next
     /// attachment.
     pub blocks_metadata: bool,
-    /// Set if the node may create the missing sources of read-only bind mounts, too.
-    pub creates_read_only_sources: bool,
     /// Set if requests may be waiting for the task to start. Its health is then checked often until a check
     /// passes.
     pub is_awaited: bool,
@@ -250,7 +248,6 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             devices: message.devices,
             skips_pre_start: message.skips_pre_start,
             blocks_metadata: message.blocks_metadata,
-            creates_read_only_sources: message.creates_read_only_sources,
             is_awaited: message.is_awaited,
             follows_compose: message.follows_compose,
             awaits_release: message.awaits_release,

@@ -47,12 +47,12 @@ async fn a_task_whose_preparation_is_postponed_is_ready_only_if_it_can_start() {
 }
 
 #[tokio::test]
-async fn a_read_only_source_is_created_only_if_the_controller_allows_it() {
+async fn a_read_only_source_is_created_only_for_a_task_of_compose() {
     let node = Node::new().await;
     let [allowed, refused] = ["allowed", "refused"].map(|name| node.dir.path().join(name));
     let first = create_task(1, vec![bind_read_only(allowed.to_str().unwrap())]);
     let second = create_task(2, vec![bind_read_only(refused.to_str().unwrap())]);
-    node.assign(&[AssignedTask { creates_read_only_sources: true, ..first }, second]).await;
+    node.assign(&[AssignedTask { follows_compose: true, ..first }, second]).await;
     node.wait_for_state(1, TaskState::Running).await;
     node.wait_for_state(2, TaskState::Rejected).await;
     assert!(allowed.is_dir() && !refused.exists());

@@ -336,7 +336,7 @@ impl Worker {
         };
         // A mount of the cluster's Docker API gets this agent's own socket as its source.
         let mut mounts = spec::replace_cluster_socket(mounts, &node_config.cluster_socket);
-        if !task.creates_read_only_sources {
+        if !task.follows_compose {
             bind_mounts::require_read_only_sources(&mut mounts);
         }
         Ok(CheckedSettings {

@@ -15,7 +15,7 @@ use wharf_cluster::{
     ids::{NodeId, TaskId, to_millis},
     level::Level,
     model::{
-        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, MountKind, PortMode,
+        AllowedSources, Connections, ContainerSpec, CsiRole, DesiredState, FileKind, PortMode,
         RestartCondition, RestartPolicy, Service, ServiceName, Slot, Task, TaskTemplate, UpdateConfig,
     },
     planted_bugs::{self, Bug},
@@ -203,6 +203,10 @@ impl Assignment {
         let namespace_owners = task.allocation.iter().flat_map(|allocation| &allocation.namespace_owners);
         let allowed_sources = find_host_limits(state, task);
         let mut message = wharf_proto::v1::ContainerSpec::from(&*container);
+        let follows_compose = state.follows_compose(service);
+        if follows_compose {
+            require_sources(state, service, task, &mut message.mounts);
+        }
         // Host ports that only some source addresses may reach are sent in a field of their own, so that an
         // agent which cannot enforce the limit does not publish them.
         let mut limited_ports = Vec::new();
@@ -252,7 +256,6 @@ impl Assignment {
             } else {
                 0
             },
-            creates_read_only_sources: may_create_read_only_sources(state, service, task, &container),
             survives_unhealthy_start: may_survive_unhealthy_start(state, service, task),
             skips_pre_start: !container.hooks.pre_start.is_empty()
                 && !state.needs_pre_start(service, task.template_version),
@@ -261,7 +264,7 @@ impl Assignment {
             // Requests may wait for a task of a service that scales to zero, so the agent checks its health
             // more often.
             is_awaited: service.spec.can_sleep(),
-            follows_compose: state.follows_compose(service),
+            follows_compose,
             origin: Some(describe_origin(service, task)),
             // These two matter when the task stops or starts, and are sent again with each desired state.
             keeps_files: state.keeps_files(task),
@@ -334,26 +337,19 @@ fn may_reach_metadata(state: &State, service: &Service, task: &Task) -> bool {
     is_permitted(state, service, task, &Privilege::new("host-network", ""))
 }
 
-/// Returns whether the node creates the missing sources of a task's read-only mounts, as Docker does. That
-/// changes the node's files, which the permit `bind-ro` does not allow. Among several nodes, a missing path
-/// may be data that another node has, so only paths of the operating system are created there.
-fn may_create_read_only_sources(
-    state: &State,
-    service: &Service,
-    task: &Task,
-    container: &ContainerSpec,
-) -> bool {
+/// Marks the read-only mounts whose missing sources the node must not create, unlike Docker. That changes the
+/// node's files, which the permit `bind-ro` does not allow. Among several nodes, a missing path may be data
+/// that another node has, so only paths of the operating system are created there.
+fn require_sources(state: &State, service: &Service, task: &Task, mounts: &mut [wharf_proto::v1::Mount]) {
     let is_only_node = state.nodes().nth(1).is_none();
-    let is_of_system = |source: &str| SYSTEM_DIRECTORIES.iter().any(|start| source.starts_with(start));
-    let mut mounts = container.mounts.iter().filter(|mount| mount.read_only);
-    state.follows_compose(service)
-        && mounts.all(|mount| match &mount.kind {
-            MountKind::Bind { source, create_host_path: true, .. } => {
-                (is_only_node || is_of_system(source))
-                    && is_permitted(state, service, task, &Privilege::new("bind", source))
-            }
-            _ => true,
-        })
+    for mount in mounts.iter_mut().filter(|mount| mount.read_only) {
+        if let Some(wharf_proto::v1::mount::Kind::Bind(bind)) = &mut mount.kind {
+            let is_of_system = SYSTEM_DIRECTORIES.iter().any(|start| bind.source.starts_with(start));
+            bind.create_host_path = bind.create_host_path
+                && (is_only_node || is_of_system)
+                && is_permitted(state, service, task, &Privilege::new("bind", &bind.source));
+        }
+    }
 }
 
 /// Returns whether an admin has written the template of a task, or its stack has a permit for `privilege`.
