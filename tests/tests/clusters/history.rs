@@ -141,7 +141,7 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     wait_until("a2 has stored a sample of the worker", 120, has_stored_worker, |has| *has);
     cluster.kill_agent(1);
     cluster.wait_for_output("stats --since 1h shop", &["shop/web", "node a2 does not answer"]);
-    cluster.wait_for_output("logs shop/worker", &["node a2 does not answer"]);
+    cluster.wait_for_exit("logs shop/worker", 4, &["node a2 does not answer"]);
     cluster.start_agent(1);
     cluster.wait_for_output("stats --since 1h shop/worker", &["shop/worker was deployed"]);
     cluster.wait_for_output("logs shop/worker", &["work of first"]);
