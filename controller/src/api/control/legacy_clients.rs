@@ -1,7 +1,7 @@
 //! Compatibility with clients of older versions.
 
 use wharf_cluster::{
-    model::{ServiceName, ServiceSpec},
+    model::{CONTAINER_NAME_LABEL, ServiceName, ServiceSpec},
     state::State,
 };
 use wharf_proto::v1;
@@ -39,6 +39,15 @@ pub(super) fn keep_pre_start(changed: &mut ServiceSpec, known: &ServiceSpec) {
     let steps = &mut changed.template.container.hooks.pre_start;
     if steps.is_empty() {
         steps.clone_from(&known.template.container.hooks.pre_start);
+    }
+}
+
+/// Copies the `container_name` of the stored spec `known`, if the `requested` spec has it as an alias.
+/// Clients of feature level 7 send it only in this form, and their unchanged file must not remove it.
+pub(super) fn keep_container_name(requested: &mut ServiceSpec, known: &ServiceSpec) {
+    let Some(name) = known.labels.get(CONTAINER_NAME_LABEL) else { return };
+    if requested.template.container.networks.values().any(|network| network.aliases.contains(name)) {
+        requested.labels.entry(CONTAINER_NAME_LABEL.to_owned()).or_insert_with(|| name.clone());
     }
 }
 

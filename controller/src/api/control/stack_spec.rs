@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::legacy_clients::{keep_allowed_sources, keep_pre_start, keep_unknown_mounts};
+use super::legacy_clients::{keep_allowed_sources, keep_container_name, keep_pre_start, keep_unknown_mounts};
 use crate::access::{Call, refuse};
 use wharf_cluster::{
     access::SocketUpdate,
@@ -45,6 +45,9 @@ pub(super) fn build_requested_spec(
         // Drop the settings that the cluster's feature level does not support.
         service.lower_to(state.level());
         let name = ServiceName::new(&requested.name, name);
+        if let Some(known) = state.service_named(&name) {
+            keep_container_name(service, &known.spec);
+        }
         // This records the author, and the rights that the service has through a mounted Docker socket.
         call.prepare_spec(state, Some(&name), service, &requested.networks, update)?;
     }
