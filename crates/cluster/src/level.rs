@@ -35,7 +35,7 @@ impl Level {
     pub const SIXTH: Level = Level(6);
     /// Source ranges of published ports, and the pool of subnets.
     pub const SEVENTH: Level = Level(7);
-    /// What services need to behave as under Docker Compose, such as the volumes that images declare.
+    /// Volumes that images declare, `pre_start`, and other behaviour of Docker Compose.
     pub const EIGHTH: Level = Level(8);
     /// Highest level that this version supports.
     pub const NEWEST: Level = Level::EIGHTH;

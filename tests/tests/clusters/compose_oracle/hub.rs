@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-/// What the probes of a project have sent.
+/// Messages that the probes of a project have sent.
 #[derive(Default)]
 struct Inbox {
     /// Notes since the last event in their order, each with its service.
