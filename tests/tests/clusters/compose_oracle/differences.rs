@@ -83,10 +83,13 @@ pub fn find_differences(project: &Project, event: Event, docker: &Facts, wharf: 
         let running = (service.clone(), "running".to_owned());
         let is_consequence = docker.contains_key(&running) != wharf.contains_key(&running)
             && !["running", "notes"].contains(&fact.as_str());
+        // After a restart, runc gives a tmpfs the mode of the mount point that it has left behind itself.
+        // That also changes who can read and write there.
+        let has_lost_mode =
+            docker.get(&(service.clone(), "owner /scratch".to_owned())).is_some_and(|it| it == "0:0 755");
         let [docker, wharf] =
             [docker, wharf].map(|facts| facts.get(key).map_or(ABSENT, String::as_str).to_owned());
-        // After a restart, runc gives a tmpfs the mode of the mount point that it has left behind itself.
-        let is_fault_of_runc = fact == "owner /scratch" && docker == "0:0 755";
+        let is_fault_of_runc = has_lost_mode && fact.ends_with(" /scratch") && !fact.starts_with("mount");
         if docker != wharf && !is_consequence && !is_fault_of_runc {
             found.push(Difference { seed: project.seed, event, service, fact, docker, wharf });
         }

@@ -101,8 +101,9 @@ services: {db: {volumes: ["data:/volume"]},
   web: {volumes: [{type: volume, source: data, target: /volume, read_only: true, volume: {nocopy: true}}]}}
 volumes: {data: {name: data@N, driver: local}}
 --- # subpath 2 volume
+# The link lets `db` start first. `depends_on` would replace the condition of another part.
 services: {db: {volumes: ["data:/volume"]},
-  web: {depends_on: [db], volumes: [{type: volume, source: data, target: /volume, volume: {subpath: part}}]}}
+  web: {links: [db], volumes: [{type: volume, source: data, target: /volume, volume: {subpath: part}}]}}
 volumes: {data: {}}
 --- # volumes-from 5 volume image
 services: {db: {volumes: ["data:/volume"]}, web: {volumes_from: [db]}}
