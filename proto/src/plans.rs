@@ -74,7 +74,7 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
             }
         } else if completing_services.iter().any(|completing| completing == name) {
             add_note(
-                "it is not started again if its program ends with code 0; for a server, set restart: always",
+                "it is not started again if its program ends with code 0, only after a failure; for a server, set restart: always",
             );
         }
     }

@@ -6,8 +6,8 @@ use futures::future::join_all;
 use std::{path::Path, time::Duration};
 use tokio::time::timeout;
 use wharf_proto::v1::{
-    ContainerSpec, NodeImagesRequest, PlanStackResponse, PlannedChange, PlannedNote, ResolveImage, StackSpec,
-    node_images_reply::Reply, node_images_request::What, service_spec::Mode,
+    ContainerSpec, NodeImagesRequest, PlanStackResponse, PlannedNote, ResolveImage, StackSpec,
+    node_images_reply::Reply, node_images_request::What,
 };
 
 /// Longest wait for the registries. A plan does not fail for lack of these notes.
@@ -18,9 +18,9 @@ impl Client {
     /// Compose file names no volume there. An image that cannot be read gets no note.
     pub async fn add_image_volume_notes(&self, plan: &mut PlanStackResponse, spec: &StackSpec) {
         let mut notes = Vec::new();
-        for change in &plan.changes {
-            if let Some(container) = find_new_container(change, spec) {
-                notes.push(self.create_volume_note(&change.service, container));
+        for service in &plan.new_images {
+            if let Some(container) = find_container(spec, service) {
+                notes.push(self.create_volume_note(service, container));
             }
         }
         let notes = join_all(notes).await;
@@ -52,16 +52,7 @@ impl Client {
     }
 }
 
-/// Returns the container of a service with a single replica, if a change gives it a new image.
-fn find_new_container<'a>(change: &PlannedChange, spec: &'a StackSpec) -> Option<&'a ContainerSpec> {
-    let service = spec.services.get(change.service.split_once('/')?.1)?;
-    let Some(Mode::Replicated(mode)) = &service.mode else { return None };
-    let most_replicas = service.scale.as_ref().map_or(mode.replicas, |policy| policy.max);
-    // Each difference is a line of the form `SETTING: OLD -> NEW`.
-    let is_new =
-        change.action == "create" || change.differences.iter().any(|line| line.starts_with("image:"));
-    if !is_new || most_replicas != 1 {
-        return None;
-    }
-    service.template.as_ref()?.container.as_ref()
+/// Returns the container of the service with this full name.
+fn find_container<'a>(spec: &'a StackSpec, service: &str) -> Option<&'a ContainerSpec> {
+    spec.services.get(service.split_once('/')?.1)?.template.as_ref()?.container.as_ref()
 }

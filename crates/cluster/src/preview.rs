@@ -3,6 +3,7 @@
 //! the scheduler and the agents. Throughout, `state` is the real state, and `after` is the result of the
 //! simulation.
 
+mod compose_differences;
 mod data_images;
 mod drain;
 mod drain_plan;
@@ -17,6 +18,7 @@ mod standbys;
 mod taken_ports;
 
 pub use crate::diff::{Difference, diff_specs, diff_templates};
+pub use compose_differences::describe_compose_differences;
 pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
@@ -65,6 +67,8 @@ pub struct Preview {
     /// Images that services should keep because of data, unless the user has asked for newer ones. The keys
     /// are the names of the services within the stack.
     pub images_to_keep: BTreeMap<String, String>,
+    /// Services with a new image, which would be bound to their node by a `VOLUME` of that image.
+    pub new_images: Vec<ServiceName>,
     /// Notes about what will not work, or harms others.
     pub warnings: Vec<(ServiceName, String)>,
 }
@@ -146,11 +150,15 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
     let mut placements = Vec::new();
     let mut unplaced = Vec::new();
     let mut notes = Vec::new();
+    let mut new_images = Vec::new();
     for service in after.services_of(&spec.name) {
         let planned = list_planned_tasks(state, &after, service);
         let has_placements = !planned.is_empty();
         placements.extend(planned);
         unplaced.extend(list_unplaced(&after, service));
+        if notes::may_get_image_volume(state, &after, service) {
+            new_images.push(service.name.clone());
+        }
         let mut service_notes = notes::create_notes(state, &after, service, has_placements);
         service_notes.extend(standbys::create_notes(state, &after, service));
         if has_placements {
@@ -169,6 +177,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         preempted: list_preempted(state, &after),
         notes,
         images_to_keep: data_images::list_images_to_keep(state, spec, &events),
+        new_images,
         warnings,
     })
 }

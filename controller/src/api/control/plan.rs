@@ -18,7 +18,10 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
-    preview::{Action, PlannedTask, PreemptedTask, Preview, describe_taken_ports, preview},
+    preview::{
+        Action, PlannedTask, PreemptedTask, Preview, describe_compose_differences, describe_taken_ports,
+        preview,
+    },
     state::{Rejection, State},
     timetable::format_next_times,
 };
@@ -76,6 +79,9 @@ pub(super) async fn plan_stack(
         let mut response = create_response(&state, &spec, &planned);
         response.notes.extend(describe_ports(&state, &spec));
         project.add_to_plan(&state, &mut response);
+        for (service, text) in describe_compose_differences(&state, &spec) {
+            response.notes.push(PlannedNote { service, text, is_warning: false });
+        }
         Ok(response)
     });
     planned.await.ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?
@@ -173,6 +179,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         uploads: Vec::new(),
         copied_directories: Vec::new(),
         missing_directories: Vec::new(),
+        new_images: planned.new_images.iter().map(ToString::to_string).collect(),
         images_to_keep: planned.images_to_keep.clone(),
         changes: planned
             .changes

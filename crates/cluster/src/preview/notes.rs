@@ -5,7 +5,7 @@
 use crate::{
     canary,
     image_updates::list_preceding_jobs,
-    model::{ContainerSpec, Mode, MountKind, Order, Service, Slot, Task},
+    model::{ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, Task},
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
     state::{State, services::canaries::list_versions_to_compare},
@@ -180,6 +180,17 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
         "the data in {path}, which its image declares, is in volume {name}, so its task waits if {node} is lost; if the data \
          is disposable, add tmpfs: [{path}]"
     ))
+}
+
+/// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of such a
+/// path only after a write, so the client has to read the image.
+pub(super) fn may_get_image_volume(before: &State, after: &State, service: &Service) -> bool {
+    let image = &service.spec.template.container.image;
+    before.service(service.id).is_none_or(|previous| previous.spec.template.container.image != *image)
+        && !service.removing
+        && matches!(service.spec.mode, Mode::Replicated { .. })
+        && after.find_image_volume_scope(service) == ImageVolumeScope::Cluster
+        && explain_image_volume(after, service).is_none()
 }
 
 fn describe_continuing(tasks: usize) -> String {

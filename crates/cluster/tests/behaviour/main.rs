@@ -18,6 +18,7 @@ mod bridge_networks;
 mod canaries;
 mod changes;
 mod cluster_repository;
+mod compose_differences;
 mod console_host;
 mod containers;
 mod controllers;

@@ -254,6 +254,7 @@ mod tests {
             uploads: Vec::new(),
             copied_directories: Vec::new(),
             missing_directories: Vec::new(),
+            new_images: Vec::new(),
             images_to_keep: BTreeMap::new(),
             changes: vec![
                 change("shop/api", "update", 1, &["image: a:1 -> a:2"]),

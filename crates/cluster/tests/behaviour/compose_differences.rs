@@ -1,0 +1,38 @@
+//! A plan names each difference from Docker Compose when it begins to concern a service.
+
+use crate::world::{
+    World,
+    spec::{modify, replicated},
+};
+use wharf_cluster::{
+    model::{RestartCondition, ServiceSpec, StackSpec},
+    preview::describe_compose_differences,
+};
+
+fn describe(world: &World, web: &ServiceSpec) -> Vec<(String, String)> {
+    let services = [("web".to_owned(), web.clone())].into();
+    describe_compose_differences(
+        &world.state,
+        &StackSpec { name: "shop".into(), services, ..StackSpec::default() },
+    )
+}
+
+#[test]
+fn a_difference_is_named_once() {
+    let mut world = World::at_newest_level(1);
+    let plain = replicated("web:1", 1);
+    let notes = describe(&world, &plain);
+    assert!(matches!(&notes[..], [(name, text)] if name == "shop" && text.contains("WHARF_")), "{notes:?}");
+    world.apply("shop", vec![("web", plain.clone())]).unwrap();
+    assert_eq!(describe(&world, &plain), []);
+
+    let changed = modify(plain, |spec| {
+        spec.template.resources.reservations.nano_cpus = 1_000_000;
+        spec.template.restart.condition = RestartCondition::None;
+    });
+    let notes = describe(&world, &changed);
+    assert!(notes.len() == 2 && notes.iter().all(|(name, _)| name == "shop/web"), "{notes:?}");
+    assert!(notes[0].1.contains("runs it again") && notes[1].1.contains("processor time"), "{notes:?}");
+    world.apply("shop", vec![("web", changed.clone())]).unwrap();
+    assert_eq!(describe(&world, &changed), []);
+}
