@@ -239,10 +239,10 @@ pub fn explain_manual_promotion(state: &State, service: &Service) -> Option<&'st
     let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
     let has_routes = read_declarations(&service.name.service, &service.spec, reads_traefik)
         .is_some_and(|found| found.gets_requests());
-    if !settings.auto_promote {
-        Some("auto_promote is false")
-    } else if count_tasks(service) == 0 {
+    if count_tasks(service) == 0 {
         Some("the service has no replica to spare for a canary")
+    } else if !settings.auto_promote {
+        Some("auto_promote is false")
     } else if settings.min_requests == 0 {
         // The promotion needs no measured requests, so the canary need not receive any.
         None

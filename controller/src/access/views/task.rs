@@ -285,6 +285,8 @@ fn explain_state(state: &State, task: &model::Task) -> String {
     {
         let result = if state.has_no_restarts(task) && !has_successor(state, task) {
             "the program may still run there"
+        } else if has_unplaced_successor(state, task) {
+            "its successor has no node yet"
         } else {
             "another task replaces this one"
         };
@@ -316,6 +318,11 @@ fn explain_state(state: &State, task: &model::Task) -> String {
 
 fn has_successor(state: &State, task: &model::Task) -> bool {
     state.slot_tasks(task.service, task.slot).any(|other| other.id > task.id)
+}
+
+fn has_unplaced_successor(state: &State, task: &model::Task) -> bool {
+    let mut others = state.slot_tasks(task.service, task.slot);
+    others.any(|other| other.id > task.id && other.is_wanted() && other.node.is_none())
 }
 
 /// Returns the previous task in this task's slot, if it did not end normally.
