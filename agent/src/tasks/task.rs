@@ -123,6 +123,8 @@ pub struct ImageVolumePlan {
     pub first_tasks: BTreeMap<String, TaskId>,
     /// Last task of the slot that has run on another node. The data of older tasks is outdated.
     pub last_task_elsewhere: TaskId,
+    /// Paths whose volume has begun with the directory of a later task.
+    pub superseded_paths: Vec<String>,
 }
 
 impl From<v1::ImageVolumePlan> for ImageVolumePlan {
@@ -132,6 +134,7 @@ impl From<v1::ImageVolumePlan> for ImageVolumePlan {
             is_kept: message.is_kept,
             first_tasks: message.first_tasks.into_iter().map(|(path, task)| (path, TaskId(task))).collect(),
             last_task_elsewhere: TaskId(message.last_task_elsewhere),
+            superseded_paths: message.superseded_paths,
         }
     }
 }

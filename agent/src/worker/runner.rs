@@ -490,6 +490,7 @@ impl Runner {
         Box::pin(self.worker.unmount_plugin_volumes(self.id)).await;
         // Some programs write only when they stop. The controllers must know that before the successor runs.
         Box::pin(self.examine_image_directories()).await;
+        self.worker.rescue_superseded_data(self.id);
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         // A container with a replicated volume may only run under a lease. Its shim kills it when the lease
         // expires.

@@ -17,7 +17,7 @@ pub(super) mod bind_mounts;
 mod csi_volumes;
 pub(super) mod directories;
 pub(super) mod image_directories;
-mod image_volumes;
+pub(super) mod image_volumes;
 mod legacy_transfer;
 pub(super) mod mounted_volumes;
 pub(super) mod mounts;

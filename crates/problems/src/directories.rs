@@ -9,7 +9,7 @@
 //! A bind mount with an absolute path is a directory of the node. It diverges if services that should share
 //! it run on different nodes.
 
-use wharf_cluster::feasibility::SplitPath;
+use wharf_cluster::{feasibility::SplitPath, model::ImageMount};
 use wharf_proto::{
     project::{CONFLICTS_NAME, CONTENT_NAME},
     v1::{Problem, Volume},
@@ -49,6 +49,29 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
     let title = format!("{path} of {} has different data on several nodes", volume.stack);
     let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: volume.stack.clone(), ..problem })
+}
+
+/// Returns the problem of the volume `name`, which has what a task wrote to a `VOLUME` of its image, while a
+/// later task of the slot began the volume `used` without that data.
+#[must_use]
+pub fn describe_superseded_data(name: &str, used: &str, mount: &ImageMount) -> Problem {
+    let ImageMount { service, path, .. } = mount;
+    let reason = format!(
+        "A task had written to {path}, but its successor started before the cluster knew that. The service uses volume \
+         {used}. The earlier task's files are in volume {name}."
+    );
+    let remedies = vec![
+        advise(
+            &format!(
+                "To use the earlier files, mount {name} at {path} as an external volume. To see where it is:"
+            ),
+            format!("wharf volume inspect {name}"),
+        ),
+        advise("If they are of no use, delete them:", format!("wharf volume rm {name}")),
+    ];
+    let title = format!("{service} runs without earlier data of {path}");
+    let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
+    Problem { stack: service.stack.to_string(), ..problem }
 }
 
 /// Returns the problem of a project's path with files that both the project and a container have changed.

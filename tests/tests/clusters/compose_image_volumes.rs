@@ -75,6 +75,7 @@ fn the_data_at_a_path_of_the_image_belongs_to_its_slot() {
     check_reboot(&mut cluster);
     check_drain(&cluster);
     check_down(&cluster, &image);
+    check_unreported_write(&mut cluster, &image);
 }
 
 /// Checks that the data of a task without marks, as an older agent leaves it, becomes a volume without a
@@ -181,4 +182,28 @@ fn check_down(cluster: &Cluster, image: &str) {
         || cluster.run_line("volume ls"),
         |volumes| !volumes.contains("shop_"),
     );
+}
+
+/// Checks that data does not stay hidden if its node was lost before it could report the first write.
+fn check_unreported_write(cluster: &mut Cluster, image: &str) {
+    cluster.apply(&format!(
+        "name: late\nservices: {{db: {{image: '{image}', command: [sleep, '9999'], stop_signal: SIGKILL}}}}\n"
+    ));
+    let first = find_task(cluster, "late/db");
+    let index = find_index(&first.node);
+    cluster.kill_agent(index);
+    let volumes = cluster.agent_dirs(index).1.join("volumes");
+    fs::write(volumes.join(format!(".anonymous/{}/0/_data/rows", first.id)), "first").expect("write a file");
+    wait_for_successor(cluster, "late/db", &first);
+    write(cluster, "late/db.1", "second");
+    cluster.wait_for_output("volume ls", &["late_db_srv_db-1"]);
+
+    cluster.start_agent(index);
+    let earlier = format!("late_db_srv_db-1.{}", first.id);
+    let remedy = format!("wharf volume rm {earlier}");
+    cluster.wait_for_exit("status", 1, &["late/db runs without earlier data", &remedy]);
+    assert_eq!(fs::read_to_string(volumes.join(&earlier).join("_data/rows")).expect("read a file"), "first");
+    expect_rows(cluster, "late/db.1", "second");
+    cluster.run_line(&format!("volume rm {earlier} --yes"));
+    cluster.wait_for_output("status", &[]);
 }

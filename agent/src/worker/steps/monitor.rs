@@ -24,12 +24,10 @@ use crate::worker::exit::join_messages;
 use crate::worker::networks::NetworkState;
 use crate::worker::ordering::shutdown::SHUTDOWN_REASON;
 use crate::worker::runner::Runner;
+use crate::worker::storage::image_volumes::MIN_EXAMINATION_PAUSE;
 
 /// Interval at which a container's shim is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
-/// Interval at which the paths that only the image declares are examined for a first write. Their first
-/// examination is no earlier, so that of two overlapping tasks, the older one reports its data first.
-const EXAMINATION_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between two reports of the output of a failing health check. The output may differ each
 /// time, and each report costs a write on all controllers.
 const CHECK_OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
@@ -151,7 +149,7 @@ impl Runner {
         let mut unhealthy =
             pin!(run_health_checks(health_monitor, is_standalone, survives_start, health_sender));
         let has_directories = self.find_task_with_directories().is_some();
-        let mut examination = pin!(tokio::time::sleep(EXAMINATION_INTERVAL));
+        let mut examination = pin!(tokio::time::sleep(MIN_EXAMINATION_PAUSE));
         let mut exit = pin!(runtime.wait(&id));
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut shutting_down = pin!(Self::wait_for_shutdown_turn(self.id, worker.stop_later.subscribe()));
@@ -188,8 +186,8 @@ impl Runner {
                     },
                     never = &mut watching_shim => match never {},
                     () = &mut examination, if has_directories => {
-                        Box::pin(self.report_image_directories()).await;
-                        examination.as_mut().reset(tokio::time::Instant::now() + EXAMINATION_INTERVAL);
+                        let pause = Box::pin(self.report_image_directories()).await;
+                        examination.as_mut().reset(tokio::time::Instant::now() + pause);
                     }
                     Ok(()) = networks.changed() => {
                         self.store_addresses(&networks.borrow_and_update());

@@ -167,17 +167,19 @@ impl ImageDirectory {
     }
 }
 
-/// Makes named volumes of the kept data that a task still has, before its directories are deleted. The
+/// Makes named volumes of the kept data that an ended task still has at `paths`, or at any path. The
 /// controllers may know the volume already, and otherwise list it as found.
-pub(super) fn rescue_kept_data(volumes: &Path, task: TaskId) -> Result<()> {
+pub(super) fn rescue_kept_data(volumes: &Path, task: TaskId, paths: Option<&[String]>) -> Result<()> {
     for mut directory in ImageDirectory::list(volumes, task)? {
-        if !directory.mark.is_kept {
+        if !directory.mark.is_kept || paths.is_some_and(|paths| !paths.contains(&directory.mark.path)) {
             continue;
         }
         directory.look_for_write();
         if directory.is_written() {
             let usual = &directory.mark.name;
-            let name = if volumes.join(usual).exists() { format!("{usual}.{task}") } else { usual.clone() };
+            // Superseded data is no copy of the volume that has the usual name.
+            let is_taken = paths.is_some() || volumes.join(usual).exists();
+            let name = if is_taken { format!("{usual}.{task}") } else { usual.clone() };
             directory.become_volume(volumes, &name)?;
         }
     }
@@ -260,7 +262,7 @@ mod tests {
             if is_written {
                 write(&mut directory, "rows", &task.to_string());
             }
-            rescue_kept_data(dir.path(), TaskId(task)).unwrap();
+            rescue_kept_data(dir.path(), TaskId(task), /* paths */ None).unwrap();
         }
         let read = |name: &str| fs::read_to_string(dir.path().join(name).join("_data/rows")).unwrap();
         assert_eq!([read("shop_db_data-1"), read("shop_db_data-1.4")], ["3", "4"]);

@@ -8,6 +8,7 @@
 //! | before the start | `inherit_image_directories` | it takes the directories of the slot's ended tasks |
 //! | while it runs, and at its end | `examine_image_directories` | writes are reported |
 //! | the controllers name a volume | `name_image_volumes` | its directory is renamed while it runs |
+//! | a later task got the volume | `rescue_superseded_data` | its own data becomes a volume beside that one |
 //! | before its removal | `rescue_image_directories` | kept data that is left becomes a volume |
 //!
 //! The directories of a task that an older agent has started get their marks later, and then take the same
@@ -16,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use wharf_cluster::command::ImageVolumeReport;
@@ -36,6 +38,13 @@ use crate::tasks::task::TaskAssignment;
 use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
 use crate::worker::{PreparedContainer, Worker};
+
+/// Limits of the pause between two examinations of a running task's directories. If its node is lost before a
+/// first write is reported, the successor starts without that data, so the pause is short while that is cheap.
+pub(in crate::worker) const MIN_EXAMINATION_PAUSE: Duration = Duration::from_millis(500);
+const MAX_EXAMINATION_PAUSE: Duration = Duration::from_secs(5);
+/// Ratio of the pause to the time of an examination.
+const PAUSE_FACTOR: u32 = 200;
 
 /// Returns whether a task's data may belong to its slot. Older controllers do not tell, so it may, unless the
 /// task is a single container, which has no restart policy.
@@ -124,6 +133,9 @@ impl Worker {
     /// Renames the directories of these tasks that the controllers have made named volumes.
     pub(in crate::worker) fn name_image_volumes(self: &Arc<Self>, ids: &[TaskId]) {
         for task in ids.iter().filter_map(|id| self.assignment(*id)) {
+            if self.has_task_ended(task.id) {
+                self.rescue_superseded_data(task.id);
+            }
             let mut first_tasks = task.image_volumes.iter().flat_map(|plan| plan.first_tasks.values());
             if !first_tasks.any(|first| *first == task.id) {
                 continue;
@@ -145,6 +157,23 @@ impl Worker {
                 worker.volumes.refresh(&worker.volume_users);
             });
         }
+    }
+
+    /// Makes volumes of what an ended task has written to paths whose volume has begun with a later task.
+    /// That happens if its node was lost before it could report the write. Users can then see the data.
+    pub(in crate::worker) fn rescue_superseded_data(self: &Arc<Self>, task: TaskId) {
+        let plan = self.assignment(task).and_then(|assignment| assignment.image_volumes.clone());
+        let Some(plan) = plan.filter(|plan| !plan.superseded_paths.is_empty()) else { return };
+        let worker = self.clone();
+        tokio::task::spawn_blocking(move || {
+            let lock = worker.image_directories.lock();
+            // The data stays where it is, and the removal of the task tries again.
+            if let Err(error) = rescue_kept_data(worker.volumes_dir(), task, Some(&plan.superseded_paths)) {
+                tracing::error!(%task, error = format_error(&error), "cannot create a volume");
+            }
+            drop(lock);
+            worker.volumes.refresh(&worker.volume_users);
+        });
     }
 
     /// Gives the named volumes of a task the data that earlier tasks of its slot have in their directories.
@@ -343,7 +372,7 @@ impl Worker {
         }
         let rescue = move || {
             let _lock = lock.lock();
-            rescue_kept_data(&volumes, task)
+            rescue_kept_data(&volumes, task, /* paths */ None)
         };
         tokio::task::spawn_blocking(rescue).await?
     }
@@ -424,22 +453,25 @@ impl Runner {
         tokio::task::spawn_blocking(move || worker.replace_unused_directories(&task)).await?
     }
 
-    /// Looks for writes to the task's directories. Its next status has the result.
-    pub(in crate::worker) async fn examine_image_directories(&mut self) {
-        let Some(task) = self.find_task_with_directories() else { return };
+    /// Looks for writes to the task's directories. Its next status has the result. Returns whether a first
+    /// write may still come that binds the task to this node.
+    pub(in crate::worker) async fn examine_image_directories(&mut self) -> bool {
+        let Some(task) = self.find_task_with_directories() else { return false };
         let marks = match self.read_marks(task).await {
             Ok(marks) => marks,
             Err(error) => {
                 tracing::warn!(task = %self.id, error = format_error(&error), "cannot examine the volumes of an image");
-                return;
+                return false;
             }
         };
         let undeclared =
             self.image_volumes.as_ref().map(|report| report.undeclared.clone()).unwrap_or_default();
         let has_news = !marks.is_empty() || !undeclared.is_empty();
+        let awaits_write = marks.iter().any(|mark| mark.is_kept && mark.unwritten_hash.is_some());
         let kept = marks.into_iter().filter(|mark| mark.is_kept && mark.unwritten_hash.is_none());
         let written = kept.map(|mark| mark.path).filter(|path| !path.is_empty()).collect();
         self.image_volumes = has_news.then(|| Arc::new(ImageVolumeReport { written, undeclared }));
+        awaits_write
     }
 
     async fn read_marks(&mut self, task: Arc<TaskAssignment>) -> Result<Vec<Mark>> {
@@ -448,15 +480,20 @@ impl Runner {
         tokio::task::spawn_blocking(move || worker.update_marks(&task)).await?
     }
 
-    /// Examines the directories of a running task, and reports the result.
-    pub(in crate::worker) async fn report_image_directories(&mut self) {
-        self.examine_image_directories().await;
-        let Some(status) = self.worker.status(self.id) else { return };
+    /// Examines the directories of a running task, and reports the result. Returns the time until the next
+    /// examination.
+    pub(in crate::worker) async fn report_image_directories(&mut self) -> Duration {
+        let start = Instant::now();
+        let awaits_write = self.examine_image_directories().await;
+        let Some(status) = self.worker.status(self.id) else { return MAX_EXAMINATION_PAUSE };
         if status.image_volumes != self.image_volumes {
             self.set_status(status);
         } else if self.image_volumes.as_ref().is_some_and(|report| !report.written.is_empty()) {
             // The controllers could not create the volume so far, for example below feature level 8.
             self.worker.components.reports.set(self.id, status);
+            return MAX_EXAMINATION_PAUSE;
         }
+        let pause = if awaits_write { start.elapsed() * PAUSE_FACTOR } else { MAX_EXAMINATION_PAUSE };
+        pause.clamp(MIN_EXAMINATION_PAUSE, MAX_EXAMINATION_PAUSE)
     }
 }

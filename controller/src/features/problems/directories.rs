@@ -14,7 +14,9 @@ use wharf_cluster::{
     model::{Binding, Service, Task, Volume},
     state::State,
 };
-use wharf_problems::{describe_split_path, find_conflict_problem, find_split_problem};
+use wharf_problems::{
+    describe_split_path, describe_superseded_data, find_conflict_problem, find_split_problem,
+};
 
 /// Time between two examinations of such a problem. It is polled, because a change of another object can end
 /// it.
@@ -40,10 +42,14 @@ pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a s
 
 impl Examination {
     /// Adds the split and conflict problems of a volume, if it holds a relative path of a Compose project,
-    /// such as `./data`.
+    /// such as `./data`, or superseded data of an image's `VOLUME`.
     pub(super) fn with_directory(mut self, state: &State, volume: &Volume, now: Timestamp) -> Self {
         if volume.removing {
             return self;
+        }
+        if let Some((used, mount)) = state.find_superseding_volume(volume) {
+            self.problems.push(describe_superseded_data(&volume.name, used, mount));
+            self.repeat_soon(now);
         }
         // Only the volumes of such paths have a binding, which tells when they are assigned to a node.
         let Some(binding) = volume.find_binding() else { return self };

@@ -44,7 +44,10 @@ pub(super) fn create_plan(state: &State, service: &Service, task: &Task) -> Imag
         last_task_elsewhere = elsewhere.last().map_or(0, |other| other.id.0);
     }
     let volumes = service.list_task_image_volumes(task);
+    let of_slot = service.image_volumes.get(&task.slot).into_iter().flatten();
+    let superseded = of_slot.filter(|(_, mount)| mount.first_task > task.id);
     ImageVolumePlan {
+        superseded_paths: superseded.map(|(_, mount)| mount.path.clone()).collect(),
         follows_slot: scope != ImageVolumeScope::Task,
         is_kept: scope == ImageVolumeScope::Cluster,
         first_tasks: volumes.map(|(_, mount)| (mount.path.clone(), mount.first_task.0)).collect(),

@@ -2,7 +2,7 @@
 //! `ImageMount`, and this module keeps `Service::image_volumes` equal to these records.
 
 use crate::{
-    ids::ServiceId,
+    ids::{ServiceId, TaskId},
     model::{ImageMount, ImageVolumeScope, Mode, Service, ServiceName, Volume},
     state::{State, domain::change},
 };
@@ -34,6 +34,17 @@ impl State {
     /// use the same image volumes.
     pub fn list_namesakes(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Service>> {
         self.service_named(name).into_iter().chain(self.removing_services_named(name))
+    }
+
+    /// Returns the image volume that a slot uses in place of `volume`, if that has the unused data of an
+    /// earlier task. Nodes name such data after that volume and the task.
+    #[must_use]
+    pub fn find_superseding_volume(&self, volume: &Volume) -> Option<(&str, &ImageMount)> {
+        let (usual, task) = volume.name.rsplit_once('.').filter(|_| volume.found)?;
+        let used = self.volume(usual)?;
+        let mount = used.image_mount.as_deref()?;
+        let is_earlier = task.parse().is_ok_and(|task: TaskId| task < mount.first_task);
+        (is_earlier && self.services_using_volume(&volume.name).is_empty()).then_some((&used.name, mount))
     }
 
     /// Returns the service that uses a volume as an image volume, in its current template or in a live task.
