@@ -1,17 +1,24 @@
 //! Runs the commands of image builds (`RUN` in a Dockerfile) in containers of the node's runtime, on the
-//! node's bridge. The crate `wharf_build` calls it through the trait [`ContainerRunner`].
+//! node's bridge, and gives their downloads (`ADD`) the same network. The crate `wharf_build` calls it
+//! through the trait [`ContainerRunner`].
 
 mod output;
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
 use tokio::task::JoinHandle;
 use wharf_build::dockerfile::RunNetwork;
-use wharf_build::exec::{CommandSettings, Container, ContainerRunner, MountSource, NAME_PREFIX, Output};
+use wharf_build::exec::{
+    CommandSettings, Container, ContainerRunner, MountSource, NAME_PREFIX, Output, UserNetwork,
+};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::Dns;
 use wharf_files::if_exists;
@@ -87,14 +94,7 @@ async fn remove(runtime: Arc<dyn ContainerRuntime>, id: String) {
 #[async_trait]
 impl ContainerRunner for NodeContainers {
     async fn run(&self, container: Container, output: Output) -> Result<i32> {
-        let task = TaskId(MIN_BUILD_TASK_ID | fastrand::u64(..MIN_BUILD_TASK_ID));
-        let command = StartedCommand {
-            containers: self.clone(),
-            container: container.id.clone(),
-            task,
-            attaching: None,
-        };
-        let mut clean_up = CleanUp(Some(command));
+        let (task, mut clean_up) = self.begin_command(container.id.clone());
         let attached = match container.network {
             RunNetwork::Default => clean_up.attach(container.blocks_metadata).await.map(Some),
             RunNetwork::None | RunNetwork::Host => Ok(None),
@@ -113,9 +113,42 @@ impl ContainerRunner for NodeContainers {
         // its cause.
         result.map_err(|error| anyhow!(format_error(&error)))
     }
+
+    async fn open_network(&self, settings: &CommandSettings) -> Result<UserNetwork> {
+        // No container gets this name.
+        let (task, mut clean_up) = self.begin_command(format!("{NAME_PREFIX}{:016x}", fastrand::u64(..)));
+        let attached = clean_up.attach(/* blocks_metadata */ true).await;
+        let attached = attached.map_err(|error| anyhow!(format_error(&error)))?;
+        let directory = self.node_config.task_dir(task);
+        self.write_etc_files(&directory, /* own_network */ true, Some(&attached), settings)?;
+        let netns = attached.netns.clone();
+        UserNetwork::start(move || enter_network(&netns, &directory), Box::new(clean_up)).await
+    }
+}
+
+/// Moves the calling thread into a network namespace, and makes it resolve names with the files in
+/// `directory`.
+fn enter_network(netns: &Path, directory: &Path) -> io::Result<()> {
+    const NONE: Option<&str> = None;
+    setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    // The mounts below must not reach the node, but what the node unmounts must not stay busy here.
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
+    for (name, target) in [(spec::HOSTS, "/etc/hosts"), (spec::RESOLV_CONF, "/etc/resolv.conf")] {
+        if Path::new(target).exists() {
+            mount(Some(directory.join(name).as_path()), target, NONE, MsFlags::MS_BIND, NONE)?;
+        }
+    }
+    Ok(())
 }
 
 impl NodeContainers {
+    /// Chooses the task id of a command, and returns it with the guard that removes the command's remains.
+    fn begin_command(&self, container: String) -> (TaskId, CleanUp) {
+        let task = TaskId(MIN_BUILD_TASK_ID | fastrand::u64(..MIN_BUILD_TASK_ID));
+        (task, CleanUp(Some(StartedCommand { containers: self.clone(), container, task, attaching: None })))
+    }
+
     /// Runs a command in a new container, and returns its exit code.
     async fn run_in(
         &self,

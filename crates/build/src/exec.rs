@@ -9,6 +9,7 @@
 mod cache;
 mod cache_mounts;
 mod copy_step;
+mod download_network;
 mod emulation;
 mod error;
 mod fetch;
@@ -19,7 +20,6 @@ mod mount_points;
 mod owners;
 mod platforms;
 mod remote;
-mod remote_only;
 mod run_mounts;
 mod run_step;
 mod stage;
@@ -47,6 +47,7 @@ use crate::ssh::node::SshAgents;
 
 use cache::Cache;
 use cache_mounts::CacheLeases;
+pub use download_network::UserNetwork;
 pub use error::BuildError;
 pub use limits::UserLimits;
 pub use remote::CacheExport;
@@ -114,6 +115,13 @@ pub trait ContainerRunner: Send + Sync + 'static {
     /// # Errors
     /// If the command cannot be started.
     async fn run(&self, container: Container, output: Output) -> Result<i32>;
+
+    /// Opens a network like that of a non-admin user's command, with its names and without the cloud's
+    /// metadata service.
+    ///
+    /// # Errors
+    /// If the network cannot be created.
+    async fn open_network(&self, settings: &CommandSettings) -> Result<UserNetwork>;
 }
 
 /// Input of a build.
@@ -204,10 +212,6 @@ struct BuilderResources {
     /// Locks by name of the cache in `--mount=type=cache`.
     cache_mount_locks: KeyedLocks<String>,
     cache_mount_leases: CacheLeases,
-    /// Downloads the URLs of `ADD`.
-    fetcher: fetch::Fetcher,
-    /// Like `fetcher`, but refuses local addresses. For users who may not use the node's network.
-    remote_fetcher: fetch::Fetcher,
 }
 
 impl Builder {
@@ -253,8 +257,6 @@ impl Builder {
                 step_locks: KeyedLocks::default(),
                 cache_mount_locks: KeyedLocks::default(),
                 cache_mount_leases: CacheLeases::default(),
-                fetcher: fetch::Fetcher::default(),
-                remote_fetcher: fetch::Fetcher::without_local_addresses(),
             }),
         })
     }

@@ -1,6 +1,8 @@
-//! Tests what the commands of a build reach.
+//! Tests what the commands and the downloads of a build reach.
 
-use std::net::UdpSocket;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, UdpSocket};
+use std::sync::mpsc;
 
 use hickory_resolver::proto::op::{Message, MessageType, OpCode};
 use hickory_resolver::proto::rr::rdata::A;
@@ -9,7 +11,7 @@ use tokio::net::TcpListener;
 use wharf_agent::network::Network;
 use wharf_build::exec::UserLimits;
 
-use crate::support::build_test::BuildTest;
+use crate::support::build_test::{BuildTest, read_text};
 use crate::support::real_node::Node;
 use crate::support::{in_own_network, run, with_deadline};
 
@@ -61,6 +63,68 @@ fn commands_resolve_names_through_the_stub_of_the_node_and_need_a_permit_for_met
             let set = rules.split("set ").find(|set| set.starts_with("no_metadata {")).unwrap();
             assert_eq!(set.contains("elements"), is_blocked, "{set}");
         }
+        router.remove().await.unwrap();
+    });
+}
+
+/// Serves `/page` at port 8000 of all addresses, and redirects `/moved` to the loopback address. Returns the
+/// address of each request's client, and whether the rules keep that address from metadata services.
+fn start_web_server() -> mpsc::Receiver<(IpAddr, bool)> {
+    let listener = std::net::TcpListener::bind("0.0.0.0:8000").unwrap();
+    let (report, clients) = mpsc::channel();
+    std::thread::spawn(move || {
+        while let Ok((mut stream, client)) = listener.accept() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let status = match head[0].split(' ').nth(1) {
+                Some("/page") => "200 OK",
+                Some("/moved") => "302 Found\r\nLocation: http://127.0.0.1:8000/page",
+                _ => "404 Not Found",
+            };
+            let blocked = run("nft", &["list set inet wharf0 no_metadata"]);
+            report.send((client.ip(), blocked.contains(&client.ip().to_string()))).unwrap();
+            let response = format!("HTTP/1.1 {status}\r\nContent-Length: 4\r\nConnection: close\r\n\r\npage");
+            stream.write_all(response.as_bytes()).unwrap();
+        }
+    });
+    clients
+}
+
+#[test]
+fn downloads_of_users_come_from_the_network_of_commands() {
+    in_own_network(|| async {
+        let node = Node::new().await;
+        let (builder, router) = node.builder_with_dns("nameserver 127.0.0.53\n").await;
+        let mut test = BuildTest::with_builder(node, builder);
+        start_stub_resolver(A(router.gateway()));
+        let clients = start_web_server();
+        let add = |url: &str| format!("FROM scratch\nADD {url} /added\n");
+        test.build(&add("http://127.0.0.1:8000/moved")).await.expect("an admin uses the node's network");
+        assert_eq!(clients.try_iter().count(), 2);
+
+        test.limits = Some(UserLimits::default());
+        let built = test.build(&add("http://files.test:8000/page")).await.unwrap();
+        assert_eq!(read_text(&test.unpack(&built).await, "added"), "page");
+        for (url, wanted) in [
+            ("http://127.0.0.1:8000/page", "host-network"),
+            ("http://127.0.0.1:8000/app.git", "host-network"),
+            ("http://files.test:8000/moved", "host-network"),
+            ("http://files.test:8000/app.git", "not found"),
+        ] {
+            let error = test.build(&add(url)).await.map(drop).unwrap_err();
+            assert!(error.contains(wanted), "{url}: {error}");
+        }
+        let clients: Vec<(IpAddr, bool)> = clients.try_iter().collect();
+        assert!(clients.len() >= 3, "{clients:?}");
+        for (address, is_blocked) in clients {
+            assert!(is_blocked && !address.is_loopback() && address != router.gateway(), "{address}");
+        }
+        let detach = async {
+            while !router.attachments().is_empty() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        };
+        with_deadline("the networks of the downloads are removed", detach).await;
         router.remove().await.unwrap();
     });
 }

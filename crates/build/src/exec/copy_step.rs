@@ -15,6 +15,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use wharf_image::Digest;
 
+use super::download_network::DownloadNetwork;
+use super::fetch::Fetcher;
 use super::git::{Checkout, Repository};
 use super::job::BuildState;
 use super::owners;
@@ -61,7 +63,10 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
 
     // Key 2: equal commits contain equal files, so the files need not be downloaded.
     let state = &stage.state;
-    let mut repositories = open_repositories(state, copy).await?;
+    let has_downloads =
+        copy.sources.iter().any(|source| matches!(source, CopySource::Url(_) | CopySource::Git(_)));
+    let network = if has_downloads { Some(DownloadNetwork::open(state).await?) } else { None };
+    let mut repositories = open_repositories(state, copy, network.as_ref()).await?;
     if let Some(commits_key) = new_commits_key(&base_key, copy, &repositories)
         && let Some(step_result) = stage.find_cached(&commits_key).await
     {
@@ -73,7 +78,8 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
         None => None,
         Some(layers) => Some(TemporaryRootFs::mount(&state.inner.images, layers).await?),
     };
-    let mut fetched = FetchedSources { files: fetch_urls(state, copy).await?, checkouts: Vec::new() };
+    let files = fetch_urls(state, copy, network.as_ref()).await?;
+    let mut fetched = FetchedSources { files, checkouts: Vec::new() };
     for (source, repository) in &mut repositories {
         // A checkout can be large, so it goes into the directory of the cache mounts, which is on disk, and
         // not into the scratch directory, which is in memory.
@@ -84,6 +90,8 @@ pub(super) async fn execute_copy(stage: &StageBuild, copy: &CopyStep) -> Result<
     if let Some(commits_key) = new_commits_key(&base_key, copy, &repositories) {
         keys.push(commits_key);
     }
+    // The network's address is free for others while the files are written.
+    drop((repositories, network));
 
     let task = CopyTask {
         state: state.clone(),
@@ -148,11 +156,16 @@ fn new_layers_key(base_key: &CacheKey, copy: &CopyStep, source_layers: &[Digest]
 }
 
 /// Finds the commits of all Git repositories that are copied.
-async fn open_repositories(state: &BuildState, copy: &CopyStep) -> Result<Vec<(GitSource, Repository)>> {
+async fn open_repositories(
+    state: &BuildState,
+    copy: &CopyStep,
+    network: Option<&DownloadNetwork>,
+) -> Result<Vec<(GitSource, Repository)>> {
     let mut repositories = Vec::new();
+    let Some(network) = network else { return Ok(repositories) };
     for source in &copy.sources {
         if let CopySource::Git(source) = source {
-            repositories.push((source.clone(), Repository::open(state, source).await?));
+            repositories.push((source.clone(), Repository::open(state, source, network.clone()).await?));
         }
     }
     Ok(repositories)
@@ -177,20 +190,31 @@ fn new_commits_key(
 }
 
 /// Downloads the files of `ADD URL`. Returns them by URL.
-async fn fetch_urls(state: &BuildState, copy: &CopyStep) -> Result<BTreeMap<String, FileNode>> {
+async fn fetch_urls(
+    state: &BuildState,
+    copy: &CopyStep,
+    network: Option<&DownloadNetwork>,
+) -> Result<BTreeMap<String, FileNode>> {
     let mut fetched_files = BTreeMap::new();
+    let Some(network) = network else { return Ok(fetched_files) };
+    // A fetcher keeps its connections, so it serves only one network.
+    let fetcher = Arc::new(Fetcher::new(network.hint()));
     for source in &copy.sources {
         let CopySource::Url(url) = source else { continue };
         let store = &state.inner.files;
-        let inner = &state.inner;
-        // `remote_fetcher` refuses the addresses of this machine's local services.
-        let fetcher = if state.spec.may_use_host_network() { &inner.fetcher } else { &inner.remote_fetcher };
-        let fetched = fetcher.fetch(url, copy.checksum.as_deref(), store).await?;
-        let content = Content::File(store.path(&fetched.digest), Some(fetched.digest));
+        let download = {
+            let fetcher = fetcher.clone();
+            let url = url.clone();
+            let checksum = copy.checksum.clone();
+            let store = store.clone();
+            async move { fetcher.fetch(&url, checksum.as_deref(), &store).await }
+        };
+        let downloaded = network.run(download).await??;
+        let content = Content::File(store.path(&downloaded.digest), Some(downloaded.digest));
         // Without `--chmod`, only the owner can read a downloaded file, as in Docker.
         let kind = NodeKind::File(content);
         let node =
-            FileNode { kind, mode: 0o600, uid: 0, gid: 0, mtime: Some(fetched.mtime), hard_link: None };
+            FileNode { kind, mode: 0o600, uid: 0, gid: 0, mtime: Some(downloaded.mtime), hard_link: None };
         fetched_files.insert(url.clone(), node);
     }
     Ok(fetched_files)

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use wharf_image::Digest;
 use wharf_tls::http::{find_cause, prepare_client};
 
-use super::remote_only;
 use super::stage::run_blocking;
 use crate::context::store::FileStore;
 
@@ -33,14 +32,14 @@ pub(super) struct FetchedFile {
 #[derive(Default)]
 pub(super) struct Fetcher {
     client: Mutex<Option<reqwest::Client>>,
-    /// Set if URLs must not point to this machine's local services.
-    is_remote_only: bool,
+    /// End of the error if a server cannot be reached.
+    hint: &'static str,
 }
 
 impl Fetcher {
-    /// Returns a fetcher that does not connect to the local services of this machine.
-    pub(super) fn without_local_addresses() -> Self {
-        Fetcher { is_remote_only: true, ..Fetcher::default() }
+    /// Returns a fetcher without connections. `hint` ends the error if a server cannot be reached.
+    pub(super) fn new(hint: &'static str) -> Self {
+        Fetcher { hint, ..Fetcher::default() }
     }
 
     /// Returns the HTTP client, and creates it on the first call.
@@ -53,9 +52,7 @@ impl Fetcher {
         wharf_tls::add_system_roots(&mut roots);
         let mut tls = wharf_tls::configure_anonymous_client(roots)?;
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let builder = prepare_client(tls);
-        let builder = if self.is_remote_only { remote_only::restrict(builder) } else { builder };
-        let new_client = builder
+        let new_client = prepare_client(tls)
             // The read timeout applies to each read, and not to the whole download, so that large files can
             // take longer.
             .connect_timeout(std::time::Duration::from_secs(30))
@@ -72,12 +69,6 @@ impl Fetcher {
         checksum: Option<&str>,
         store: &FileStore,
     ) -> Result<FetchedFile> {
-        // An invalid URL is not checked here. The request below fails for it anyway.
-        if self.is_remote_only
-            && let Ok(parsed) = url.parse()
-        {
-            remote_only::check_url(&parsed).map_err(|refusal| anyhow!("{url}: {refusal}"))?;
-        }
         let expected = checksum
             .map(|text| text.parse::<Digest>().with_context(|| format!("--checksum={text:.80}")))
             .transpose()?;
@@ -86,8 +77,10 @@ impl Fetcher {
         {
             return Ok(FetchedFile { digest, mtime });
         }
-        let response =
-            self.client()?.get(url).send().await.map_err(|e| anyhow!("{url}: {}", find_cause(&e)))?;
+        let response = self.client()?.get(url).send().await.map_err(|e| {
+            let hint = if e.is_connect() { self.hint } else { "" };
+            anyhow!("{url}: {}{hint}", find_cause(&e))
+        })?;
         ensure!(response.status().is_success(), "{url}: the server returned {}", response.status());
         let header = response.headers().get("last-modified").and_then(|value| value.to_str().ok());
         let mtime = header.and_then(parse_http_date).unwrap_or(0);

@@ -15,6 +15,7 @@ use base64::prelude::BASE64_STANDARD;
 use tokio::process::Command;
 use wharf_image::TempDirectory;
 
+use super::download_network::DownloadNetwork;
 use super::job::BuildState;
 use super::stage::run_blocking;
 use crate::git::{GitSource, is_commit_id};
@@ -58,8 +59,12 @@ pub(super) struct Checkout {
 
 impl Repository {
     /// Finds the commit that a source refers to now.
-    pub(super) async fn open(state: &BuildState, source: &GitSource) -> Result<Self> {
-        let git = Git::new(state, source)?;
+    pub(super) async fn open(
+        state: &BuildState,
+        source: &GitSource,
+        network: DownloadNetwork,
+    ) -> Result<Self> {
+        let git = Git::new(state, source, network)?;
         let resolved = match &source.reference {
             Some(commit) if is_commit_id(commit) => {
                 ResolvedReference { name: commit.clone(), object: commit.clone(), commit: commit.clone() }
@@ -257,6 +262,8 @@ enum GitError {
 /// The program `git` with its environment.
 struct Git {
     env: Vec<(&'static str, OsString)>,
+    /// Network of the program, and so also of redirects and submodules.
+    network: DownloadNetwork,
     /// SSH agent for the connection to the server.
     agent: Option<SshAgentSocket>,
     /// Home directory with the configuration, which can contain credentials.
@@ -267,7 +274,7 @@ impl Git {
     /// Prepares an environment that is isolated from the node's configuration: an own home directory, the
     /// credentials from the build's secrets, the node's proxy variables, and the client's SSH agent if the
     /// source uses SSH.
-    fn new(state: &BuildState, source: &GitSource) -> Result<Self> {
+    fn new(state: &BuildState, source: &GitSource, network: DownloadNetwork) -> Result<Self> {
         let search_path = std::env::var_os("PATH").unwrap_or_default();
         check_program("git", "git", &search_path)?;
         let scratch = &state.inner.scratch;
@@ -303,21 +310,22 @@ impl Git {
                 env.push(("SSH_AUTH_SOCK", agent.path().into()));
             }
         }
-        Ok(Git { env, agent, _home: home })
+        Ok(Git { env, network, agent, _home: home })
     }
 
     /// Runs the program in a directory, and returns its output without the last line break.
     async fn run(&self, directory: Option<&Path>, arguments: &[&str]) -> Result<String, GitError> {
-        let output = Command::new("git")
+        let mut command = Command::new("git");
+        command
             .args(arguments)
             .current_dir(directory.unwrap_or(Path::new("/")))
             .env_clear()
             .envs(self.env.iter().cloned())
             .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await
-            .map_err(GitError::NotRun)?;
+            .kill_on_drop(true);
+        // `output` starts the program at once, so it must be called within the future.
+        let finished = self.network.run(async move { command.output().await }).await;
+        let output = finished.map_err(GitError::NotRun)?.map_err(GitError::NotRun)?;
         if !output.status.success() {
             return Err(GitError::Failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
         }
@@ -334,6 +342,8 @@ impl Git {
                 let hint =
                     if source.uses_ssh() && self.agent.is_none() && output.contains("Permission denied") {
                         "; pass your SSH keys with --ssh default"
+                    } else if output.contains("connect to") {
+                        self.network.hint()
                     } else {
                         ""
                     };

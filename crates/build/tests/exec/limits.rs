@@ -38,12 +38,14 @@ async fn users_get_neither_local_downloads_nor_a_higher_priority() {
     let test = BuildTest::new(|_| 0);
     let server = GitServer::start(true).await;
     server.create("app", &[("README", "1")]);
-    let download = new_spec(&format!("FROM scratch\nADD {}/info/refs /file\n", server.url("app")));
-    test.build(limit(download.clone(), "a", true)).await.unwrap();
-    let refused = test.build(limit(download, "a", false)).await.map(drop).unwrap_err();
-    assert!(refused.contains("host-network"), "{refused}");
-    let repository = new_spec(&format!("FROM scratch\nADD {} /app\n", server.url("app")));
-    test.build(limit(repository, "a", false)).await.expect("addresses of repositories are not checked");
+    for source in [format!("{}/info/refs", server.url("app")), server.url("app")] {
+        let download = new_spec(&format!("FROM scratch\nADD {source} /added\n"));
+        test.build(limit(download.clone(), "a", true)).await.unwrap();
+        server.requests.lock().clear();
+        let refused = test.build(limit(download, "a", false)).await.map(drop).unwrap_err();
+        assert!(refused.contains("host-network"), "{refused}");
+        assert!(server.requests.lock().is_empty(), "{source}");
+    }
 
     let mut urgent = new_spec("FROM scratch\nRUN x\n");
     urgent.command_settings.ulimits.insert("rtprio".to_owned(), (99, 99));

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use rustix::thread::{UnshareFlags, unshare_unsafe};
 use wharf_build::context::{ContextManifest, Entry, EntryKind};
 use wharf_build::dockerfile::Dockerfile;
 use wharf_build::exec::{
-    BuildSpec, Builder, BuiltImage, CommandSettings, Container, ContainerRunner, Event, Output,
+    BuildSpec, Builder, BuiltImage, CommandSettings, Container, ContainerRunner, Event, Output, UserNetwork,
 };
 use wharf_build::graph::{BuildGraph, GraphOptions};
 use wharf_build::ssh::node::SshAgents;
@@ -30,6 +31,16 @@ impl ContainerRunner for Commands {
     async fn run(&self, container: Container, _: Output) -> anyhow::Result<i32> {
         let command = self.0.clone();
         Ok(tokio::task::spawn_blocking(move || command(&container)).await?)
+    }
+
+    /// Opens a network that reaches nothing.
+    async fn open_network(&self, _: &CommandSettings) -> anyhow::Result<UserNetwork> {
+        let enter = || -> std::io::Result<()> {
+            // SAFETY: The thread keeps sharing its file descriptors.
+            unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
+            Ok(())
+        };
+        UserNetwork::start(enter, Box::new(())).await
     }
 }
 
