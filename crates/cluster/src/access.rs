@@ -11,7 +11,7 @@
 //! * `images`: who may write an image; `pulls`: which images a node may get from other nodes
 //! * `routes`: who may use a host name; `forward_auth`: protects the services that authenticate the requests
 //!   of routes
-//! * `connections`: who may make a controller call a server
+//! * `connections`: who may make a controller call a server; `metadata`: the clouds' metadata services
 //! * `authors`: keeps later actions, which have no caller, within the rights of the user who wrote the spec
 //! * `quotas`: limits and usage
 
@@ -23,6 +23,7 @@ mod containers;
 mod forward_auth;
 mod grants;
 mod images;
+mod metadata;
 mod objects;
 mod permits;
 mod privileges;
@@ -46,6 +47,7 @@ pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
 pub use images::{ImageWrite, check_image_write, find_image_store, is_own_registry, may_refresh_image};
+pub use metadata::{MetadataService, list_metadata_services};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
 pub(crate) use permits::is_permitted;

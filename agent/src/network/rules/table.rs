@@ -9,16 +9,13 @@
 //! | `published_ports` to `output` | destination NAT for virtual IPs, published ports and DNS |
 //! | `postrouting` to `udp_from_node` | source NAT |
 
+use wharf_cluster::access::{MetadataService, list_metadata_services};
+
 use super::{BridgeConfig, GUARD_CHAIN, HAIRPIN_MARK, REACHED_SET, TARGETS_MAP, VXLAN_PORT};
 use crate::network::address::{DOCKER_DNS_ADDRESS, IPV6_NETWORK, ipv6_of};
 use crate::network::netlink::REPLY_MARK;
 use crate::network::network_config::ORIGIN_MASK;
 use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
-
-/// Link-local addresses, at which clouds serve the credentials and the user data of a machine.
-const METADATA_NETWORK: &str = "169.254.0.0/16";
-/// IPv6 addresses of the metadata services of AWS and Google Cloud.
-const METADATA_ADDRESSES6: &str = "fd00:ec2::254, fd20:ce::254";
 
 /// Builds the fixed part of the table. Each packet passes these chains several times on its way from node to
 /// node, so conditions that are cheap and apply to most packets come first.
@@ -170,6 +167,7 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
     let tunnels = bridge.tunnel_group();
     let gateway = bridge.subnet.gateway();
     let mark_reply = render_reply_marking();
+    let drop_metadata = Vec::from_iter(list_metadata_services().map(render_metadata_rule)).join("\n    ");
     // Containers must not reach these ports of the node.
     let guarded_ports: Vec<String> = bridge.guarded_ports.iter().map(u16::to_string).collect();
     let drop_guarded = match guarded_ports.as_slice() {
@@ -222,8 +220,7 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
     ip6 saddr . ip6 daddr @connected_subnets6 return
     ip daddr @container_subnets drop
     ip6 daddr {IPV6_NETWORK} drop
-    ip daddr {METADATA_NETWORK} ip saddr @no_metadata drop
-    ip6 daddr {{ {METADATA_ADDRESSES6} }} ip6 saddr @no_metadata6 drop
+    {drop_metadata}
     ip saddr @internal_subnets drop
     ip6 saddr @internal_subnets6 drop
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} drop
@@ -237,6 +234,14 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
   }}
 "
     )
+}
+
+/// Renders the rule that keeps the containers of non-admin users from a metadata service.
+fn render_metadata_rule(MetadataService { addresses, serves_dns }: MetadataService) -> String {
+    let (family, set) =
+        if addresses.first().is_ipv4() { ("ip", "no_metadata") } else { ("ip6", "no_metadata6") };
+    let ports = if serves_dns { "meta l4proto { tcp, udp } th dport != 53 " } else { "" };
+    format!("{family} daddr {addresses} {ports}{family} saddr @{set} drop")
 }
 
 /// Renders the chains that reject connections without a target, and that set and clear packet marks.

@@ -235,6 +235,25 @@ fn old_versions_of_nft_get_swapped_keys() {
 }
 
 #[test]
+fn each_metadata_service_has_a_rule() {
+    let rules = create_rules();
+    let subnet = rules.inputs.subnet;
+    let bridge =
+        BridgeConfig { name: "t".to_owned(), subnet, dns_port: 53, group: 8, guarded_ports: Vec::new() };
+    let script = rules.render(&bridge, ByteOrder::Correct);
+    let count = script.lines().filter(|line| line.contains("saddr @no_metadata")).count();
+    assert_eq!(count, wharf_cluster::access::list_metadata_services().count());
+    for rule in [
+        "ip daddr 169.254.0.0/16 ip saddr @no_metadata drop",
+        "ip daddr 100.100.100.200 ip saddr @no_metadata drop",
+        "ip daddr 168.63.129.16 meta l4proto { tcp, udp } th dport != 53 ip saddr @no_metadata drop",
+        "ip6 daddr fd00:ec2::254 ip6 saddr @no_metadata6 drop",
+    ] {
+        assert!(script.contains(rule), "{rule} is missing: {script}");
+    }
+}
+
+#[test]
 fn containers_without_published_ports_need_no_rules() {
     let mut rules = create_rules();
     let mut attach = |attached: &Attachment| {

@@ -6,7 +6,7 @@
 //! checks the name of the server, and returns a `Reach`, against which the caller checks the resolved
 //! addresses.
 
-use super::{Action, Privilege, Refusal, Rights, permits::quote};
+use super::{Action, Privilege, Refusal, Rights, list_metadata_services, permits::quote};
 use crate::{model::Permit, state::State};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -14,13 +14,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub(super) const CONNECT: &str = "connect";
 
 /// IPv4 networks that are not part of the internet, with the lengths of their prefixes.
-const SPECIAL_NETWORKS: [([u8; 4], u32); 11] = [
+const SPECIAL_NETWORKS: [([u8; 4], u32); 10] = [
     ([0, 0, 0, 0], 8),
     ([10, 0, 0, 0], 8),
     ([100, 64, 0, 0], 10),
     ([127, 0, 0, 0], 8),
-    // Azure's service for its machines.
-    ([168, 63, 129, 16], 32),
     ([169, 254, 0, 0], 16),
     ([172, 16, 0, 0], 12),
     ([192, 0, 0, 0], 24),
@@ -135,6 +133,9 @@ fn normalize_host(host: &str) -> String {
 
 /// Returns whether an address can be reached from the internet.
 pub(crate) fn is_public(address: IpAddr) -> bool {
+    if list_metadata_services().any(|service| service.addresses.contains(address)) {
+        return false;
+    }
     match address {
         IpAddr::V4(address) => !SPECIAL_NETWORKS.iter().any(|(network, length)| {
             // The address is in the network if their first `length` bits are equal.

@@ -3,7 +3,7 @@
 use super::{add_user, parse_rights, permit};
 use crate::world::World;
 use wharf_cluster::{
-    access::{Privilege, Reach, Rights, check_connection},
+    access::{Privilege, Reach, Rights, check_connection, list_metadata_services},
     command::Command,
     ids::ControllerId,
     model::AccessKind,
@@ -72,4 +72,13 @@ fn an_owner_has_the_current_roles_of_its_account() {
     assert_eq!(Rights::of_owner(&world.state, Some("ann")), parse_rights("view:shop"));
     world.request(Command::RemoveAccess { kind: AccessKind::Account, name: "ann".to_owned() }).unwrap();
     assert_eq!(Rights::of_owner(&world.state, Some("ann")), Rights::default());
+}
+
+#[test]
+fn no_metadata_service_is_public() {
+    let world = World::at_newest_level(0);
+    assert_eq!(list_metadata_services().count(), 9, "an entry is not an address");
+    for service in list_metadata_services() {
+        assert!(!Reach::Public.includes(&world.state, service.addresses.first()), "{service:?}");
+    }
 }
