@@ -30,8 +30,14 @@ use jumps::{Listing, OwnChain};
 use ruleset::{Probe, Ruleset};
 
 const FIREWALLD_TABLE: &str = "inet firewalld";
-/// Command that makes firewalld trust the links to containers (`wh*`) and the tunnels to other nodes (`vx*`).
-const TRUST_LINKS: &str = "firewall-cmd --permanent --zone=trusted --add-interface=wh+ --add-interface=vx+";
+/// Commands that give the links to containers (`wh*`) and the tunnels to other nodes (`vx*`) a zone of
+/// firewalld, which forwards their packets and hides the node's services from them.
+const CREATE_ZONE: &str = "firewall-cmd --permanent --new-zone=wharf; \
+    firewall-cmd --permanent --zone=wharf --set-target=ACCEPT && \
+    firewall-cmd --permanent --zone=wharf --add-rich-rule='rule protocol value=icmp accept' \
+    --add-rich-rule='rule protocol value=ipv6-icmp accept' --add-rich-rule='rule priority=32767 reject' \
+    --add-rich-rule='rule port port=7481 protocol=udp accept' && \
+    firewall-cmd --permanent --zone=wharf --change-interface=wh+ --change-interface=vx+";
 
 /// Makes other packet filters accept the traffic of containers, and finds the filters that block this traffic
 /// nevertheless.
@@ -308,9 +314,9 @@ fn describe_blockage(table: &str, chain: &str, probe: Probe) -> BlockingFirewall
     let save = "and add that to the file that the rules are loaded from";
     let (cause, remedy) = match probe {
         _ if table == FIREWALLD_TABLE => (
-            format!("firewalld blocks containers; run: {TRUST_LINKS} && firewall-cmd --reload"),
+            "firewalld blocks containers; wharf machine add gives them a zone, and the agent's log has the commands".to_owned(),
             format!(
-                "run: {TRUST_LINKS} && firewall-cmd --permanent --add-port={VXLAN_PORT}/udp \
+                "run: {CREATE_ZONE} && firewall-cmd --permanent --add-port={VXLAN_PORT}/udp \
                  --add-port={WIREGUARD_PORT}/udp --add-port={DEFAULT_IMAGE_PORT}/tcp && firewall-cmd --reload"
             ),
         ),

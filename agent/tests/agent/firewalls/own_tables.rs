@@ -50,7 +50,7 @@ fn only_a_table_that_blocks_containers_is_a_trouble() {
             Some(names),
         ),
         (mine(INPUT, "policy drop; iifname \"wh*\" udp dport 7400-7500 accept"), None),
-        (create_firewalld_table(""), Some("--zone=trusted --add-interface=wh+")),
+        (create_firewalld_table(""), Some("firewalld blocks containers; wharf machine add")),
         (create_firewalld_table("iifname \"wh*\" goto filter_FWD_trusted;"), None),
     ];
     in_own_network(|| async move {

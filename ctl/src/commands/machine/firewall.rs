@@ -18,7 +18,7 @@ use super::{
     shell::quote,
 };
 use crate::{failure::Result, output::sanitize};
-use firewalld::{CONTAINER_LINKS, Zones};
+use firewalld::{CONTAINER_LINKS, CONTAINER_ZONE, Zones};
 use ipnet::IpNet;
 use iptables::Rules;
 use needs::{Host, Need, Port, Source, TUNNEL_PORT, is_private};
@@ -72,10 +72,13 @@ pub(super) fn find_host(facts: &Facts, members: &Members, proxy: Option<&ProxyDe
 pub(super) fn list_needs(facts: &Facts, host: &Host, others: &[Host]) -> Vec<Need> {
     let others = others.iter().filter(|other| (&other.name, other.address) != (&host.name, host.address));
     let mut needs: Vec<Need> = others.flat_map(|other| other.list_needs(host, find_client(facts))).collect();
-    // Only firewalld needs a rule for containers, because the agent adds its own rules to iptables. That rule
-    // covers all ports, so the port of this need does not matter.
+    // Only firewalld needs rules for containers, because the agent adds its own rules to iptables. Encrypted
+    // tunnel packets arrive at one of their links, and containers may call the proxy as visitors do.
     if host.roles.contains(&AGENT) && facts.has("firewall", "firewalld") {
         needs.push(Need { source: Source::Containers, port: TUNNEL_PORT });
+        needs.extend(
+            host.web_ports.iter().map(|port| Need { source: Source::Containers, port: Port::tcp(*port) }),
+        );
     }
     needs
         .extend(host.web_ports.iter().map(|port| Need { source: Source::Everybody, port: Port::tcp(*port) }));
@@ -133,7 +136,9 @@ impl<'a> Gaps<'a> {
         let is_met = |need: &Need| {
             let packet = gaps.create_packet(need);
             match facts.get("firewall") {
-                "firewalld" if need.source == Source::Containers => Zones(facts).trusts_containers(),
+                "firewalld" if need.source == Source::Containers && !Zones(facts).confines_containers() => {
+                    false
+                }
                 "firewalld" => Zones(facts).accepts(&packet),
                 _ if packet.source.is_ipv4() => rules4.accepts(&packet),
                 _ => rules6.accepts(&packet),
@@ -218,8 +223,14 @@ impl<'a> Gaps<'a> {
                 Source::Machine(address, name) => format!("{address} ({name})"),
                 Source::Client(address) => format!("{address} (this computer)"),
                 Source::Everybody => "everybody".to_owned(),
+                Source::Containers if Zones(self.facts).confines_containers() => "containers".to_owned(),
                 Source::Containers => {
-                    texts.push(format!("the links of containers ({})", CONTAINER_LINKS.join(", ")));
+                    let is_new = !Zones(self.facts).list_zone_creation().is_empty();
+                    texts.push(format!(
+                        "the links of containers ({}) in the zone {CONTAINER_ZONE}, which hides the machine's services from them{}",
+                        CONTAINER_LINKS.join(", "),
+                        if is_new { " (creating it reloads firewalld, which drops temporary rules)" } else { "" }
+                    ));
                     continue;
                 }
             };
@@ -255,7 +266,8 @@ impl<'a> Gaps<'a> {
             }
             Source::Machine(address, _) => (address.into(), default_link),
             Source::Client(address) => (address, default_link),
-            Source::Everybody | Source::Containers => (VISITOR.into(), default_link),
+            Source::Everybody => (VISITOR.into(), default_link),
+            Source::Containers => (VISITOR.into(), CONTAINER_LINKS[0]),
         };
         let destinations = self.facts.list_addresses().map(|(_, address)| address).collect();
         Packet { source, destinations, link, port: need.port }
@@ -275,7 +287,7 @@ impl<'a> Gaps<'a> {
                     "ufw" => commands.push(create_ufw_command(source, &packet, ports)),
                     "firewalld" => {
                         let zone = if *source == Source::Containers {
-                            "trusted"
+                            CONTAINER_ZONE
                         } else {
                             Zones(self.facts).find_zone(&packet)
                         };
@@ -288,6 +300,10 @@ impl<'a> Gaps<'a> {
                     _ => commands.extend(self.list_iptables_commands(source, &packet, ports)),
                 }
             }
+        }
+        if let Some(options) = zone_options.get_mut(CONTAINER_ZONE) {
+            commands.extend(Zones(self.facts).list_zone_creation());
+            options.extend(Zones(self.facts).list_missing_container_options());
         }
         for (zone, options) in zone_options {
             commands.extend(list_firewalld_commands(zone, options));
@@ -330,9 +346,10 @@ fn create_ufw_command(source: &Source, packet: &Packet, ports: &[Port]) -> Vec<S
 /// settings would be shorter, but would lose the temporary rules that others have added.
 fn list_firewalld_commands(zone: &str, options: Vec<String>) -> Vec<Vec<String>> {
     let (links, rules): (Vec<_>, Vec<_>) =
-        options.into_iter().partition(|option| option.starts_with("--add-interface"));
+        options.into_iter().partition(|option| option.starts_with("--change-interface"));
     let mut commands = Vec::new();
-    for options in [links, rules].into_iter().filter(|options| !options.is_empty()) {
+    // Links join a zone only when it has its rules, so that no allowed packet is rejected meanwhile.
+    for options in [rules, links].into_iter().filter(|options| !options.is_empty()) {
         for program in ["firewall-cmd", "firewall-cmd --permanent"] {
             commands.push([split_words(program), vec![format!("--zone={zone}")], options.clone()].concat());
         }
@@ -352,8 +369,7 @@ fn split_words(line: &str) -> Vec<String> {
 fn list_zone_options(source: &Source, address: IpAddr, ports: &[Port]) -> Vec<String> {
     let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
     let sender = match source {
-        Source::Containers => return CONTAINER_LINKS.map(|link| format!("--add-interface={link}")).into(),
-        Source::Everybody => String::new(),
+        Source::Everybody | Source::Containers => String::new(),
         _ => format!("family={family} source address={address} "),
     };
     let create = |Port { protocol, number }: &Port| {
@@ -449,6 +465,59 @@ mod tests {
                 format!("firewall=firewalld\ndefault_zone=public\nservice=own 7400/tcp\nzone={zones}");
             assert_eq!(list_closed(&lines), closed, "{zones}");
         }
+    }
+
+    /// Returns the commands that give containers their zone and the tunnels' port.
+    fn list_container_commands(zones: &str) -> Vec<String> {
+        let facts = Facts::example(&format!("firewall=firewalld\ndefault_zone=public\n{zones}"), &[]);
+        let needs = vec![Need { source: Source::Containers, port: TUNNEL_PORT }];
+        let commands = Gaps::find("a", &facts, [10, 0, 0, 1].into(), needs).list_commands();
+        commands.iter().map(|words| words.join(" ")).collect()
+    }
+
+    #[test]
+    fn containers_leave_the_trusted_zone_for_one_that_rejects_the_rest() {
+        let rules = [
+            "rule port port=7481 protocol=udp accept",
+            "rule protocol value=\"icmp\" accept",
+            "rule protocol value=\"ipv6-icmp\" accept",
+            "rule priority=\"32767\" reject",
+        ];
+        let options = rules.map(|rule| format!("--add-rich-rule={rule}")).join(" ");
+        let wanted = [
+            "--permanent --new-zone=wharf",
+            "--permanent --zone=wharf --set-target=ACCEPT",
+            "--reload",
+            &format!("--zone=wharf {options}"),
+            &format!("--permanent --zone=wharf {options}"),
+            "--zone=wharf --change-interface=wh+ --change-interface=vx+",
+            "--permanent --zone=wharf --change-interface=wh+ --change-interface=vx+",
+        ]
+        .map(|arguments| format!("firewall-cmd {arguments}"));
+        let trusted = "zone=trusted target: ACCEPT\nzone=trusted interfaces: vx+ wh+";
+        assert_eq!(list_container_commands(trusted), wanted);
+        // firewalld refuses to create a zone twice.
+        assert_eq!(
+            list_container_commands(&format!("{trusted}\npermanent_zones=trusted wharf")),
+            wanted[1..]
+        );
+
+        let own = format!(
+            "zone=wharf target: ACCEPT\nzone=wharf interfaces: vx+ wh+\nzone=wharf {}",
+            rules.join("\nzone=wharf ")
+        );
+        assert_eq!(list_container_commands(&own), [""; 0]);
+        let facts = Facts::example(&format!("{own}\nzone=wharf ports: 5432/tcp"), &[]);
+        let is_open = |number| {
+            let port = Port::tcp(number);
+            Zones(&facts).accepts(&Packet {
+                source: VISITOR.into(),
+                destinations: Vec::new(),
+                link: "wh+",
+                port,
+            })
+        };
+        assert_eq!([5432, 9100].map(is_open), [true, false]);
     }
 
     #[test]

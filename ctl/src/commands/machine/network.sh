@@ -43,6 +43,7 @@ find_client() {
 print_zones() {
     local line zone='' name file services=()
     echo "default_zone=$(firewall-cmd --get-default-zone)"
+    echo "permanent_zones=$(firewall-cmd --permanent --get-zones)"
     while IFS= read -r line; do
         case $line in
             [![:space:]]*) zone=${line%% *} ;;

@@ -53,7 +53,7 @@ pub enum Source {
     Machine(Ipv4Addr, String),
     /// The computer on which this command runs.
     Client(IpAddr),
-    /// Links of containers and tunnels, for all ports. In iptables, the agent opens them itself.
+    /// Links of containers and tunnels. In iptables, the agent opens them itself.
     Containers,
     Everybody,
 }
