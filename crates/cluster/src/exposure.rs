@@ -1,8 +1,8 @@
 //! Tells users which published ports are open, and to whom.
 
 use crate::model::{
-    AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec,
-    keywords::Keyword,
+    ALLOW_LABEL, AddressRange, AllowedSources, Port, PortMode, PortRange, Protocol, ServiceName, ServiceSpec,
+    Subnet, ipv6_of, keywords::Keyword,
 };
 use std::{fmt, net::IpAddr};
 
@@ -185,4 +185,37 @@ pub fn list_opened_ports(before: Option<&ServiceSpec>, after: &ServiceSpec) -> V
         })
     };
     merge_consecutive(list_public(after).into_iter().filter(is_new))
+}
+
+/// Returns a warning if the ports of a service are limited to a range that overlaps `pool`, from which
+/// containers get their addresses.
+#[must_use]
+pub fn warn_of_allowed_containers(spec: &ServiceSpec, pool: Subnet) -> Option<String> {
+    let overlaps = |range: &AddressRange| match range.first() {
+        IpAddr::V4(first) => pool.overlaps(Subnet::new(first, range.prefix_length())),
+        IpAddr::V6(_) => range.contains(ipv6_of(pool.network_address()).into()),
+    };
+    let ports = spec.template.container.ports.iter();
+    let mut ranges = ports.filter_map(|port| spec.allowed_sources.find_limit(port.target)).flatten();
+    // Whoever allows all addresses also means containers.
+    let range = ranges.find(|range| range.prefix_length() > 0 && overlaps(range))?;
+    Some(format!(
+        "the allowed range {range} overlaps the addresses of containers ({pool}), so containers of other stacks \
+         can connect to its ports: name a narrower range"
+    ))
+}
+
+/// Returns a note with the label to use, if only the key `x-wharf-allow` limits the ports of a service.
+#[must_use]
+pub fn suggest_allow_label(spec: &ServiceSpec) -> Option<String> {
+    let container = &spec.template.container;
+    let has_label = [&spec.labels, &container.labels].iter().any(|labels| labels.contains_key(ALLOW_LABEL));
+    let has_limit = container.ports.iter().any(|port| spec.allowed_sources.find_limit(port.target).is_some());
+    (has_limit && !has_label).then(|| {
+        format!(
+            "docker compose and docker stack deploy do not send x-wharf-allow, and would publish its ports without a \
+             limit. All clients send labels: {{{ALLOW_LABEL}: \"{}\"}}",
+            spec.allowed_sources.format_label()
+        )
+    })
 }

@@ -81,7 +81,7 @@ pub use access::{
 };
 pub use affinity::{Affinity, Distance, MAX_AFFINITIES};
 pub use allocation::Allocation;
-pub use allowed_sources::{AddressRange, AllowedSources, SourceRule};
+pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule};
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,

@@ -116,6 +116,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
     if list_used_labels(&container).any(|label| label == NAMESPACE_LABEL) {
         labels.entry(NAMESPACE_LABEL.to_owned()).or_insert_with(|| project.name.clone());
     }
+    let of_label = cluster::AllowedSources::from_labels(&labels, &container.labels)?;
     Ok(cluster::ServiceSpec {
         mode,
         scale: deploy.scale.map(Box::new),
@@ -140,7 +141,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         rollback: update(&deploy.rollback_config),
         canary: deploy.canary,
         local_traffic: service.local_traffic,
-        allowed_sources: service.allowed_sources.clone(),
+        allowed_sources: of_label.unwrap_or_else(|| service.allowed_sources.clone()),
         image_policy: service.image_policy.clone().map(Box::new),
         endpoint_mode: deploy.endpoint_mode,
         // Only set for the tasks of `wharf run`.

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
-    Affinity, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement, Platform,
-    Preference, Reservation, Resources, RestartPolicy, ScalePolicy, Schedule, ServiceName, ServiceSpec,
-    TaskTemplate, UpdateConfig,
+    Affinity, AllowedSources, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement,
+    Platform, Preference, Reservation, Resources, RestartPolicy, ScalePolicy, Schedule, ServiceName,
+    ServiceSpec, TaskTemplate, UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -55,6 +55,9 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 "is only possible for jobs with a schedule",
             ));
         }
+        // The label has precedence: a client that changes only labels sends the previous rules back.
+        let of_label = AllowedSources::from_labels(&message.labels, &template.container.labels)
+            .map_err(|reason| Invalid::new("labels", reason.0))?;
         let spec = ServiceSpec {
             mode,
             canary: message.canary.map(Canary::try_from).transpose()?,
@@ -67,7 +70,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             rollback: convert_update("rollback", message.rollback)?,
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
-            allowed_sources: parse_allowed_sources(&message.allowed_sources)?,
+            allowed_sources: of_label.map_or_else(|| parse_allowed_sources(&message.allowed_sources), Ok)?,
             // `run` marks the service of a single container, as of `wharf run`, which stacks cannot declare.
             run: None,
             // The cluster records the author when it accepts the change.

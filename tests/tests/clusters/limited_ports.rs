@@ -127,7 +127,8 @@ fn only_allowed_addresses_reach_a_limited_port() {
         plan.contains("Note on shop/web: port 8080/tcp (to 80) of every node is open to everybody"),
         "{plan}"
     );
-    assert!(!plan.contains("on shop/db") && !plan.contains("on shop/near"), "{plan}");
+    assert!(!plan.contains("on shop/db: port") && !plan.contains("on shop/near: port"), "{plan}");
+    assert!(plan.contains("Note on shop/db: docker compose and docker stack deploy do not send"), "{plan}");
     let _echoes = ["shop/db", "shop/near"].map(|service| start_echo(&cluster, service));
     let list_tasks =
         |cluster: &Cluster| ["shop/db", "shop/near"].map(|name| cluster.running_tasks(name)[0].pid);
@@ -172,6 +173,30 @@ fn only_allowed_addresses_reach_a_limited_port() {
     assert_eq!(list_tasks(&cluster), tasks, "a container was restarted");
 
     check_changes_keep_the_limit(&cluster, &home, &office);
+    check_label(&cluster, &image, &home, &office);
+}
+
+/// Creates a container and a service as `docker compose` and `docker stack deploy` do: with a label.
+fn check_label(cluster: &Cluster, image: &str, home: &Host, office: &Host) {
+    let docker = cluster.docker();
+    let label = "wharf.allow=10.88.0.80/28";
+    docker.run_ok(&["run", "--detach", "--init", "--label", label, "--publish", "9301:80", image]);
+    docker.run_ok(&[
+        "service",
+        "create",
+        "--detach",
+        "--init",
+        "--name",
+        "one",
+        "--label",
+        label,
+        "--publish",
+        "9302:80",
+        image,
+    ]);
+    expect_only(home, office, &["10.88.0.31:9301/tcp", "10.88.0.32:9302/tcp"]);
+    docker.run_ok(&["service", "update", "--detach", "--label-add", "wharf.allow=10.88.0.70", "one"]);
+    expect_only(office, home, &["10.88.0.32:9302/tcp"]);
 }
 
 fn check_doctor(cluster: &Cluster) {

@@ -166,7 +166,10 @@ fn create_spec(
     if creator == Creator::ClusterClient {
         stack_spec::check_local_volumes(state, &template.container)?;
     }
+    let of_label = model::AllowedSources::from_labels(&request.labels, &template.container.labels)
+        .map_err(|reason| Status::invalid_argument(reason.0))?;
     Ok(ServiceSpec {
+        allowed_sources: of_label.unwrap_or_default(),
         mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
         labels: request.labels,
         template,

@@ -14,7 +14,7 @@ use crate::{access::Call, core::propose::WriteError, features::projects::StagedP
 use wharf_cluster::{
     access::Rights,
     command::Command,
-    exposure::{describe_together, list_opened_ports},
+    exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
@@ -122,6 +122,16 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
         }
         for text in describe_together(&ordinary_ports) {
             add_note(text, false);
+        }
+        // Like the notes above, these appear once, with the change.
+        if state.service_named(&name).is_none_or(|known| known.spec.allowed_sources != wanted.allowed_sources)
+        {
+            if let Some(warning) = warn_of_allowed_containers(wanted, state.subnet_pool()) {
+                add_note(warning, true);
+            }
+            if let Some(note) = suggest_allow_label(wanted) {
+                add_note(note, false);
+            }
         }
         let has_restricted_ingress = !wanted.allowed_sources.is_empty()
             && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);

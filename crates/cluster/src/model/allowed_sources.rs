@@ -1,15 +1,21 @@
 //! Firewall rules that restrict the client addresses which may connect to a service's published ports: the
-//! Compose key `x-wharf-allow`.
+//! Compose key `x-wharf-allow`, and the label `wharf.allow`, which Docker's clients can send too.
 
 use super::{ContainerSpec, PortMode, PortRange, Service};
 use crate::error::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
 };
+
+/// Label of a service or of its containers with the rules, such as `203.0.113.7,10.1.0.0/16` for all ports,
+/// or `80=everybody,22=203.0.113.7` for ports of the container.
+pub const ALLOW_LABEL: &str = "wharf.allow";
+/// Word in that label for a rule without addresses.
+const NOBODY: &str = "nobody";
 
 /// Largest number of address ranges in all rules of a service, and of its rules.
 const MAX_RANGES: usize = 128;
@@ -151,6 +157,59 @@ impl AllowedSources {
         Ok(AllowedSources(rules))
     }
 
+    /// Returns the rules of the label [`ALLOW_LABEL`], if a service or its container has it.
+    ///
+    /// # Errors
+    /// If the label is invalid, or the two differ.
+    pub fn from_labels(
+        of_service: &BTreeMap<String, String>,
+        of_container: &BTreeMap<String, String>,
+    ) -> Result<Option<Self>, InvalidValue> {
+        let parsed = match (of_service.get(ALLOW_LABEL), of_container.get(ALLOW_LABEL)) {
+            (None, None) => return Ok(None),
+            (Some(first), Some(second)) if first != second => Err(InvalidValue(
+                "the service and its container have different values: remove one".to_owned(),
+            )),
+            (Some(text), _) | (None, Some(text)) => Self::parse_label(text),
+        };
+        parsed.map(Some).map_err(|reason| InvalidValue(format!("label {ALLOW_LABEL}: {reason}")))
+    }
+
+    /// An empty label is invalid, so that a variable without a value does not open the ports.
+    fn parse_label(text: &str) -> Result<Self, InvalidValue> {
+        let mut rules: Vec<SourceRule> = Vec::new();
+        for entry in text.split(',') {
+            let (targets, source) = match entry.split_once('=') {
+                Some((ports, source)) => (parse_targets(ports.trim())?, source),
+                None => (SourceRule::ALL_PORTS, entry),
+            };
+            let ranges: BTreeSet<AddressRange> = match source.trim() {
+                "everybody" => AddressRange::EVERYBODY.into(),
+                NOBODY => BTreeSet::new(),
+                address => BTreeSet::from([address.parse::<AddressRange>()?]),
+            };
+            match rules.last_mut() {
+                Some(last) if last.targets == targets => last.sources.extend(ranges),
+                _ => rules.push(SourceRule { targets, sources: ranges }),
+            }
+        }
+        Self::new(rules)
+    }
+
+    /// Returns the value of the label [`ALLOW_LABEL`] that has these rules.
+    #[must_use]
+    pub fn format_label(&self) -> String {
+        let mut entries = Vec::new();
+        for SourceRule { targets, sources } in &self.0 {
+            let ports = if *targets == SourceRule::ALL_PORTS { String::new() } else { format!("{targets}=") };
+            entries.extend(sources.iter().map(|range| format!("{ports}{range}")));
+            if sources.is_empty() {
+                entries.push(format!("{ports}{NOBODY}"));
+            }
+        }
+        entries.join(",")
+    }
+
     /// Returns the rules.
     #[must_use]
     pub fn rules(&self) -> &[SourceRule] {
@@ -181,6 +240,15 @@ impl AllowedSources {
     #[must_use]
     pub fn limits_host_ports(&self, container: &ContainerSpec) -> bool {
         !self.is_empty() && container.ports.iter().any(|port| port.mode == PortMode::Host)
+    }
+}
+
+/// Parses a port of the container, or a range such as `3000-3001`.
+fn parse_targets(text: &str) -> Result<PortRange, InvalidValue> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse::<u16>(), last.parse::<u16>()) {
+        (Ok(first), Ok(last)) if (1..=last).contains(&first) => Ok(PortRange { first, last }),
+        _ => Err(InvalidValue(format!("{text:?} is not a port of the container: write 22=203.0.113.7"))),
     }
 }
 

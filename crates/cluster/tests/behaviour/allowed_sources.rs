@@ -4,11 +4,16 @@ use crate::world::{
     World,
     spec::{host_port, modify, replicated},
 };
+use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
-    exposure::{Exposure, list_exposures, list_opened_ports},
+    exposure::{
+        Exposure, list_exposures, list_opened_ports, suggest_allow_label, warn_of_allowed_containers,
+    },
     level::Level,
-    model::{AllowedSources, NodeDescription, Port, PortMode, ServiceName, ServiceSpec, SourceRule},
+    model::{
+        ALLOW_LABEL, AllowedSources, NodeDescription, Port, PortMode, ServiceName, ServiceSpec, SourceRule,
+    },
 };
 
 fn allow(source: &str) -> AllowedSources {
@@ -106,4 +111,39 @@ fn users_are_told_which_ports_are_open() {
     assert_eq!(list_opened_ports(None, &with_limit("10.0.0.0/8")), []);
     assert_eq!(list_opened_ports(Some(&with_limit("10.0.0.0/8")), &open), opened);
     assert_eq!(list_opened_ports(None, &with_limit("::/0")).len(), 2);
+}
+
+#[test]
+fn a_label_has_the_rules_of_the_key() {
+    let create_labels = |value: &str| BTreeMap::from([(ALLOW_LABEL.to_owned(), value.to_owned())]);
+    let parse = |value: &str| AllowedSources::from_labels(&BTreeMap::new(), &create_labels(value));
+    assert_eq!(parse("10.1.0.0/16"), Ok(Some(allow("10.1.0.0/16"))));
+    let text = "22=203.0.113.7,22=2001:db8::/32,80-81=0.0.0.0/0,80-81=::/0,53=nobody";
+    let rules = parse(text).unwrap().unwrap();
+    assert_eq!(rules.format_label(), text);
+    let counts = [22, 81, 53, 9].map(|port| rules.find_limit(port).map(|ranges| ranges.len()));
+    assert_eq!(counts, [Some(2), None, Some(0), Some(0)]);
+    for invalid in ["", "22=", "0=everybody", "9-8=everybody", "example.org", "10.0.0.1,"] {
+        assert!(parse(invalid).is_err(), "{invalid}");
+    }
+    assert!(AllowedSources::from_labels(&create_labels("everybody"), &create_labels("nobody")).is_err());
+}
+
+#[test]
+fn plans_name_the_label_and_ranges_that_admit_containers() {
+    let limit = |source: &str| {
+        modify(replicated("a", 1), |spec| {
+            spec.template.container.ports = vec![host_port(80)];
+            spec.allowed_sources = allow(source);
+        })
+    };
+    let pool = "10.64.0.0/10".parse().unwrap();
+    let sources = ["10.0.0.0/8", "10.65.0.7", "10.1.0.0/16", "0.0.0.0/0", "2001:db8::/32"];
+    let is_warned = sources.map(|source| warn_of_allowed_containers(&limit(source), pool).is_some());
+    assert_eq!(is_warned, [true, true, false, false, false]);
+
+    let mut spec = limit("203.0.113.7");
+    assert!(suggest_allow_label(&spec).unwrap().ends_with("{wharf.allow: \"203.0.113.7\"}"));
+    spec.labels.insert(ALLOW_LABEL.to_owned(), "203.0.113.7".to_owned());
+    assert_eq!(suggest_allow_label(&spec), None);
 }

@@ -1,8 +1,8 @@
 //! Parses and prints `x-wharf-allow`, which limits the published ports of a service to source addresses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::model::{AddressRange, AllowedSources, PortRange, SourceRule};
+use wharf_cluster::model::{ALLOW_LABEL, AddressRange, AllowedSources, PortRange, SourceRule};
 
 use super::field::{Field, Object};
 use crate::model::{NetworkMode, Port, parse_port_range};
@@ -48,6 +48,32 @@ pub(super) fn parse_allowed_sources(
         field.error(report, reason);
         AllowedSources::default()
     })
+}
+
+/// Checks the label `wharf.allow`, which the conversion prefers to the rules `of_key`. `labels` are those of
+/// the service and of its container.
+pub(super) fn check_label(
+    service: &Field<'_>,
+    labels: [&BTreeMap<String, String>; 2],
+    of_key: &AllowedSources,
+    ports: &[Port],
+    report: &mut Report,
+) {
+    match AllowedSources::from_labels(labels[0], labels[1]) {
+        Ok(None) => {}
+        Ok(Some(_)) if ports.is_empty() => {
+            let message = format!("its label {ALLOW_LABEL} has no effect");
+            service.warn(report, &message, "it limits only the service's own published ports");
+        }
+        Ok(Some(of_label)) => {
+            let differs = |port: &Port| of_label.find_limit(port.target) != of_key.find_limit(port.target);
+            if !of_key.is_empty() && ports.iter().any(differs) {
+                let message = format!("{KEY} and the label {ALLOW_LABEL} allow different addresses");
+                service.error_hint(report, message, "keep only the label");
+            }
+        }
+        Err(reason) => service.error(report, reason),
+    }
 }
 
 /// Parses a mapping such as `{22: 10.0.0.0/8, 80: everybody}`. Each key must be a container port or range

@@ -91,6 +91,13 @@ pub(super) fn parse_service(
     let ports = get_effective_field("ports").map(|field| parse_published_ports(&field, &network, report));
     let ports = ports.unwrap_or_default();
     let allowed_sources = allowed_sources::parse_allowed_sources(&object, &network, &ports, report);
+    allowed_sources::check_label(
+        field,
+        [&deploy.labels, &container.labels],
+        &allowed_sources,
+        &ports,
+        report,
+    );
     parse_process(&object, &mut container, report);
     container.csi_driver =
         get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));

@@ -67,3 +67,17 @@ fn the_key_changes_no_restart_policy() {
         .map(|text| load_project(&text).services["git"].deploy.restart_policy);
     assert!(with.is_some() && with == without);
 }
+
+#[test]
+fn a_label_is_valid_and_agrees_with_the_key() {
+    let create = |label: &str| create_file(&format!("[203.0.113.7]\n    labels: {{wharf.allow: '{label}'}}"));
+    load_project(&create("22=203.0.113.7, 3000-3001=203.0.113.7"));
+    for (label, message) in [
+        ("everybody", "allow different addresses"),
+        ("ssh=203.0.113.7", "is not a port of the container"),
+        ("", "is not an address or a range"),
+    ] {
+        let found = load_diagnostics(&create(label));
+        assert!(found.contains(message), "{label}: {found}");
+    }
+}

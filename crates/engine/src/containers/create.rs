@@ -50,6 +50,8 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         // Stack labels decide who may access the container, and route labels which HTTP requests it receives.
         // The image's author must not control either.
         defaults.labels.retain(|label, _| !STACK_LABELS.contains(&label.as_str()) && !is_route_label(label));
+        // Nor who may connect to its ports.
+        defaults.labels.remove(wharf_cluster::model::ALLOW_LABEL);
     }
     add_image_settings(&mut config, defaults);
     let created = create_from_image(engine, name, config, request, image).await;

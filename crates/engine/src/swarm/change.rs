@@ -108,6 +108,7 @@ pub(super) fn apply_changes(
     if task.plugin_spec.is_some() || !matches!(task.runtime.as_str(), "" | "container") {
         return Err(ApiError::invalid("TaskTemplate.Runtime: only containers are supported by Wharf"));
     }
+    let had_allow_label = has_allow_label(spec);
     if before.mode != after.mode {
         spec.mode = Some(convert_mode(&after.mode)?);
     }
@@ -143,7 +144,19 @@ pub(super) fn apply_changes(
     }
     change_priority(template, before, after)?;
     warnings.extend(schedule::apply_labels(spec, before, after)?);
+    // The controller cannot tell this from an older client that drops the rules, so it keeps them.
+    if had_allow_label && !has_allow_label(spec) {
+        let label = model::ALLOW_LABEL;
+        warnings.push(format!("the limit of {label} still applies: set {label}=everybody to open the ports"));
+    }
     Ok(warnings)
+}
+
+/// Returns whether a service or its container has the label that limits its published ports.
+fn has_allow_label(spec: &v1::ServiceSpec) -> bool {
+    let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
+    spec.labels.contains_key(model::ALLOW_LABEL)
+        || container.is_some_and(|container| container.labels.contains_key(model::ALLOW_LABEL))
 }
 
 /// Applies a change of the label with the service's priority, for which Docker's API has no field.

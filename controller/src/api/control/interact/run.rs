@@ -109,7 +109,10 @@ fn create_spec(call: &Call, state: &State, run: Run) -> Result<ServiceSpec, Stat
     }
     template.restart = RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() };
     template.container.terminal.awaits_client = !run.detach;
+    let of_label = model::AllowedSources::from_labels(&labels, &template.container.labels)
+        .map_err(|reason| Status::invalid_argument(reason.0))?;
     Ok(ServiceSpec {
+        allowed_sources: of_label.unwrap_or_default(),
         mode: Mode::ReplicatedJob { completions: 1, concurrent: 1 },
         labels,
         template,

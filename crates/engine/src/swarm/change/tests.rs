@@ -61,6 +61,22 @@ fn every_field_survives_a_round_trip() {
 }
 
 #[test]
+fn a_label_limits_the_ports_and_its_removal_does_not_open_them() {
+    let labelled = |value: &str| {
+        let mut posted = everything();
+        posted.labels.insert(model::ALLOW_LABEL.to_owned(), value.to_owned());
+        posted
+    };
+    assert!(create(NAME, &labelled("")).is_err());
+    let (mut stored, _) = create(NAME, &labelled("203.0.113.7")).unwrap();
+    assert_eq!(stored.allowed_sources[0].sources, ["203.0.113.7"]);
+    let read = describe::restore_spec(NAME, &stored, &references());
+    let warnings = apply_changes(&mut stored, &read, &everything(), &context(&references())).unwrap();
+    assert!(warnings.concat().contains("wharf.allow=everybody"), "{warnings:?}");
+    assert_eq!(stored.allowed_sources.len(), 1);
+}
+
+#[test]
 fn settings_have_their_meaning_in_wharf() {
     let (spec, _) = create(NAME, &everything()).unwrap();
     let template = spec.template.clone().unwrap();
