@@ -21,8 +21,8 @@ use wharf_cluster::{
         RouteSource, Routing,
         addresses::{list_managed_hosts, list_public_addresses},
         certificates::{
-            FALLBACK_NAME, check_renewal, choose_challenge, expires_soon, lacks_certificate,
-            list_deprived_stacks, list_entrances, list_wanted,
+            FALLBACK_NAME, choose_challenge, expires_soon, lacks_certificate, list_deprived_stacks,
+            list_entrances, list_wanted,
         },
         describe_shadow, list_declaring_services, read_declarations, runs_proxy,
     },
@@ -267,13 +267,9 @@ fn describe_certificate(
     let issued = stored.and_then(|stored| stored.issued.as_ref());
     // The cluster renews the certificates that are in use, except those that an admin has added.
     let needs_renewals = issuer != Issuer::User && !stacks.is_empty();
-    // Why the cluster cannot request the certificate from the ACME CA: no challenge is possible, or the
-    // renewal would replace a trusted certificate with an untrusted one.
+    // Why the cluster cannot request the certificate from the ACME CA.
     let obstacle = if needs_renewals && issuer == Issuer::Acme {
-        match choose_challenge(state, entrances, &name) {
-            Err(reason) => Some(reason),
-            Ok(_) => stored.and_then(|stored| check_renewal(state, stored, now).err()),
-        }
+        choose_challenge(state, entrances, &name).err()
     } else {
         None
     };

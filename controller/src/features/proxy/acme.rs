@@ -28,6 +28,7 @@ use account::Accounts;
 use wharf_cluster::{
     ids::Timestamp,
     model::{AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, SiteCertificate},
+    routing::certificates::choose_acme_settings,
 };
 use wharf_routes::control::{Certificate, Challenge};
 
@@ -84,7 +85,11 @@ impl AcmeClient {
         name: &str,
         kind: ChallengeKind,
     ) -> Result<SiteCertificate, Failure> {
-        let settings = self.core.published.state().proxy_settings().acme.clone();
+        let settings = {
+            let state = self.core.published.state();
+            let issued = state.site_certificate(Issuer::Acme, name).and_then(|known| known.issued.as_ref());
+            choose_acme_settings(&state, issued, self.core.proposer.real_time())
+        };
         let mut dns = match &settings.dns {
             Some(provider) if kind == ChallengeKind::Dns => {
                 Some(DnsClient::open(&self.core, provider, &settings).await?)
@@ -231,7 +236,8 @@ impl AcmeClient {
 
     /// Asks the CA when to renew a certificate, and chooses a time within the window that it suggests.
     pub(super) async fn ask_about_renewal(&self, issued: &IssuedCertificate) -> RenewalAdvice {
-        let settings = self.core.published.state().proxy_settings().acme.clone();
+        let settings =
+            choose_acme_settings(&self.core.published.state(), Some(issued), self.core.proposer.real_time());
         let ask = async {
             let account = self.accounts.open(&self.core, &settings).await.ok()?;
             let (advice, delay) = account.renewal_info(&identify(issued)?).await.ok()?;

@@ -20,7 +20,7 @@ use wharf_cluster::{
     command::Command,
     ids::{NodeId, Timestamp},
     model::{Issuer, ProxyRecord, SiteCertificate},
-    routing::{Routing, certificates::check_renewal},
+    routing::Routing,
     state::State,
 };
 use wharf_proto::missing_error;
@@ -146,8 +146,6 @@ impl ProxyApi for ProxyService {
                 "the cluster has not requested a certificate for {name}; see: wharf get certificates"
             ))
         })?;
-        check_renewal(&state, known, self.core.proposer.real_time())
-            .map_err(|reason| Status::failed_precondition(format!("certificate {name}: {reason}")))?;
         // Set the due time to the past. `renewal::keep_certificates` then renews the certificate.
         write(&call, &request_id, store(SiteCertificate { due: Timestamp(0), ..(**known).clone() }))
             .await

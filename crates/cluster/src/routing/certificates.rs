@@ -8,7 +8,10 @@ use super::Routing;
 use crate::{
     ids::Timestamp,
     level::Level,
-    model::{AcmeSettings, ChallengeKind, Issuer, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, SiteCertificate},
+    model::{
+        AcmeSettings, ChallengeKind, IssuedCertificate, Issuer, LETS_ENCRYPT, LETS_ENCRYPT_STAGING,
+        SiteCertificate,
+    },
     state::State,
 };
 use std::{
@@ -133,7 +136,7 @@ pub(super) fn choose_issuer(acme: &AcmeSettings, tls: Tls, host: &str) -> Issuer
 }
 
 /// Returns whether the leader should get a certificate now. It never gets an admin's certificate. Others are
-/// due if they have no record yet, or if `check_renewal` allows it and:
+/// due if they have no record yet, or if:
 ///
 /// * the time of the next attempt has come, or
 /// * the settings name a better ACME authority, or
@@ -159,34 +162,31 @@ pub fn is_due(state: &State, issuer: Issuer, name: &str, now: Timestamp) -> bool
     };
     issuer != Issuer::User
         && state.site_certificate(issuer, name).is_none_or(|certificate| {
-            (certificate.due <= now || has_better_authority(certificate) || is_not_yet_valid(certificate))
-                && check_renewal(state, certificate, now).is_ok()
+            certificate.due <= now || has_better_authority(certificate) || is_not_yet_valid(certificate)
         })
 }
 
-/// Checks that the renewal of a certificate would not replace it with one that no client trusts.
+/// Returns the settings for the ACME requests about a name whose current certificate is `issued`.
 ///
-/// # Errors
-/// Returns the reason if it would.
-pub fn check_renewal(
+/// No client trusts Let's Encrypt's staging server. While the settings name it, a valid certificate of
+/// another authority is renewed at that authority.
+#[must_use]
+pub fn choose_acme_settings(
     state: &State,
-    certificate: &SiteCertificate,
+    issued: Option<&IssuedCertificate>,
     now: Timestamp,
-) -> Result<(), &'static str> {
-    let is_trusted = certificate
-        .issued
-        .as_ref()
-        .is_some_and(|issued| issued.expires > now && issued.directory != LETS_ENCRYPT_STAGING);
-    if certificate.issuer == Issuer::Acme
-        && is_trusted
-        && state.proxy_settings().acme.directory == LETS_ENCRYPT_STAGING
+) -> AcmeSettings {
+    let mut settings = state.proxy_settings().acme.clone();
+    if settings.directory == LETS_ENCRYPT_STAGING
+        && let Some(issued) = issued
+        && issued.expires > now
+        && issued.directory != LETS_ENCRYPT_STAGING
     {
-        return Err(
-            "it is not renewed while the authority is letsencrypt-staging, which no client trusts; to go back: \
-                    wharf proxy set --acme letsencrypt",
-        );
+        settings.directory.clone_from(&issued.directory);
+        // The binding belongs to the configured authority, and must not be sent to another.
+        settings.external_account = None;
     }
-    Ok(())
+    settings
 }
 
 /// Returns the names for which all routes ask for a certificate of the cluster's authority.

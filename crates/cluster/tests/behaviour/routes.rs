@@ -21,8 +21,8 @@ use wharf_cluster::{
     routing::{
         Routing,
         certificates::{
-            FALLBACK_NAME, choose_challenge, expires_soon, is_due, is_served, list_entrances,
-            list_private_hosts, list_wanted, rank_certificate, record_failure,
+            FALLBACK_NAME, choose_acme_settings, choose_challenge, expires_soon, is_due, is_served,
+            list_entrances, list_private_hosts, list_wanted, rank_certificate, record_failure,
         },
     },
     state::State,
@@ -229,12 +229,13 @@ fn store_certificate(world: &mut World, certificate: SiteCertificate) {
 #[test]
 fn another_authority_does_not_replace_a_certificate_with_a_worse_one() {
     let private = "https://ca.internal/directory";
-    for (issued_by, authority, first_due_day) in [
-        (LETS_ENCRYPT, LETS_ENCRYPT_STAGING, 90),
-        (LETS_ENCRYPT, private, 60),
-        (LETS_ENCRYPT_STAGING, LETS_ENCRYPT_STAGING, 60),
-        (LETS_ENCRYPT_STAGING, private, 0),
-        (private, LETS_ENCRYPT, 0),
+    for (issued_by, authority, first_due_day, renewed_by) in [
+        (LETS_ENCRYPT, LETS_ENCRYPT_STAGING, 60, LETS_ENCRYPT),
+        (private, LETS_ENCRYPT_STAGING, 60, private),
+        (LETS_ENCRYPT, private, 60, private),
+        (LETS_ENCRYPT_STAGING, LETS_ENCRYPT_STAGING, 60, LETS_ENCRYPT_STAGING),
+        (LETS_ENCRYPT_STAGING, private, 0, private),
+        (private, LETS_ENCRYPT, 0, LETS_ENCRYPT),
     ] {
         let mut world = World::at_newest_level(1);
         store_certificate(&mut world, create_certificate("shop.org", issued_by));
@@ -243,6 +244,10 @@ fn another_authority_does_not_replace_a_certificate_with_a_worse_one() {
         world.propose(Command::StoreProxyRecord { record: ProxyRecord::Settings(settings.into()) }).unwrap();
         let due = (0..100).find(|day| is_due(&world.state, Issuer::Acme, "shop.org", Timestamp(day * DAY)));
         assert_eq!(due, Some(first_due_day), "from {issued_by} to {authority}");
+        let issued = create_certificate("shop.org", issued_by).issued;
+        let choose = |day: u64| choose_acme_settings(&world.state, issued.as_ref(), Timestamp(day * DAY));
+        assert_eq!(choose(60).directory, renewed_by, "from {issued_by} to {authority}");
+        assert_eq!(choose(90).directory, authority, "after the expiry");
     }
     let rank = |name, directory| rank_certificate(&create_certificate(name, directory));
     assert!(rank("*.shop.org", LETS_ENCRYPT_STAGING) < rank("eu.shop.org", LETS_ENCRYPT));

@@ -26,15 +26,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-/// Cache of the open account, with the settings for which it was opened.
+/// Cache of the open account at each CA, with the settings for which it was opened.
 #[derive(Default)]
-pub(super) struct Accounts(Mutex<Option<(AcmeSettings, Account)>>);
+pub(super) struct Accounts(Mutex<Vec<(AcmeSettings, Account)>>);
 
 impl Accounts {
     /// Returns the account, and creates it if the authority does not know its key.
     pub(super) async fn open(&self, core: &Core, settings: &AcmeSettings) -> Result<Account, Failure> {
         let mut current = self.0.lock().await;
-        if let Some((_, account)) = current.as_ref().filter(|(used, _)| used == settings) {
+        if let Some((_, account)) = current.iter().find(|(used, _)| used == settings) {
             return Ok(account.clone());
         }
         let url = settings.directory.clone();
@@ -54,13 +54,14 @@ impl Accounts {
         if !contacts.is_empty() {
             account.update_contacts(contacts).await?;
         }
-        *current = Some((settings.clone(), account.clone()));
+        current.retain(|(used, _)| used.directory != settings.directory);
+        current.push((settings.clone(), account.clone()));
         Ok(account)
     }
 
     /// Clears the cache, so that the next request opens the account again.
     pub(super) async fn forget(&self) {
-        *self.0.lock().await = None;
+        self.0.lock().await.clear();
     }
 }
 
