@@ -137,6 +137,7 @@ impl IdentityService {
         if description.hostname.is_empty() {
             description.hostname.clone_from(&request.name);
         }
+        check_node_name(&description.hostname)?;
         // The agent may be newer than the cluster, so fields above the cluster's feature level are dropped.
         // The agent reports them in its session once the level has risen.
         let description = description.lowered_to(self.core.published.state().level());
@@ -260,6 +261,18 @@ fn admit_registry(state: &State, request: &JoinRequest) -> Result<Member, Status
 
 fn unexpected_reply(reply: &Reply) -> Status {
     Status::internal(format!("unexpected result of a join: {reply:?}"))
+}
+
+/// Rejects a name that a shell or a command would interpret. Messages offer commands with the names of nodes,
+/// and a machine chooses its own.
+fn check_node_name(name: &str) -> Result<(), Status> {
+    if !name.starts_with('-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(
+        "the name of a node may have only letters, digits, dots, underscores and, except at its start, hyphens; change \
+         the machine's host name, or start its agent with --name",
+    ))
 }
 
 /// Rejects members that were removed from the cluster.

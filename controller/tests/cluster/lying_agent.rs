@@ -19,6 +19,7 @@ use crate::{
         wait_for_running,
     },
 };
+use wharf_identity::{IdentityDirectory, JoinDetails, Role, join};
 use wharf_proto::v1::{
     self, NodeImagesRequest, ResolveImage, TaskReport, agent_message::Message, client_frame, interaction,
     node_images_reply::Reply, node_images_request::What,
@@ -146,6 +147,7 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
     assert_eq!(client.set_node_labels(label("yes")).await.unwrap_err().code(), Code::InvalidArgument);
     client.set_node_labels(label("true")).await.unwrap();
     a_description_takes_neither_trust_nor_traffic(&client, &liar, &honest).await;
+    a_name_is_no_shell_text(&cluster).await;
 
     *registry.digest.lock() = None;
     honest.state.lock().digest = Some(create_digest('2'));
@@ -175,6 +177,23 @@ async fn a_description_takes_neither_trust_nor_traffic(client: &Client, liar: &A
     }
     assert_eq!(find_node(client, "honest").await.wireguard_key, "key");
     assert_eq!(find_node(client, "liar").await.wireguard_key, "");
+}
+
+async fn a_name_is_no_shell_text(cluster: &Cluster) {
+    let token = cluster.token("agent").await.parse().unwrap();
+    for (number, name) in ["a b", "a;b", "--force"].into_iter().enumerate() {
+        let directory = IdentityDirectory::new(cluster.directory().join(format!("refused{number}")));
+        let details = JoinDetails {
+            role: Role::Agent,
+            name: "plain".to_owned(),
+            advertise_address: String::new(),
+            names: Vec::new(),
+            description: Some(describe_node(name)),
+            level: 0,
+        };
+        let refusal = join(&cluster.addresses(), &token, details, &directory).await.err();
+        assert!(format!("{refusal:?}").contains("the name of a node"), "{name}: {refusal:?}");
+    }
 }
 
 async fn builds_go_to_the_trusted_node(client: &Client, liar: &Agent, honest: &Agent) {

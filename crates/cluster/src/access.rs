@@ -51,7 +51,7 @@ pub use metadata::{MetadataService, list_metadata_services};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
 pub(crate) use permits::is_permitted;
-pub use permits::{check_privilege, is_permitted_for};
+pub use permits::{check_privilege, is_permitted_for, quote};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
 pub use pulls::{find_pinned_digest, may_get_image};
 pub(crate) use quotas::check_usage;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
+use wharf_cluster::{access::quote, ids::Timestamp, model, timetable::Timetable};
 use wharf_proto::v1::{Problem, Volume};
 
 use crate::{
@@ -136,7 +136,7 @@ pub enum NodeAbsence {
 /// add a node, would not help, because a new node would not have the volume's data.
 pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
-    let other = other_node.unwrap_or("NODE");
+    let other = quote(other_node.unwrap_or("NODE"));
     let advise_replacement = |start: &str| match last_backup {
         Some(_) => advise(
             &format!("{start} restore its last backup:"),
@@ -148,7 +148,7 @@ pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>
     };
     problem.remedies = match absence {
         NodeAbsence::Drained => vec![
-            advise("Let its node run tasks again:", format!("wharf node activate {node}")),
+            advise("Let its node run tasks again:", format!("wharf node activate {}", quote(node))),
             advise("Or move its data:", format!("wharf volume move {name} --to {other}")),
         ],
         NodeAbsence::Lost => vec![
@@ -156,7 +156,7 @@ pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>
                 &format!("Its data is on {node}. On that machine, check:"),
                 "systemctl status wharf-agent",
             ),
-            advise("If the machine is gone:", format!("wharf node rm {node}")),
+            advise("If the machine is gone:", format!("wharf node rm {}", quote(node))),
             advise_replacement("Then"),
         ],
         NodeAbsence::Removed => {

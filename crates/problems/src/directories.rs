@@ -9,7 +9,7 @@
 //! A bind mount with an absolute path is a directory of the node. It diverges if services that should share
 //! it run on different nodes.
 
-use wharf_cluster::{feasibility::SplitPath, model::ImageMount};
+use wharf_cluster::{access::quote, feasibility::SplitPath, model::ImageMount};
 use wharf_proto::{
     project::{CONFLICTS_NAME, CONTENT_NAME},
     v1::{Problem, Volume},
@@ -44,7 +44,10 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
             "To choose a node's data, stop the services, and run:",
             format!("wharf volume use {name} --node NODE"),
         ),
-        advise("Delete the data that is not used:", format!("wharf volume rm {name} --node {second_node}")),
+        advise(
+            "Delete the data that is not used:",
+            format!("wharf volume rm {name} --node {}", quote(second_node)),
+        ),
     ];
     let title = format!("{path} of {} has different data on several nodes", volume.stack);
     let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
@@ -124,7 +127,7 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     let remedy = if *is_writer {
         advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
-            format!("wharf volume use {slot} --node {}", other.node_name),
+            format!("wharf volume use {slot} --node {}", quote(other.node_name)),
         )
     } else {
         advise("To start it where the data is:", format!("wharf restart {service}"))
@@ -146,7 +149,7 @@ pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
     let Some((_, target)) = homes.first() else { return };
     let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {
         let text = format!("It needs all its volumes on one node. To move {name} from {node}:");
-        advise(&text, format!("wharf volume move {name} --to {target}"))
+        advise(&text, format!("wharf volume move {name} --to {}", quote(target)))
     });
     let moves = Vec::from_iter(moves);
     if !moves.is_empty() {

@@ -3,6 +3,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use wharf_cluster::access::quote;
 use wharf_proto::{
     display::format_bytes,
     v1::{Problem, Remedy},
@@ -89,7 +90,7 @@ pub(crate) fn list_disk_remedies(node: &str) -> Vec<Remedy> {
         advise("Find large volumes, to delete some of their data or to move them:", "wharf volume ls"),
         advise(
             "Remove unused images and the caches of builds:",
-            format!("wharf image prune --all --node {node}"),
+            format!("wharf image prune --all --node {}", quote(node)),
         ),
     ]
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use wharf_cluster::{
+    access::quote,
     ids::NodeId,
     keywords::Keyword,
     model::{Availability, NodeState, TroubleCause},
@@ -72,7 +73,7 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
     }
     let remedies = vec![
         advise("On its machine, check:", "systemctl status wharf-controller"),
-        advise("If the machine is gone:", format!("wharf controller rm {name} --force")),
+        advise("If the machine is gone:", format!("wharf controller rm {} --force", quote(name))),
     ];
     let detail = if message.is_empty() { String::new() } else { format!(": {message}") };
     let reason = format!(
@@ -120,9 +121,14 @@ pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId
 fn describe_loss(node: &Node, state: NodeState) -> Problem {
     let name = &node.name;
     let (severity, title, remedy) = if state == NodeState::Down {
-        (Severity::Critical, "is down", advise("If the machine is gone:", format!("wharf node rm {name}")))
+        (
+            Severity::Critical,
+            "is down",
+            advise("If the machine is gone:", format!("wharf node rm {}", quote(name))),
+        )
     } else {
-        let replace = advise("If it is off, replace its tasks now:", format!("wharf node down {name}"));
+        let replace =
+            advise("If it is off, replace its tasks now:", format!("wharf node down {}", quote(name)));
         // The node's tasks are not replaced until it is declared down, so it is critical if it has any.
         (if node.tasks > 0 { Severity::Critical } else { Severity::Warning }, "does not answer", replace)
     };
@@ -153,8 +159,10 @@ fn find_trouble(node: &Node) -> Option<Problem> {
         (Kind::NodesUnreached, "does not reach other nodes", &node.message, test)
     } else if !description.limitations.is_empty() {
         let reason = Vec::from_iter(description.limitations.values().map(String::as_str)).join(". Also, ");
-        let accept =
-            advise("To accept it for now:", format!("wharf notify silence node-limited:{name} --for 30d"));
+        let accept = advise(
+            "To accept it for now:",
+            format!("wharf notify silence node-limited:{} --for 30d", quote(name)),
+        );
         let title = format!("Node {name} has a limitation");
         return Some(create_problem(
             Kind::NodeLimited,
@@ -217,7 +225,7 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
 pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
     let title = format!("The cluster would not survive the loss of {node}");
     let reason = format!("{tasks} of its tasks would find no other place.");
-    let remedies = vec![advise("See which, and why:", format!("wharf plan --without-node {node}"))];
+    let remedies = vec![advise("See which, and why:", format!("wharf plan --without-node {}", quote(node)))];
     Problem {
         node: node.to_owned(),
         ..create_problem(Kind::NodeNeeded, node, Severity::Warning, title, &reason, remedies)

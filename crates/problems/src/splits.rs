@@ -1,6 +1,6 @@
 //! Problems of stacks whose services run on different nodes, although they belong together.
 
-use wharf_cluster::{feasibility::SplitPorts, state::SplitNetwork};
+use wharf_cluster::{access::quote, feasibility::SplitPorts, state::SplitNetwork};
 use wharf_proto::v1::Problem;
 
 use crate::{
@@ -43,12 +43,15 @@ pub fn describe_split_ports(split: &SplitPorts<'_>, node: &str, volumes: &[&str]
         vec![offer_restart(&format!("To start it on {common}:"), &service)]
     } else if volumes.is_empty() {
         let text = format!("Stop {service}, copy the data of its bind mounts to {common}, and run:");
-        vec![advise(&text, format!("wharf volume use {service}.{} --node {common}", split.task.slot))]
+        vec![advise(
+            &text,
+            format!("wharf volume use {service}.{} --node {}", split.task.slot, quote(common)),
+        )]
     } else {
         let moves = volumes.iter().map(|name| {
             advise(
                 &format!("To move it with its data in {name}:"),
-                format!("wharf volume move {name} --to {common}"),
+                format!("wharf volume move {name} --to {}", quote(common)),
             )
         });
         moves.collect()

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use wharf_cluster::{
+    access::quote,
     ids::{Millis, NodeId, Timestamp},
     model::{Failover, NodeState, StandbyPhase, Volume},
     standby::{LEASE, Unit},
@@ -58,7 +59,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
             NodeState::Ready => format!("{from} has returned, and"),
             NodeState::Unknown | NodeState::Down => format!("When {from} returns, it"),
         };
-        let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {from}");
+        let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {}", quote(from));
         (
             format!("{subject} keeps its data as the snapshot {snapshot}, in volumes/{name}/snapshots"),
             advise(&format!("If {from} has returned, and its data is not needed:"), remove),
@@ -138,7 +139,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
                 format_loss(loss),
                 format_loss(unit.find_max_loss())
             );
-            let command = format!("wharf volume use {name} --node {}", standby.name);
+            let command = format!("wharf volume use {name} --node {}", quote(&standby.name));
             (reason, vec![advise("To accept this loss:", command), wait])
         }
         Err(obstacle) => (format!("{writer} is lost, and {}.", obstacle.0), vec![wait]),

@@ -61,8 +61,10 @@ pub(super) fn check_privileges(
     )))
 }
 
-/// Quotes a word for a shell, because admins copy the command in the error, and users choose its words.
-pub(super) fn quote(word: &str) -> String {
+/// Quotes a word for a shell. Admins copy the commands in errors and remedies, and users and nodes choose
+/// their words.
+#[must_use]
+pub fn quote(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
         return word.to_owned();
     }

@@ -81,3 +81,19 @@ fn wrong_clocks_and_a_past_outage_are_problems() {
     assert_eq!(find_clock_problem("a1", 30_000), None);
     assert!(find_clock_problem("a1", -3_600_000).unwrap().reason.starts_with("It is 60 min behind"));
 }
+
+#[test]
+fn the_name_of_a_node_is_one_word_in_each_remedy() {
+    let name = "a1; it's";
+    let rename = |node| Node { name: name.to_owned(), ..node };
+    let mut full = rename(create_node("ready"));
+    let description = full.description.get_or_insert_default();
+    description.trouble = "its disk is full".to_owned();
+    description.trouble_cause = "disk".to_owned();
+    let nodes = [rename(create_node("down")), full];
+    let problems = nodes.iter().map(|node| find_node_problem(node).unwrap());
+    for problem in problems.chain([wharf_problems::describe_loss_risk(name, 1)]) {
+        let commands = list_commands(&problem).join("\n");
+        assert!(commands.contains(r" 'a1; it'\''s'") && !commands.contains(name), "{commands}");
+    }
+}
