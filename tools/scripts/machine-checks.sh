@@ -128,6 +128,15 @@ test_false_identity() {
     refuse "has not signed the certificate of its controller" wharf machine rm md --force --yes
     run_on md rm -r "${claimed%/*}"
     print_step "ok: a machine cannot have another member removed in its place"
+
+    local node=/var/lib/wharf/agent/identity/cert.pem labels
+    labels=$(wharf get nodes -o json | grep '"wharf\.')
+    run_on md cp "$node" /root/own.pem
+    run_on md tee "$node" <"$work/mb/root$node" >/dev/null
+    refuse "md: it lacks the key for the certificate of its agent" wharf machine add md --controllers 3 --yes
+    run_on md sh -c 'cat /root/own.pem >"$1" && rm /root/own.pem' sh "$node"
+    check "a machine that claims another node gets no controller" run_on md test ! -e "$claimed"
+    equals "and changes no label" "$(wharf get nodes -o json | grep '"wharf\.')" "$labels"
 }
 
 # When mb has left the cluster, and mc has the only controller. mb joins again, with the firewall of Oracle Cloud's Ubuntu.

@@ -24,14 +24,15 @@ use super::{
     POLL_INTERVAL, START_TIMEOUT, advise,
     checks::{self, Finding},
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
-    members::{Members, SSH_LABEL, fetch_proxy, fetch_token},
+    members::{Members, SSH_LABEL, fetch_node_token, fetch_proxy, label_node},
     probe,
+    proof::prove_node,
     release::{Package, Release, check_default_release},
     run_all,
 };
 use crate::{
     cli::AddMachines,
-    client::{Client, request_id},
+    client::Client,
     commands::confirm,
     failure::{Failure, Result},
     login::GlobalOptions,
@@ -40,7 +41,7 @@ use crate::{
 use ports::PortPlan;
 use tokio::time::{Instant, sleep};
 use wharf_cluster::model::NodeState;
-use wharf_proto::v1::{Node, SetNodeLabelsRequest};
+use wharf_proto::v1::Node;
 
 /// Number of existing nodes with which the network of the new ones is tested.
 const TESTED_OLD_NODES: usize = 3;
@@ -291,9 +292,10 @@ impl Addition {
         }
         // An agent that has joined in an earlier attempt has its certificate, so it needs no join token.
         let token =
-            if facts.find_id(AGENT).is_some() { String::new() } else { fetch_token(client, AGENT).await? };
+            if facts.find_id(AGENT).is_some() { String::new() } else { fetch_node_token(client).await? };
         shell.call(&["join_cluster", AGENT, &token, &controllers.join(","), &self.address]).await?;
         *facts = Facts::read(shell, controllers).await?;
+        let proven = prove_node(client, shell, facts).await?;
 
         let deadline = Instant::now() + START_TIMEOUT;
         let node = loop {
@@ -304,10 +306,7 @@ impl Addition {
             }
         };
         // Record the SSH destination, so that later commands find the machine by the name of its node.
-        let set = [(SSH_LABEL.to_owned(), shell.name.clone())].into();
-        let request =
-            SetNodeLabelsRequest { request_id: request_id(), node: node.id.clone(), set, remove: Vec::new() };
-        client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+        label_node(client, &proven, SSH_LABEL, shell.name.clone()).await?;
         print_line(&sanitize(&format!("{}: node {} is ready", shell.name, node.name)))?;
         Ok(node)
     }

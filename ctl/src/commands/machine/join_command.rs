@@ -2,8 +2,7 @@
 //! for machines without SSH access. A release is a directory or URL with Wharf's packages and `install.sh`.
 
 use super::{
-    facts::AGENT,
-    members::{Members, fetch_token},
+    members::{Members, fetch_node_token},
     release::{check_default_release, is_url},
     shell::quote,
 };
@@ -36,7 +35,7 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
     };
     // The token is passed in a variable, because other users of the machine can see the arguments of a
     // process.
-    let token = quote(&[&fetch_token(client, AGENT).await?])?;
+    let token = quote(&[&fetch_node_token(client).await?])?;
     let install = quote(&["bash", script, "--from", release, "--join", &controllers])?;
     let command = format!("{download}WHARF_TOKEN={token} {install}");
     if args.cloud_init {

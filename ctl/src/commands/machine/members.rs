@@ -1,14 +1,20 @@
 //! Lists the controllers and nodes of a cluster, and matches them to machines. A machine's `Facts` are what
 //! it reports about itself, including the cluster and id in each of its certificates.
 
-use super::facts::{AGENT, CONTROLLER, Facts};
+use super::{
+    facts::{AGENT, CONTROLLER, Facts},
+    proof::ProvenNode,
+};
 use crate::{
-    client::{Client, into_controllers, into_nodes, list_request},
+    client::{Client, into_controllers, into_nodes, list_request, request_id},
     commands::cluster::token,
     failure::{Failure, Result},
     output::time::now_millis,
 };
-use wharf_proto::v1::{Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription};
+use wharf_cluster::trust::{is_labelled_trusted, is_trusted};
+use wharf_proto::v1::{
+    Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription, SetNodeLabelsRequest,
+};
 
 pub(super) use wharf_cluster::model::SSH_LABEL;
 
@@ -45,7 +51,7 @@ impl Members {
         self.controllers.iter().filter(|controller| controller.role != "learner").count()
     }
 
-    /// Returns the node of a machine.
+    /// Returns the node that a machine claims to be. Tokens and labels need a [`ProvenNode`].
     pub(super) fn find_node(&self, facts: &Facts) -> Option<&Node> {
         self.nodes.iter().find(|node| self.is_own_machine(facts) && facts.find_id(AGENT) == Some(&node.id))
     }
@@ -75,8 +81,39 @@ pub(super) async fn fetch_proxy(client: &Client) -> Option<ProxyDescription> {
     client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await.ok()
 }
 
+/// Sets a label that leads later commands to the machine of a node.
+pub(super) async fn label_node(client: &Client, node: &ProvenNode, name: &str, value: String) -> Result<()> {
+    let set = [(name.to_owned(), value)].into();
+    let request = SetNodeLabelsRequest {
+        request_id: request_id(),
+        node: node.id().to_owned(),
+        set,
+        remove: Vec::new(),
+    };
+    client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+    Ok(())
+}
+
+/// Returns the join token for a new node, whose machine has no identity yet.
+pub(super) async fn fetch_node_token(client: &Client) -> Result<String> {
+    fetch_valid_token(client, AGENT).await
+}
+
+/// Returns the join token of a controller or a registry for the machine of a node, if that node is trusted.
+pub(super) async fn fetch_token(client: &Client, role: &str, receiver: &ProvenNode) -> Result<String> {
+    let nodes = Members::fetch(client).await?.nodes;
+    let is_any_labelled = nodes.iter().any(|node| is_labelled_trusted(&node.labels));
+    if !nodes.iter().any(|node| node.id == receiver.id() && is_trusted(&node.labels, is_any_labelled)) {
+        return Err(Failure::failed(format!(
+            "node {} is not trusted, so its machine gets no {role}; see: wharf get nodes",
+            receiver.id()
+        )));
+    }
+    fetch_valid_token(client, role).await
+}
+
 /// Returns the join token of a role, if it is still valid.
-pub(super) async fn fetch_token(client: &Client, role: &str) -> Result<String> {
+async fn fetch_valid_token(client: &Client, role: &str) -> Result<String> {
     let response = token::fetch(client, role).await?;
     if response.expires.is_some_and(|expires| expires <= now_millis()) {
         return Err(Failure::failed(format!(

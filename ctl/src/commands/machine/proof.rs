@@ -3,14 +3,20 @@
 //!
 //! The signature has the format of `ssh-keygen -Y sign`, which `PROTOCOL.sshsig` of OpenSSH describes.
 
-use super::{facts::Facts, shell::Shell};
-use crate::failure::{Failure, Result};
+use super::{
+    facts::{AGENT, Facts},
+    shell::Shell,
+};
+use crate::{
+    client::Client,
+    failure::{Failure, Result},
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::{
     digest::{SHA512, digest},
     signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey},
 };
-use wharf_identity::Credentials;
+use wharf_identity::{Credentials, Leaf};
 
 const MAGIC: &[u8] = b"SSHSIG";
 /// As in `sign_text` of `actions.sh`.
@@ -18,12 +24,32 @@ const NAMESPACE: &[u8] = b"wharf-machine";
 /// Size of each of the integers `r` and `s` of an ECDSA P-256 signature.
 const SCALAR_BYTES: usize = 32;
 
+/// Node whose private key a machine has. Only [`prove_node`] creates one, and whatever gives a machine the
+/// rights of its node takes one.
+pub(super) struct ProvenNode(String);
+
+impl ProvenNode {
+    pub(super) fn id(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Returns the node that a machine claims to be in `facts`, if it proves that.
+pub(super) async fn prove_node(client: &Client, shell: &Shell, facts: &Facts) -> Result<ProvenNode> {
+    verify(shell, facts, AGENT, &client.credentials.get()).await?;
+    Ok(ProvenNode(facts.find_id(AGENT).unwrap_or_default().to_owned()))
+}
+
 /// Fails unless the cluster has issued the certificate for `role`, and the machine has the private key.
 pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &Credentials) -> Result<()> {
     let fail = |text: &str| Failure::failed(format!("{}: {text} its {role}", shell.name));
     let certificate = STANDARD.decode(facts.get(&format!("{role}.certificate"))).unwrap_or_default();
     let key = trusted.find_member_key(&certificate);
     let key = key.ok_or_else(|| fail("the CA of the cluster has not signed the certificate of"))?;
+    // Ids are unique only within a role, and a registry chooses its own.
+    if !Leaf::from_der(&certificate).is_ok_and(|leaf| leaf.identity.role.as_str() == role) {
+        return Err(fail("it shows the certificate of another role for"));
+    }
     let text = uuid::Uuid::new_v4().to_string();
     let signature = shell.call(&["sign_text", role, &text]).await?;
     if is_signed(&text, &signature, &key) {

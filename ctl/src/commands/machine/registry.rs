@@ -4,13 +4,13 @@
 use super::{
     add::reject_problems,
     checks,
-    facts::{AGENT, Machine, REGISTRY},
+    facts::{Machine, REGISTRY},
     firewall::{
         self, Gaps,
         needs::{Host, REGISTRY_PORT},
     },
     members::{Members, fetch_token},
-    proof,
+    proof::{ProvenNode, prove_node},
 };
 use crate::{
     client::Client,
@@ -22,6 +22,7 @@ use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 /// Machine that can run the cluster's registry.
 pub(crate) struct RegistryMachine {
     machine: Machine,
+    proven: ProvenNode,
     host: Host,
     members: Members,
 }
@@ -51,9 +52,9 @@ impl RegistryMachine {
         }
         // The machine will get a join token for the registry, so it must first prove that it has this node's
         // private key.
-        proof::verify(shell, facts, AGENT, &client.credentials.get()).await?;
+        let proven = prove_node(client, shell, facts).await?;
         reject_problems(&checks::check_system(&shell.name, facts, &[REGISTRY]))?;
-        Ok(RegistryMachine { host: Host { roles: vec![REGISTRY], ..host }, machine, members })
+        Ok(RegistryMachine { host: Host { roles: vec![REGISTRY], ..host }, machine, proven, members })
     }
 
     /// Returns `HOST:PORT` of the registry.
@@ -76,7 +77,7 @@ impl RegistryMachine {
         let token = if facts.find_id(REGISTRY).is_some() {
             String::new()
         } else {
-            fetch_token(client, REGISTRY).await?
+            fetch_token(client, REGISTRY, &self.proven).await?
         };
         let controllers = self.members.list_addresses().join(",");
         let address = self.host.address.to_string();

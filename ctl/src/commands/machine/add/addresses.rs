@@ -5,9 +5,13 @@
 //! controllers, in their certificates and in the user's context (the stored connection to the cluster).
 
 use crate::{
-    client::{Client, request_id},
+    client::Client,
     client_addresses::{HOST_LABEL, add_controller_names, format_address, parse_remote_host, shares_machine},
-    commands::machine::{facts::Machine, members::Members},
+    commands::machine::{
+        facts::Machine,
+        members::{Members, label_node},
+        proof::prove_node,
+    },
     contexts::Contexts,
     failure::Result,
     output::sanitize,
@@ -17,7 +21,7 @@ use futures::{
     future::{join_all, select_ok},
 };
 use wharf_identity::{Role, fetch_certificate};
-use wharf_proto::v1::{Controller, Node, SetNodeLabelsRequest};
+use wharf_proto::v1::{Controller, Node};
 
 /// Stores the host to which `ssh` connects in a label of each machine's node, unless that host is the node's
 /// own address.
@@ -32,10 +36,7 @@ pub(super) async fn label_nodes(client: &Client, machines: &[Machine]) -> Result
         if known_host == Some(&host) {
             continue;
         }
-        let set = [(HOST_LABEL.to_owned(), host)].into();
-        let request =
-            SetNodeLabelsRequest { request_id: request_id(), node: node.id.clone(), set, remove: Vec::new() };
-        client.write(request, |mut api, request| async move { api.set_node_labels(request).await }).await?;
+        label_node(client, &prove_node(client, shell, facts).await?, HOST_LABEL, host).await?;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use crate::{
             facts::{AGENT, CONTROLLER, Facts, Machine},
             firewall::{self, Gaps, needs::Host},
             members::{Members, fetch_token},
+            proof::prove_node,
             run_all,
         },
     },
@@ -189,7 +190,8 @@ async fn join(client: &Client, Machine { shell, facts }: &Machine) -> Result<()>
     let token = if facts.find_id(CONTROLLER).is_some() {
         String::new()
     } else {
-        fetch_token(client, CONTROLLER).await?
+        // The facts were read again since the node has joined, so the machine may claim another node by now.
+        fetch_token(client, CONTROLLER, &prove_node(client, shell, facts).await?).await?
     };
     shell.call(&["join_cluster", CONTROLLER, &token, &members.list_addresses().join(","), address]).await?;
     let facts = Facts::read(shell, &[]).await?;
