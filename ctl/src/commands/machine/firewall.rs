@@ -10,6 +10,7 @@
 mod firewalld;
 mod iptables;
 pub(super) mod needs;
+pub(super) mod removal;
 
 use super::{
     checks::Finding,

@@ -3,7 +3,7 @@
 //! 1. Verify that the machine is the member that it claims to be.
 //! 2. Print the plan. Refuse if data would be left behind or tasks would stay down ("losses"), unless
 //!    `--force` is given.
-//! 3. Drain its node, remove its controller, and then remove its node.
+//! 3. Drain its node, remove its controller, and then remove its node. Close the others' firewalls for it.
 //! 4. Check that the cluster works without the machine, and only then delete the machine's data.
 //!
 //! The machine keeps its certificates until the last step, so that a second run finds what is left to do.
@@ -14,7 +14,11 @@
 use super::{
     POLL_INTERVAL, advise, checks,
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
-    firewall::needs::REGISTRY_PORT,
+    firewall::{
+        self,
+        needs::{Host, REGISTRY_PORT},
+        removal,
+    },
     members::Members,
     proof,
 };
@@ -89,6 +93,10 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         "{}: delete its containers, images, keys and settings; its programs stay",
         shell.name
     ))?;
+    let host = firewall::find_host(facts, &members, /* proxy */ None);
+    if let Some(host) = &host {
+        print_line(&format!("other machines: remove Wharf's firewall rules for {}", host.address))?;
+    }
     accept_losses(&losses, args.force).map_err(|failure| refuse(failure.message))?;
     if args.dry_run {
         return Ok(());
@@ -120,6 +128,8 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         if remaining_members.find_controller(facts).is_some() {
             return Err(Failure::failed("the controller is still a member of the cluster"));
         }
+        // A second run would no longer know the addresses, so this precedes the steps that can fail.
+        close_firewalls(host.as_ref(), &remaining_members).await;
         if is_replicated && !args.force && !has_other_replica(client, &registry_address).await? {
             return Err(Failure::failed("no other machine has all images any more; see wharf registry ls"));
         }
@@ -130,6 +140,15 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
     kept.lines().try_for_each(|line| print_line(&format!("{}: {}", shell.name, sanitize(line))))?;
     print_line(&format!("{} has left the cluster", shell.name))
+}
+
+/// Removes the rules that admit a former member from the firewalls of `members`. Failures are warnings.
+async fn close_firewalls(former: Option<&Host>, members: &Members) {
+    let Some(former) = former else { return };
+    let addresses = removal::list_released_addresses(former, members);
+    for warning in removal::remove_rules(&addresses, members).await {
+        eprintln!("{warning}");
+    }
 }
 
 fn print_controller_plan(controller: &Controller, members: &Members) -> Result<()> {
