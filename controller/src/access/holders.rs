@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::{
@@ -16,8 +17,12 @@ use crate::{
     base::clock,
     core::Core,
 };
-use wharf_cluster::{command::Command, model::HolderRole, state::State};
-use wharf_identity::{Identity, Role};
+use wharf_cluster::{
+    command::Command,
+    model::{Account, AccountKind, HolderRole},
+    state::State,
+};
+use wharf_identity::{Identity, Role, SubjectName};
 
 /// Time after which another use of a certificate from the same address is recorded.
 const USE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -36,6 +41,15 @@ pub(crate) fn to_holder_role(role: Role) -> HolderRole {
         Role::Admin => HolderRole::Admin,
         Role::User => HolderRole::User,
     }
+}
+
+/// Returns the name that ties a certificate to the current text of a token, so that a reset ends it. The
+/// account's id cannot do that: it stays, because services and containers have their rights through it.
+pub(crate) fn find_token_mark(account: &Account) -> Option<SubjectName> {
+    let secret = account.secret.as_ref().filter(|_| account.kind == AccountKind::Token)?;
+    let hash = digest(&SHA256, secret.hash.as_bytes());
+    let number = u64::from_be_bytes(*hash.as_ref().first_chunk::<8>()?);
+    Some(SubjectName::Dns(format!("t{number:016x}.token.invalid")))
 }
 
 /// Refuses a revoked identity.

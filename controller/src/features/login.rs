@@ -29,7 +29,10 @@ use std::{
 use tonic::Status;
 
 use crate::{
-    access::{audit, holders::record_new_authority},
+    access::{
+        audit,
+        holders::{find_token_mark, record_new_authority},
+    },
     base::clock,
     core::{Core, authority::load_authority},
     leader::{Feature, Loops, dispatcher::Sessions},
@@ -216,7 +219,7 @@ fn sign_certificate(
     let identity = Identity::new(authority.cluster(), Role::User, &account.id)
         .map_err(|error| Status::internal(error.to_string()))?;
     let cert_pem = authority
-        .issue(csr, &identity, &[], now, lifetime)
+        .issue(csr, &identity, find_token_mark(account).as_slice(), now, lifetime)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     Ok(RenewResponse { cert_pem, ca_pem: authority.certificate_pem().to_owned() })
 }

@@ -241,8 +241,12 @@ fn create_alternative_names(role: Role, names: &[SubjectName]) -> Result<Vec<San
     }
     // Roles without servers get no names, even if some are requested. That happens when an agent renews a
     // certificate that was issued below feature level 5 and has names.
-    let Some(role_name) = role.server_name() else { return Ok(Vec::new()) };
-    [SubjectName::Dns(role_name.to_owned())]
+    // Users request no names, but controllers mark the certificates of tokens with one.
+    if role.server_name().is_none() && role != Role::User {
+        return Ok(Vec::new());
+    }
+    let role_name = role.server_name().map(|name| SubjectName::Dns(name.to_owned()));
+    role_name
         .iter()
         .chain(names)
         .map(|name| match name {

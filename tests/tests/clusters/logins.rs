@@ -111,7 +111,9 @@ fn a_token_needs_no_file(cluster: &Cluster) {
     assert_eq!(saved.count_remaining_hours("ci"), 12);
     assert!(saved.renew("ci").is_err_and(|error| error.contains("cannot be renewed")));
     assert_eq!(admin(cluster, "auth token ls -o name"), "ci");
+    saved.expect("auth whoami", "deploy:shop");
     let next = admin(cluster, "auth token reset ci");
+    saved.expect_failure("get stacks", "token ci was reset");
     job.expect_failure("get stacks", "the token is wrong");
     let job = job.with("WHARF_TOKEN", &next);
     job.expect("auth whoami", "deploy:shop");

@@ -9,14 +9,14 @@ use std::{net::IpAddr, sync::Arc};
 use tonic::{Request, Status};
 
 use super::Caller;
-use crate::access::holders::check_not_revoked;
+use crate::access::holders::{check_not_revoked, find_token_mark};
 use wharf_cluster::{
     access::{Rights, find_service_owner, find_socket_rights},
     ids::{TaskId, Timestamp},
     model::AccountKind,
     state::State,
 };
-use wharf_identity::Role;
+use wharf_identity::{Peer, Role};
 
 /// Person, program or container that makes a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +88,16 @@ fn find_unconfined_actor(state: &State, caller: &Caller, now: Timestamp) -> Resu
             let (name, account) = state.account(&identity.id).ok_or_else(|| {
                 Status::unauthenticated("your account was removed or reset; ask an admin for new access")
             })?;
+            // Only the controller that a client connects to sees its certificate. Controllers that know only
+            // feature level 7 issue certificates without a mark, which last at most 12 hours.
+            if let Some(leaf) = caller.peer().and_then(Peer::leaf).filter(|leaf| leaf.identity == *identity)
+                && !leaf.names.is_empty()
+                && find_token_mark(account).is_none_or(|mark| !leaf.names.contains(&mark))
+            {
+                return Err(Status::unauthenticated(format!(
+                    "token {name} was reset; log in with its new text"
+                )));
+            }
             // An expired login does not stop delegated work, because people only log in again when they need
             // to.
             let outlasts_login = account.kind == AccountKind::Login && caller.delegation().is_some();

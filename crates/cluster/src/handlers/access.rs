@@ -9,7 +9,7 @@ use crate::{
     command::Command,
     event::Event,
     level::Level,
-    model::{AccessKind, AccessRecord, AccessValue, AccountKind, AuditEntry, Grant},
+    model::{AccessKind, AccessRecord, AccessValue, AccountKind, AuditEntry, Grant, HolderRole},
     state::{Rejection, State, access::redact_access},
 };
 use std::sync::Arc;
@@ -66,6 +66,7 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
         }
         let mut events = vec![derive_record(state, name, value.clone())];
         events.extend(end_logins(state, name, value));
+        events.extend(end_token_sessions(state, name, value));
         Ok(events)
     })
 }
@@ -87,6 +88,19 @@ fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
             is_direct: false,
         })
         .collect()
+}
+
+/// If `value` gives a token a new text, ends the links and logins at the console that the old text has led to.
+fn end_token_sessions(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
+    let AccessValue::Account(account) = value else { return Vec::new() };
+    let stored = state.access_record(AccessKind::Account, name);
+    let is_reset = stored.is_some_and(|stored| has_new_token_text(&stored.value, value));
+    if !is_reset || state.level() < Level::TOKEN_RESET_LOGOUTS {
+        return Vec::new();
+    }
+    let sessions = state.console_sessions().values();
+    let own = sessions.filter(|session| session.role == HolderRole::User && *session.holder == *account.id);
+    own.map(|session| Event::ConsoleSessionEnded { hash: session.hash.clone() }).collect()
 }
 
 /// Removes a record. The accounts of a provider are removed with it, and accounts leave a removed group, so

@@ -203,6 +203,14 @@ impl Level {
     pub const NOTIFICATION_DETAILS: Level = Level::SEVENTH;
 }
 
+/// Features of level 8 that limit reports and ended identities.
+impl Level {
+    /// An untrusted node gets no volume by listing it, unless it has a task that mounts the volume.
+    pub const CREDIBLE_VOLUME_REPORTS: Level = Level::EIGHTH;
+    /// The reset of a token ends its logins at the console.
+    pub const TOKEN_RESET_LOGOUTS: Level = Level::EIGHTH;
+}
+
 /// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.

@@ -1,9 +1,12 @@
 //! The route of the console's host name, and the logins of browsers.
 
 use crate::{route_settings::change_settings, routes::create_stack, world::World};
+use std::collections::BTreeSet;
 use wharf_cluster::{
     command::Command,
-    model::{ConsoleSession, HolderRole, Issuer},
+    model::{
+        AccessKind, AccessValue, Account, AccountKind, AccountSecret, ConsoleSession, HolderRole, Issuer,
+    },
     routing::{Routing, certificates::list_wanted},
     state::Outcome,
 };
@@ -78,4 +81,31 @@ fn logins_end_with_the_host_name_and_with_a_restore() {
     open(&mut world, "second", false, None).unwrap();
     world.restore_backup(world.state.clone());
     assert!(!exists(&world, "second"));
+}
+
+#[test]
+fn the_reset_of_a_token_ends_its_logins() {
+    let mut world = World::at_newest_level(1);
+    set_host(&mut world, "wharf.shop.org");
+    let store = |world: &mut World, hash: &str| {
+        let account = Account {
+            id: "ann".into(),
+            kind: AccountKind::Token,
+            grants: Vec::new(),
+            groups: BTreeSet::new(),
+            expires: None,
+            secret: Some(AccountSecret { hash: hash.to_owned(), expires: None, issued: None }),
+            provider: String::new(),
+        };
+        let expected_version =
+            world.state.access_record(AccessKind::Account, "ci").map_or(0, |record| record.version);
+        let value = Box::new(AccessValue::Account(account));
+        world.request(Command::StoreAccess { name: "ci".to_owned(), value, expected_version }).unwrap();
+    };
+    store(&mut world, "first");
+    open(&mut world, "cookie", false, None).unwrap();
+    store(&mut world, "first");
+    assert!(exists(&world, "cookie"));
+    store(&mut world, "second");
+    assert!(!exists(&world, "cookie"));
 }

@@ -86,7 +86,7 @@ async fn reset_token(client: &Client, name: &str, expires: Option<Expiry>) -> Re
     let end = describe_end(&account);
     records::store(client, AccessRecord { value: Some(Value::Account(account)), ..record }).await?;
     eprintln!(
-        "The old text no longer works, but its certificates last up to 12 hours. If it has leaked: wharf auth token rm {name}"
+        "The old text and its certificates no longer work, except for up to 12 hours at the registry. To end that too: wharf auth token rm {name}"
     );
     print_token(&token, &end)
 }
