@@ -126,7 +126,7 @@ pub fn format_volume_name(stack: &str, path: &str) -> String {
 pub fn has_data(state: &State, volume: &Volume) -> bool {
     !volume.nodes.is_empty()
         || volume.find_origin().is_some()
-        || state.nodes_with_volume_data(&volume.name).next().is_some()
+        || state.nodes_with_relevant_data(&volume.name).next().is_some()
 }
 
 /// Returns the volumes that these mounts need. A writable path gets its own volume, unless it is within an

@@ -56,7 +56,7 @@ impl<'a> Staging<'a> {
         // * Its nodes have left the cluster.
         // * It is placed and has had stored files. A node reports these only some seconds after it has
         //   written them.
-        let volume_has_data = state.nodes_with_volume_data(volume).next().is_some()
+        let volume_has_data = state.nodes_with_relevant_data(volume).next().is_some()
             || state.volume(volume).is_some_and(|volume| {
                 state.is_volume_lost(volume) || (had_stored_files && has_data(state, volume))
             });
@@ -147,7 +147,7 @@ impl<'a> Staging<'a> {
         tree: &ProjectListing,
     ) {
         let DirectoryMount { source, volume, .. } = mount;
-        if self.contents.state.nodes_with_volume_data(volume).next().is_none() {
+        if self.contents.state.nodes_with_relevant_data(volume).next().is_none() {
             return;
         }
         let text = format!(

@@ -124,7 +124,7 @@ impl<'a> Staging<'a> {
             && mount.subpath.is_empty()
             && !self.is_mounted(&offer.source)
             && state.volume(&mount.volume).is_none()
-            && state.nodes_with_volume_data(&mount.volume).next().is_none();
+            && state.nodes_with_relevant_data(&mount.volume).next().is_none();
         let is_directory = matches!(offer.content(), Content::Files | Content::Missing)
             && !self.is_file(offer)
             && !lacks_file(offer);

@@ -51,7 +51,7 @@ pub(super) async fn start(
         let is_usable = volume.spec.directory.is_some() && !volume.removing;
         // The volume mounts an existing path of a node (its origin), or is placed on another node.
         let is_placed_otherwise = || volume.find_origin().is_some() || volume.is_directory_elsewhere(node.id);
-        let has_data = || state.nodes_with_volume_data(&name).next().is_some();
+        let has_data = || state.nodes_with_relevant_data(&name).next().is_some();
         if !is_usable || is_placed_otherwise() || has_data() {
             return Err(Status::aborted(format!(
                 "volume {name} has changed since the plan was made: plan again"

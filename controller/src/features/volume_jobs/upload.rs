@@ -13,7 +13,7 @@ use super::{
     agent_job::{AgentJob, MAX_SILENCE},
 };
 use crate::{core::Core, leader::dispatcher::Sessions};
-use wharf_cluster::{ids::NodeId, model::Node};
+use wharf_cluster::{command::Command, ids::NodeId, model::Node};
 use wharf_proto::v1::{
     DirectoryIdentity, FileUpdates, NoArguments, OpenVolume, UploadDirectoryRequest, file_update::Update,
     open_stream::What, volume_step::Step,
@@ -84,7 +84,13 @@ impl Uploader {
                 sleep(REPORT_INTERVAL).await;
             }
         };
-        timeout(REPORT_TIMEOUT, reported).await.context("the node has not reported the data; try again")
+        timeout(REPORT_TIMEOUT, reported).await.context("the node has not reported the data; try again")?;
+        // The report of an untrusted node places no volume, but this leader has sent the data there itself.
+        if self.core.published.state().volume(&self.name).is_some_and(|volume| volume.nodes.is_empty()) {
+            let command = Command::AcceptVolumeData { name: self.name.clone(), node: self.node };
+            self.core.proposer.propose(/* request */ None, command).await?;
+        }
+        Ok(())
     }
 }
 

@@ -205,7 +205,7 @@ impl<'a> Locations<'a> {
         // written it last.
         self.state.check_writer_known(volume).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         let nodes: Vec<&Node> =
-            self.state.nodes_with_volume_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
+            self.state.nodes_with_relevant_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
         match nodes[..] {
             // The volume had a standby before the restore, so it must not silently start empty.
             [] if volume.standby_history.expects_data => {
@@ -217,6 +217,11 @@ impl<'a> Locations<'a> {
                 )))
             }
             [] => self.check_missing_data(name).and_then(|()| self.check_group(volume, node)),
+            [owner] if !self.state.is_credible_about_volume(owner, name) => Err(Reason::Volume(format!(
+                "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start empty on \
+                 another node: wharf volume use {name} --node NODE)",
+                owner.name
+            ))),
             [owner] if owner.id == node.id => Ok(()),
             [owner] => Err(self.describe_location(name, [owner.id].into_iter())),
             _ => Err(Reason::Volume(format!(

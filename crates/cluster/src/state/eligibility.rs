@@ -194,6 +194,7 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
 
 /// Rejects a node that lacks the address of a port, if another node has it. Agents do not report all
 /// addresses, for example not those of Docker's bridges. So an address that no node reports allows all nodes.
+/// Any node can report any address, so only that of a trusted node excludes the others.
 pub(crate) fn check_port_addresses(
     state: &State,
     candidate: Candidate<'_>,
@@ -206,7 +207,8 @@ pub(crate) fn check_port_addresses(
     {
         let address = address.to_string();
         if !node.description.has_address(&address)
-            && let Some(owner) = state.nodes().find(|other| other.description.has_address(&address))
+            && let Some(owner) =
+                state.nodes().find(|other| other.description.has_address(&address) && state.is_trusted(other))
         {
             return Err(Reason::Network(format!("its port needs the address {address} of {}", owner.name)));
         }

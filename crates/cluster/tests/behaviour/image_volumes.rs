@@ -256,3 +256,17 @@ fn different_paths_have_different_names() {
         assert_eq!(wharf_cluster::model::format_slot_volume_name("s", "db", path, "1"), expected);
     }
 }
+
+#[test]
+fn an_untrusted_node_does_not_get_back_a_slot_that_runs_elsewhere() {
+    let mut world = start(replicated("db:1", 1));
+    let first = world.running(DB).remove(0);
+    let lie = create_report(&world, &first, &["/invented"], &[]);
+    crate::trust::distrust(&mut world, first.node.unwrap());
+    lose_node_of(&mut world, &first);
+    let second = world.running(DB).remove(0);
+    assert_ne!(second.node, first.node);
+    world.propose(Command::ReportTasks { reports: vec![lie] }).unwrap();
+    assert!(list_volumes(&world).is_empty());
+    assert!(world.state.task(second.id).unwrap().is_wanted());
+}

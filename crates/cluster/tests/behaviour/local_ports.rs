@@ -139,3 +139,13 @@ fn a_restart_joins_ports_that_are_apart() {
     assert_eq!(list_nodes(&world, "a"), [world.node(1)]);
     assert!(world.state.find_split_ports("shop").is_none());
 }
+
+#[test]
+fn the_address_of_an_untrusted_node_excludes_no_other_node() {
+    let mut world = World::at_newest_level(3);
+    let liar = world.node(2);
+    crate::trust::distrust(&mut world, liar);
+    add_address(&mut world, liar, "172.17.0.1");
+    apply(&mut world, vec![("all", with_port(global("web:1"), "172.17.0.1", 5000))]);
+    assert_eq!(list_nodes(&world, "all").len(), 3);
+}

@@ -377,3 +377,25 @@ fn writers_of_an_absolute_path_run_together_unless_their_rules_part_them() {
     assert_eq!([Some(split.other.node), Some(split.node)], nodes);
     assert_eq!(world.running("pair/two")[0].node, nodes[1]);
 }
+
+#[test]
+fn an_untrusted_node_claims_a_directory_only_with_a_task() {
+    let mut shop = Shop::new(2);
+    for index in 0..2 {
+        let node = shop.world.node(index);
+        crate::trust::distrust(&mut shop.world, node);
+    }
+    shop.apply(Project::from([("web", declare_writer(1, &["./html"]))]));
+    let task = shop.world.running("shop/web").remove(0);
+    let name = shop.world.state.volumes().next().unwrap().name.to_string();
+    let list_homes =
+        |shop: &Shop| Vec::from_iter(shop.world.state.volume(&name).unwrap().nodes.keys().copied());
+    let writer = task.node.unwrap();
+    let liar = shop.world.agents.keys().copied().find(|node| *node != writer).unwrap();
+    for (node, homes) in [(liar, Vec::new()), (writer, vec![writer])] {
+        shop.disks.insert((node, name.clone(), "file".to_owned()));
+        shop.settle();
+        assert_eq!(list_homes(&shop), homes);
+        assert_eq!(shop.world.running("shop/web")[0].id, task.id);
+    }
+}

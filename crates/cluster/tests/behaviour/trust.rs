@@ -21,6 +21,10 @@ fn set_label(world: &mut World, node: NodeId, name: &str, value: &str) {
     world.propose(Command::SetNodeLabels { node, set, remove: Vec::new() }).unwrap();
 }
 
+pub fn distrust(world: &mut World, node: NodeId) {
+    set_label(world, node, TRUST_LABEL, "false");
+}
+
 fn describe(world: &mut World, node: NodeId, change: impl FnOnce(&mut NodeDescription)) {
     let mut description = NodeDescription::clone(&world.state.node(node).unwrap().description);
     change(&mut description);

@@ -343,3 +343,38 @@ fn a_volume_name_with_a_slot_template_creates_a_volume_for_each_slot() {
     world.run_until_idle();
     assert_eq!(task_nodes(&world), before);
 }
+
+#[test]
+fn an_untrusted_node_gets_no_volume_by_listing_it() {
+    let mut world = World::at_newest_level(2);
+    let (honest, liar) = (world.node(0), world.node(1));
+    crate::trust::distrust(&mut world, liar);
+    let availability = wharf_cluster::model::Availability::Cordoned;
+    world.request(Command::SetAvailability { node: liar, availability }).unwrap();
+    report(&mut world, liar, &[VOLUME]);
+    apply(&mut world);
+    world.run_until_idle();
+    assert_eq!(find_running_node(&world), Some(honest));
+
+    // It does not inherit the volume of a removed node either.
+    report(&mut world, liar, &[]);
+    world.lose_node(honest);
+    world.request(Command::RemoveNode { node: honest, force: true }).unwrap();
+    report(&mut world, liar, &[VOLUME]);
+    assert!(world.state.is_volume_lost(world.state.volume(VOLUME).unwrap()));
+}
+
+#[test]
+fn after_a_restore_the_data_of_an_untrusted_node_makes_the_service_wait() {
+    let mut world = World::at_newest_level(3);
+    let [first, second, untrusted] = list_nodes(&world);
+    crate::trust::distrust(&mut world, untrusted);
+    world.restore_backup(world.state.clone());
+    report(&mut world, first, &[]);
+    report(&mut world, second, &[]);
+    report(&mut world, untrusted, &[VOLUME]);
+    apply(&mut world);
+    world.run_until_idle();
+    let reason = world.unplaced_reason("shop/db");
+    assert!(reason.contains("which is not trusted"), "{reason}");
+}

@@ -146,8 +146,16 @@ impl<'a> Reporter<'a> {
         // Such a successor would have to stop, and would never be replaced.
         let has_irreplaceable_successor =
             || self.list_others().into_iter().any(|other| other.id > task.id && state.is_last_attempt(other));
+        // An untrusted node must not get back a slot that already runs elsewhere, by inventing a path.
+        let is_doubtful = || {
+            let runs_elsewhere =
+                |other: &Task| other.id > task.id && other.node != task.node && other.status.has_started();
+            state.node(self.node).is_some_and(|node| !state.is_trusted(node))
+                && self.list_others().into_iter().any(runs_elsewhere)
+        };
         state.find_image_volume_scope(self.service) == ImageVolumeScope::Cluster
             && task.moving.is_none()
+            && !is_doubtful()
             && !has_other_replicas()
             && !has_irreplaceable_successor()
     }

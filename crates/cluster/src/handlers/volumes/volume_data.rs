@@ -57,7 +57,7 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
 /// * The volume is being removed, so this node has to delete its data too.
 /// * The volume holds a directory of a Compose project, and belongs to the node that has written to it.
 ///
-/// In all other cases, the node's data remains an unused copy.
+/// In all other cases, the node's data remains an unused copy. So does that of a node that is not credible.
 fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
     let id = node.id;
     let mut events = Vec::new();
@@ -76,9 +76,12 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
         if !volume.removing && state.list_possible_writers(volume).iter().any(|other| other.id != id) {
             continue;
         }
+        if !volume.removing && !state.is_credible_about_volume(node, name) {
+            continue;
+        }
         // The volume's node has left, and probably joined again under a new id.
         let has_node_rejoined =
-            state.is_volume_lost(volume) && state.nodes_with_volume_data(name).next().is_none();
+            state.is_volume_lost(volume) && state.nodes_with_relevant_data(name).next().is_none();
         if has_node_rejoined {
             let old_ids = volume.nodes.keys();
             events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));
