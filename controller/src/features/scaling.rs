@@ -28,7 +28,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
-    routing::{Routing, runs_proxy},
+    routing::Routing,
     scaling::{Loads, Scaler, TaskLoad, Traffic, list_scaled_services},
     state::State,
 };
@@ -87,9 +87,7 @@ impl ReportedLoads {
     /// Replaces the report of a node.
     pub(crate) fn set_report(&self, state: &State, session: SessionKey, mut report: LoadReport) {
         report.tasks.truncate(MAX_ENTRIES);
-        // Only proxies count requests, so counts from other nodes cannot be real and are dropped.
-        let has_proxy = state.node(session.node).is_some_and(|node| runs_proxy(state, node));
-        report.services.truncate(if has_proxy { MAX_ENTRIES } else { 0 });
+        report.services.truncate(MAX_ENTRIES);
         // A request for a sleeping service starts the next round at once.
         let mut services =
             report.services.iter().filter_map(|traffic| state.service(ServiceId(traffic.service)));

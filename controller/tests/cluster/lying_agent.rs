@@ -15,8 +15,8 @@ use crate::{
     agent::{Agent, describe_node, report},
     audit::{connect_user, wait_for_audit},
     harness::{
-        Client, Cluster, apply, create_web_stack, list_nodes, list_services, new_request_id, wait_for,
-        wait_for_running,
+        Client, Cluster, apply, create_web_stack, get, list_nodes, list_services, new_request_id,
+        request_kind, wait_for, wait_for_running,
     },
 };
 use wharf_identity::{IdentityDirectory, JoinDetails, Role, join};
@@ -156,6 +156,7 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
 
     builds_go_to_the_trusted_node(&client, &liar, &honest).await;
     reports_change_no_tasks_and_no_replicas(&mut client, &liar, &honest).await;
+    no_kind_of_message_gives_a_role(&mut client, &liar, &honest).await;
 
     honest.disconnect().await;
     let reply = registry.resolve(&client).await;
@@ -245,6 +246,97 @@ async fn reports_change_no_tasks_and_no_replicas(client: &mut Client, liar: &Age
     });
     assert_eq!(replicas.await, 2);
     assert!(wait_for_running(client, 4).await.iter().any(|running| running.id == task.id));
+}
+
+/// Volume that the liar claims before its stack exists.
+const VOLUME: &str = "vault_data";
+
+/// Returns the lie that follows `previous`, about `task` of another node and about `VOLUME`. The match is
+/// exhaustive, so a new kind of message does not compile until it has its place in this chain.
+fn create_next_lie(previous: &Message, task: &v1::AssignedTask) -> Option<Message> {
+    let names = vec![VOLUME.to_owned()];
+    Some(match previous {
+        Message::Hello(_) => Message::Heartbeat(v1::Heartbeat { sequence: u64::MAX, interval: u64::MAX }),
+        Message::Heartbeat(_) => {
+            let failure = TaskReport { state: "failed".to_owned(), pid: None, ..report(task) };
+            Message::Reports(v1::TaskReports { sequence: 0, reports: vec![failure] })
+        }
+        Message::Reports(_) => Message::Description(describe_node("honest")),
+        Message::Description(_) => Message::VolumesRemoved(v1::VolumesRemoved { names }),
+        Message::VolumesRemoved(_) => {
+            Message::NetworkNewsFollowed(v1::NetworkNewsFollowed { sequence: u64::MAX })
+        }
+        Message::NetworkNewsFollowed(_) => {
+            let directory = v1::UsedDirectory { task: task.id.clone(), path: "/srv".to_owned(), local: true };
+            Message::UsedDirectories(v1::UsedDirectories { directories: vec![directory] })
+        }
+        Message::UsedDirectories(_) => {
+            let volumes = [(VOLUME.to_owned(), v1::StringList { items: vec!["file".to_owned()] })].into();
+            Message::DirectoryConflicts(v1::DirectoryConflicts { volumes })
+        }
+        Message::DirectoryConflicts(_) => Message::ProxyStatus(v1::ProxyStatus {
+            sequence: u64::MAX,
+            ports: vec![443],
+            ..Default::default()
+        }),
+        Message::ProxyStatus(_) => {
+            let route =
+                v1::RecentRoute { stack: "shop".to_owned(), name: "web".to_owned(), ..Default::default() };
+            Message::RecentUsage(v1::RecentUsage { routes: vec![route], ..Default::default() })
+        }
+        Message::RecentUsage(_) => {
+            let id: wharf_cluster::ids::TaskId = task.id.parse().ok()?;
+            let load = v1::TaskLoad { task: id.0, nano_cpus: u64::MAX, memory: u64::MAX };
+            Message::LoadReport(v1::LoadReport { tasks: vec![load], ..Default::default() })
+        }
+        Message::LoadReport(_) => {
+            Message::StoredNames(v1::StoredNames { hashes: Vec::new(), overflows: true })
+        }
+        Message::StoredNames(_) => {
+            Message::OfferedImages(v1::OfferedImages { keys: vec![1], ..Default::default() })
+        }
+        Message::OfferedImages(_) => Message::VolumesHeld(v1::VolumesHeld { names }),
+        Message::VolumesHeld(_) => return None,
+    })
+}
+
+/// Returns the names of the nodes that `VOLUME` is on, and of those with copies.
+async fn locate_volume(client: &Client) -> Option<[Vec<String>; 2]> {
+    let objects = get(&mut client.clone(), request_kind(v1::Kind::Volume)).await.ok()?;
+    let v1::object::Object::Volume(volume) = objects.into_iter().next()?.object? else { return None };
+    Some(
+        [&volume.homes, &volume.copies].map(|places| places.iter().map(|place| place.node.clone()).collect()),
+    )
+}
+
+async fn no_kind_of_message_gives_a_role(client: &mut Client, liar: &Agent, honest: &Agent) {
+    let task = honest.state.lock().assigned.values().next().unwrap().clone();
+    // A second greeting ends the session, so the other lies wait for the next one.
+    let hello = Message::Hello(v1::Hello::default());
+    let sessions = liar.state.lock().sessions;
+    liar.state.lock().outbox.push(hello.clone());
+    liar.wait("a new session", |state| state.sessions > sessions).await;
+    let lies = std::iter::successors(Some(hello), |previous| create_next_lie(previous, &task));
+    liar.state.lock().outbox.extend(lies.skip(1));
+    let [homes, copies] = wait_for("the listed volume", || locate_volume(client)).await;
+    assert_eq!((homes, copies), (Vec::new(), vec!["liar".to_owned()]));
+
+    let mut spec = create_stack("vault", "honest");
+    spec.volumes.insert(VOLUME.to_owned(), v1::VolumeSpec::default());
+    let template = spec.services.get_mut("web").unwrap().template.as_mut().unwrap();
+    // The liar now reports the host name of the other node, but cannot set an admin's label.
+    template.placement.as_mut().unwrap().constraints = vec!["node.labels.wharf.trusted == true".to_owned()];
+    let kind =
+        v1::mount::Kind::Volume(v1::VolumeMount { name: Some(VOLUME.to_owned()), ..Default::default() });
+    let mount = v1::Mount { target: "/data".to_owned(), read_only: false, kind: Some(kind) };
+    template.container.as_mut().unwrap().mounts.push(mount);
+    apply(client, spec).await.unwrap();
+    honest
+        .wait("the task with the volume", |state| state.assigned.values().any(|task| task.stack == "vault"))
+        .await;
+    assert_eq!(locate_volume(client).await.unwrap(), [["honest"], ["liar"]]);
+    assert_eq!(honest.state.lock().assigned[&task.id].desired, "running");
+    assert!(!liar.state.lock().has_proxy);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -127,7 +127,7 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     let remedy = if *is_writer {
         advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
-            format!("wharf volume use {slot} --node {}", quote(other.node_name)),
+            format!("wharf volume use {slot} --node {}", quote(&other.node_name)),
         )
     } else {
         advise("To start it where the data is:", format!("wharf restart {service}"))

@@ -68,11 +68,45 @@ pub struct AccessRule {
     pub handler: Handler,
 }
 
+/// Returns the controller that handles a call of a node. No pattern covers a whole service, so nodes cannot
+/// call a new method until it is listed here, with what its handler lets it concern.
+#[allow(clippy::match_same_arms, reason = "each arm states another rule")]
+fn find_node_call(service: &str, method: &str) -> Option<Handler> {
+    Some(match (service.strip_prefix("wharf.v1.")?, method) {
+        // The rules of `confine_message`. Sessions are not forwarded: the service redirects an agent to the
+        // leader. Its other calls use the same connection.
+        ("AgentApi", "Session") => Handler::ThisController,
+        // Streams that the leader has requested from this node.
+        ("AgentApi", "Answer") => Handler::ThisController,
+        // The node's own tasks, with their commands, their files and their sockets for Docker's API.
+        ("AgentApi", "CheckCommands") | ("ProjectApi", "ReadTaskFiles") | ("EngineApi", "Tunnel") => {
+            Handler::ThisController
+        }
+        // Images that the node may get.
+        ("NeighbourApi", "FollowPull" | "RelayBlob" | "FindPinnedDigest") => Handler::ThisController,
+        // Volumes whose writer or standby the node is.
+        ("NeighbourApi", "SyncStandbys" | "RelayStandby") => Handler::ThisController,
+        // The node's own containers, volumes and networks.
+        ("NodeApi", "Get" | "Watch") => Handler::ThisController,
+        (
+            "NodeApi",
+            "CreateContainer" | "RenameContainer" | "RemoveService" | "CreateVolume" | "RemoveVolume"
+            | "CreateNetwork" | "RemoveNetwork" | "ConnectTask" | "DisconnectTask",
+        ) => Handler::Leader,
+        // Requests for the console's host name, if the node runs a proxy. The leader stores the logins.
+        ("ConsoleApi", "TunnelPublic") => Handler::LeaderStream,
+        _ => return None,
+    })
+}
+
 /// Returns the rule for a method's path, `/package.Service/Method`. Only admins may call a method that is not
 /// listed, and the leader handles it.
 #[must_use]
 pub fn find_access_rule(path: &str) -> AccessRule {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
+    if let Some(handler) = find_node_call(service, method) {
+        return AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler };
+    }
     match (service, method) {
         ("wharf.v1.IdentityApi", "Join" | "Authenticate" | "ListProviders") => {
             AccessRule { callers: Callers::Everybody, handler: Handler::Leader }
@@ -95,24 +129,6 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
         }
         ("wharf.v1.NotifyApi", _) => AccessRule { callers: Callers::Users, handler: Handler::Leader },
-        // Sessions are not forwarded: the service redirects an agent to the leader. Its other calls use the
-        // same connection.
-        ("wharf.v1.AgentApi" | "wharf.v1.NeighbourApi", _) => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
-        }
-        // The service limits the calls to the node of the caller.
-        ("wharf.v1.NodeApi", "Get" | "Watch") => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
-        }
-        // Connections of containers to the controllers' Docker API. The service checks whether a container on
-        // the caller's node has mounted the socket for them.
-        ("wharf.v1.EngineApi", _) => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
-        }
-        // Requests for the console's host name. The leader stores the logins.
-        ("wharf.v1.ConsoleApi", "TunnelPublic") => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::LeaderStream }
-        }
         ("wharf.v1.ConsoleApi", "CreateLink") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
         }
@@ -121,9 +137,6 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         }
         ("wharf.v1.GatewayApi", "AddControllerNames") => {
             AccessRule { callers: Callers::Admins, handler: Handler::ThisController }
-        }
-        ("wharf.v1.NodeApi", _) => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::Leader }
         }
         ("wharf.v1.RaftApi" | "wharf.v1.MetricsApi", _) => AccessRule {
             callers: Callers::Certificates(&[Role::Controller]),
@@ -140,9 +153,6 @@ pub fn find_access_rule(path: &str) -> AccessRule {
         | ("wharf.v1.ProblemApi", "ListProblems")
         | ("wharf.v1.ConsoleApi", "Tunnel") => {
             AccessRule { callers: Callers::Users, handler: Handler::ThisController }
-        }
-        ("wharf.v1.ProjectApi", "ReadTaskFiles") => {
-            AccessRule { callers: Callers::Certificates(&[Role::Agent]), handler: Handler::ThisController }
         }
         ("wharf.v1.ProjectApi", "UploadProject" | "ReadProject" | "LocateDirectory") => {
             AccessRule { callers: Callers::Users, handler: Handler::Leader }
@@ -189,6 +199,34 @@ pub fn find_access_rule(path: &str) -> AccessRule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_method_of_the_services_for_nodes_has_its_rule() {
+        let files = [
+            include_str!("../../../../proto/proto/wharf/v1/agent.proto"),
+            include_str!("../../../../proto/proto/wharf/v1/control.proto"),
+            include_str!("../../../../proto/proto/wharf/v1/neighbours.proto"),
+        ];
+        let mut service = "";
+        let mut methods = 0;
+        for line in files.into_iter().flat_map(str::lines) {
+            match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
+                ["service", name, ..] => service = name,
+                ["rpc", method, ..]
+                    if ["AgentApi", "NeighbourApi", "NodeApi", "EngineApi"].contains(&service) =>
+                {
+                    assert!(
+                        find_node_call(&format!("wharf.v1.{service}"), method).is_some(),
+                        "{service}/{method}"
+                    );
+                    methods += 1;
+                }
+                _ => {}
+            }
+        }
+        assert!(methods >= 20, "{methods}");
+        assert_eq!(find_access_rule("/wharf.v1.NodeApi/Unlisted").callers, Callers::Admins);
+    }
 
     #[test]
     fn the_leader_handles_writes_and_joining_needs_no_certificate() {

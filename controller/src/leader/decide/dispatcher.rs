@@ -19,6 +19,7 @@
 //! Sessions and their messages:
 //! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent
 //!   of a node
+//! * `message_rules`: what each message may concern
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`:
 //!   build the parts
 //! * `network_changes`: what all nodes of a network have to be sent; `task_announcements`: limits the rate
@@ -57,6 +58,7 @@ mod image_volumes;
 mod kept_addresses;
 mod late_nodes;
 mod mass_loss;
+mod message_rules;
 mod messages;
 mod network_changes;
 mod network_updates;
@@ -76,6 +78,7 @@ mod task_announcements;
 mod tests;
 
 pub use floating_address::has_floating_address;
+pub use message_rules::confine_message;
 pub use messages::SessionRefusal;
 pub use proxies::list_proxy_nodes;
 pub use pushes::find_pushes;

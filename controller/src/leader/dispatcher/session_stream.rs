@@ -14,7 +14,7 @@ use tokio::sync::{SemaphorePermit, mpsc};
 use tonic::{Status, Streaming, metadata::MetadataValue};
 
 use super::{
-    super::decide::dispatcher::{EndReason, SessionKey, SessionRefusal},
+    super::decide::dispatcher::{EndReason, SessionKey, SessionRefusal, confine_message},
     sessions::{SessionSignals, Sessions},
 };
 use wharf_cluster::ids::NodeId;
@@ -128,13 +128,14 @@ impl Sessions {
         // A broken stream counts as ended, because the agent connects again.
         while let Ok(Some(message)) = inbound.message().await {
             // A newer agent may send a kind of message that this version does not know.
-            let Some(message) = message.message else {
+            let Some(mut message) = message.message else {
                 self.with_dispatcher(|dispatcher, _, now| dispatcher.mark_alive(key, now));
                 continue;
             };
             if matches!(message, Message::Reports(_)) {
                 self.wait_for_capacity(key).await;
             }
+            confine_message(&self.core.published.state(), key.node, &mut message);
             // Each feature of the controller may consume the message. The dispatcher handles it if no feature
             // does.
             let unconsumed = self

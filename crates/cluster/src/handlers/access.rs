@@ -90,7 +90,8 @@ fn end_logins(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
         .collect()
 }
 
-/// If `value` gives a token a new text, ends the links and logins at the console that the old text has led to.
+/// If `value` gives a token a new text, ends the links and logins at the console that the old text has led
+/// to.
 fn end_token_sessions(state: &State, name: &str, value: &AccessValue) -> Vec<Event> {
     let AccessValue::Account(account) = value else { return Vec::new() };
     let stored = state.access_record(AccessKind::Account, name);

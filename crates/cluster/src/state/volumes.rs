@@ -54,8 +54,9 @@ impl State {
             .filter(move |node| !node.volumes.to_delete.contains_key(&name))
     }
 
-    /// Returns whether a node's reports about a volume may decide where tasks run. Any node can list any name,
-    /// so the node must be trusted, be a node of the volume, or have a task that mounts or has mounted it.
+    /// Returns whether a node's reports about a volume may decide where tasks run. Any node can list any
+    /// name, so the node must be trusted, be a node of the volume, or have a task that mounts or has mounted
+    /// it.
     #[must_use]
     pub fn is_credible_about_volume(&self, node: &Node, name: &str) -> bool {
         if self.level() < Level::CREDIBLE_VOLUME_REPORTS || self.is_trusted(node) {
@@ -71,8 +72,9 @@ impl State {
             })
     }
 
-    /// Returns the nodes whose data of a volume keeps it from starting empty elsewhere. These are the credible
-    /// ones. But a restored state has forgotten tasks, so after a restore the data of every node counts.
+    /// Returns the nodes whose data of a volume keeps it from starting empty elsewhere. These are the
+    /// credible ones. But a restored state has forgotten tasks, so after a restore the data of every node
+    /// counts.
     pub fn nodes_with_relevant_data<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Arc<Node>> {
         let was_restored = self.cluster().is_some_and(|cluster| !cluster.restores.is_empty());
         self.nodes_with_volume_data(name)

@@ -368,6 +368,8 @@ fn an_untrusted_node_gets_no_volume_by_listing_it() {
 fn after_a_restore_the_data_of_an_untrusted_node_makes_the_service_wait() {
     let mut world = World::at_newest_level(3);
     let [first, second, untrusted] = list_nodes(&world);
+    let [id, ca_cert, ca_key] = ["home", "certificate", "key"].map(str::to_owned);
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
     crate::trust::distrust(&mut world, untrusted);
     world.restore_backup(world.state.clone());
     report(&mut world, first, &[]);

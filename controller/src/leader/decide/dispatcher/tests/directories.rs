@@ -38,3 +38,29 @@ fn reported_directories_are_recorded_once_the_level_supports_it() {
     cluster.send(nodes[0], message);
     assert_eq!(cluster.dispatcher.take_proposals(&cluster.state, cluster.now), []);
 }
+
+#[test]
+fn an_untrusted_node_reports_neither_requests_nor_conflicts_of_others() {
+    let (mut cluster, nodes) = TestCluster::new(2);
+    cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+    let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
+    cluster.execute(Command::SetNodeLabels { node: nodes[1], set, remove: Vec::new() });
+    let usage = v1::RecentUsage { routes: vec![v1::RecentRoute::default()], ..Default::default() };
+    let volumes = [("shop_dir.html".to_owned(), v1::StringList::default())].into();
+    for (sent, confined) in [
+        (
+            agent_message::Message::RecentUsage(usage),
+            agent_message::Message::RecentUsage(v1::RecentUsage::default()),
+        ),
+        (
+            agent_message::Message::DirectoryConflicts(v1::DirectoryConflicts { volumes }),
+            agent_message::Message::DirectoryConflicts(v1::DirectoryConflicts::default()),
+        ),
+    ] {
+        for (node, expected) in [(nodes[0], &sent), (nodes[1], &confined)] {
+            let mut message = sent.clone();
+            confine_message(&cluster.state, node, &mut message);
+            assert_eq!(&message, expected);
+        }
+    }
+}
