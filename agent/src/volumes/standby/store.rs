@@ -333,7 +333,7 @@ impl Store {
                 "{inner} is a subvolume of btrfs, which a copy would lack: replace it by a directory"
             )));
         }
-        Ok((name, read_transaction(&path)?))
+        Ok((name, read_creation(&path)?))
     }
 
     /// Returns whether `live` was changed after a transaction.
@@ -377,6 +377,15 @@ fn read_transaction(subvolume: &Path) -> io::Result<u64> {
     let output = run("btrfs", &["subvolume", "find-new"], &[subvolume, Path::new(NO_TRANSACTION)])?;
     let number = output.split_whitespace().next_back().and_then(|word| word.parse().ok());
     number.ok_or_else(|| io::Error::other(format!("btrfs subvolume find-new has printed {output:?}")))
+}
+
+/// Returns the number of the transaction that has created a snapshot. Its last transaction can be a later
+/// one, whose writes to `live` it lacks: the kernel removes from it the deleted files that are still open.
+fn read_creation(snapshot: &Path) -> io::Result<u64> {
+    let output = run("btrfs", &["subvolume", "show"], &[snapshot])?;
+    let text = output.lines().find_map(|line| line.trim().strip_prefix("Gen at creation:"));
+    let number = text.and_then(|text| text.trim().parse().ok());
+    number.ok_or_else(|| io::Error::other(format!("btrfs subvolume show has printed {output:?}")))
 }
 
 /// Creates the file with an empty btrfs. It gets its final name only when it is complete.
