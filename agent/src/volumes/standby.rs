@@ -18,6 +18,7 @@
 //!
 //! * `unit`: durable record and lease of a unit; `leader`: fetches the orders; `duties`: carries them out
 //! * `store`: the btrfs; `size_limit`: its quota; `placement`: moves volumes into a store and out of it
+//! * `space`: the size of a store on the node's disk
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
 //!   `stream`: validates what a writer sends
 
@@ -28,6 +29,7 @@ mod placement;
 mod receiver;
 mod sender;
 mod size_limit;
+mod space;
 mod store;
 mod stream;
 mod unit;

@@ -87,16 +87,15 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     }
 }
 
-/// Keeps the file of the store larger than its data.
+/// Keeps the size of the store in line with its data and with the node's disk.
 async fn keep_growing(unit: &Arc<Unit>) -> Infallible {
     loop {
         let blocking_unit = unit.clone();
-        // With 0 additional bytes, `grow` only restores the store's usual headroom.
         if let Err(error) = run_blocking(move || blocking_unit.store.grow(0)).await {
             tracing::warn!(
                 unit = unit.id,
                 error = format_error(&error),
-                "cannot enlarge the file of volumes with a standby"
+                "cannot resize the file of volumes with a standby"
             );
             sleep(ROUND_PAUSE).await;
         }

@@ -7,14 +7,11 @@
 //! UNIT/mount/<32 hex digits> read-only snapshots of `live`, for `btrfs send` and from `btrfs receive`
 //! ```
 //!
-//! The file has no holes. If a write to a hole found the node's disk full, btrfs would get an I/O error and
-//! become read-only. So the file grows ahead of the data, and a full disk is an ordinary error of the
-//! container's write.
+//! The size of the file follows the free space of the node's disk (`space`).
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -26,6 +23,7 @@ use wharf_files::if_exists;
 
 use super::Claim;
 use super::size_limit::SizeLimit;
+use super::space::Space;
 use crate::host::mount_table::read_mounts;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
@@ -49,28 +47,9 @@ const SUBVOLUME_INODE: u64 = 256;
 const NO_TRANSACTION: &str = "999999999999999";
 
 /// Size of the file of a new store.
-const FIRST_SIZE: u64 = 256 << 20;
-/// Bounds of the headroom: the unallocated space that btrfs should have after the file has grown. Between
-/// these bounds, it is a quarter of the allocated space.
-const MIN_HEADROOM: u64 = 1 << 30;
-const MAX_HEADROOM: u64 = 16 << 30;
-/// The file grows by multiples of this size.
-const STEP: u64 = 16 << 20;
+pub(super) const FIRST_SIZE: u64 = 256 << 20;
 /// A tenth of the node's disk is kept free, but at most this number of bytes.
 const MAX_RESERVE: u64 = 1 << 30;
-
-/// `struct btrfs_ioctl_dev_info_args` of `linux/btrfs.h`.
-#[repr(C)]
-struct DeviceInfo {
-    id: u64,
-    uuid: [u8; 16],
-    /// Bytes of the device that btrfs has allocated to chunks.
-    assigned: u64,
-    size: u64,
-    rest: [u8; 4056],
-}
-
-const DEV_INFO: libc::Ioctl = libc::_IOWR::<DeviceInfo>(0x94, 30);
 
 /// Returns whether this node can keep stores. The check also works before the modules for btrfs and loop
 /// devices are loaded, because their device files already exist then.
@@ -146,11 +125,12 @@ pub(super) struct Store {
     /// Loop device; `None` until the file system is mounted.
     device: Mutex<Option<PathBuf>>,
     limit: Mutex<SizeLimit>,
+    space: Mutex<Space>,
 }
 
 impl Store {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Store { directory, device: Mutex::default(), limit: Mutex::default() }
+        Store { directory, device: Mutex::default(), limit: Mutex::default(), space: Mutex::default() }
     }
 
     /// Returns the directory of the unit, which is on the same file system as the directories of the volumes.
@@ -218,6 +198,7 @@ impl Store {
         if device.is_some() {
             umount2(&self.root(), MntFlags::MNT_DETACH)?;
             *device = None;
+            *self.space.lock() = Space::default();
         }
         self.limit.lock().forget();
         Ok(())
@@ -259,36 +240,14 @@ impl Store {
         run("btrfs", &["filesystem", "sync"], &[&self.root()]).map(drop)
     }
 
-    /// Makes room for `bytes` more. If less than half of the headroom would remain after them, the file
-    /// system grows to have the full headroom, as far as the node's disk allows. Fails for lack of space only
-    /// if `bytes` themselves do not fit.
+    /// Fits the file system to the free space of the node's disk. Fails if `bytes` more do not fit.
     pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
         let device = self.device.lock();
         let Some(device) = device.as_deref() else { return Ok(()) };
-        // The file system has only one device, whose id is 1.
-        let mut info = DeviceInfo { id: 1, uuid: [0; 16], assigned: 0, size: 0, rest: [0; 4056] };
-        let root = File::open(self.root())?;
-        // SAFETY: `info` has the layout that this command reads and writes.
-        if unsafe { libc::ioctl(root.as_raw_fd(), DEV_INFO, &raw mut info) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let free = info.size.saturating_sub(info.assigned);
-        let headroom = (info.assigned / 4).clamp(MIN_HEADROOM, MAX_HEADROOM);
-        if free >= bytes.saturating_add(headroom / 2) {
-            return Ok(());
-        }
-        let wanted = bytes.saturating_add(headroom) - free;
-        let possible = wanted.min(count_spare_bytes(&self.directory)?);
-        let growth = possible / STEP * STEP;
-        if free + growth < bytes {
+        self.space.lock().adjust(&self.directory.join(IMAGE_FILE), device, &self.root())?;
+        let found = statvfs(self.root())?;
+        if found.f_bavail.saturating_mul(found.f_frsize) < bytes {
             return Err(describe_full_disk(bytes));
-        }
-        if growth > 0 {
-            let image = File::options().write(true).open(self.directory.join(IMAGE_FILE))?;
-            fallocate(&image, FallocateFlags::empty(), info.size, growth)?;
-            image.sync_all()?;
-            run("losetup", &["--set-capacity"], &[device])?;
-            run("btrfs", &["filesystem", "resize", "max"], &[&self.root()])?;
         }
         Ok(())
     }
