@@ -20,9 +20,13 @@
 //! * `store`: the btrfs; `size_limit`: its quota; `placement`: moves volumes into a store and out of it
 //! * `space`: the size of a store on the node's disk
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
-//!   `stream`: validates what a writer sends
+//!   `stream`: validates what a writer sends; `fallback`: replaces a failing stream with a full one
+//! * `comparison`: verifies the standby's copy; `digest`: reads a snapshot for that
 
+mod comparison;
+mod digest;
 mod duties;
+mod fallback;
 mod leader;
 mod link;
 mod placement;

@@ -304,7 +304,7 @@ impl Duties {
         if !is_last && Instant::now() < self.next_round {
             return Ok(());
         }
-        let result = self.rounds.send(&self.services, &self.unit, record).await;
+        let result = self.rounds.send(&self.services, &self.unit, record, is_last).await;
         self.next_round = Instant::now() + if result.is_ok() { ROUND_PAUSE } else { INTERVAL };
         self.unit.note_failure(&mut self.unit.status.lock().round_error, result.as_ref().err());
         if is_last && result.is_ok() {

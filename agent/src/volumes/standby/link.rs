@@ -25,6 +25,7 @@ use wharf_proto::v1::standby_frame::Frame;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{BlobChunk, OpenStandby, StandbyFrame, StreamData};
 
+use super::store::find_stream_version;
 use super::unit::Record;
 use super::{Services, Standbys, receiver};
 use crate::error::format_error;
@@ -50,17 +51,24 @@ async fn limit_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, L
 }
 
 pub(super) async fn send(link: &mut NodeLink, frame: Frame) -> Result<()> {
-    let bytes = Bytes::from(StandbyFrame { frame: Some(frame) }.encode_to_vec());
+    let stream_version = if matches!(frame, Frame::Offer(_)) { find_stream_version() } else { 0 };
+    let bytes = Bytes::from(StandbyFrame { frame: Some(frame), stream_version }.encode_to_vec());
     Ok(limit_time(link.sink.send(bytes)).await?)
 }
 
 /// Returns the next frame. An `Error` frame of the standby becomes an error.
 pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
+    Ok(receive_with_version(link).await?.0)
+}
+
+/// Like `receive`, but also returns the `stream_version` that comes with an offer.
+pub(super) async fn receive_with_version(link: &mut NodeLink) -> Result<(Frame, u32)> {
     let bytes =
         limit_time(link.stream.try_next()).await?.ok_or_else(|| LinkError("it was closed".to_owned()))?;
-    match StandbyFrame::decode(bytes)?.frame {
+    let message = StandbyFrame::decode(bytes)?;
+    match message.frame {
         Some(Frame::Error(reason)) => bail!("the standby refuses: {reason}"),
-        frame => frame.context("the other node has sent an unknown message"),
+        frame => Ok((frame.context("the other node has sent an unknown message")?, message.stream_version)),
     }
 }
 

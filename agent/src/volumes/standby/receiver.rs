@@ -1,7 +1,8 @@
-//! The standby node's side of the replication of a *unit*, a group of volumes. It answers two requests of the
+//! The standby node's side of the replication of a *unit*, a group of volumes. It answers the requests of the
 //! *writer*, the node whose tasks use the volumes:
 //!
 //! * `Ask` renews the writer's lease, without which its tasks are killed.
+//! * `Compare` asks for the digest of a snapshot (`comparison`).
 //! * `Start` begins a *round*, which transfers one btrfs snapshot. It names the writer's *epoch*, a number
 //!   that rises when the leader changes a role.
 //!
@@ -59,6 +60,7 @@ pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: Nod
         let result = match request {
             Frame::Ask(_) => confirm(&unit, caller),
             Frame::Start(epoch) => receive_round(&unit, caller, epoch, &mut link).await,
+            Frame::Compare(request) => super::comparison::answer(&unit, caller, &request, &mut link).await,
             _ => return,
         };
         let has_failed = result.is_err();

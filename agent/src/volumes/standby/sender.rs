@@ -26,12 +26,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::StreamExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
-use super::link::{WriterLink, receive, receive_done, send};
+use super::comparison::Comparisons;
+use super::fallback::StreamFailures;
+use super::link::{WriterLink, receive_done, receive_with_version, send};
 use super::store::Store;
 use super::unit::{Record, Unit};
 use super::{Services, run_blocking};
@@ -84,6 +86,9 @@ pub(super) struct Rounds {
     link: WriterLink,
     /// Result of the previous round; `None` if that round has failed.
     last: Option<SentSnapshot>,
+    failures: StreamFailures,
+    /// `None` before the first round.
+    comparisons: Option<Comparisons>,
 }
 
 /// Snapshot that the standby has stored.
@@ -92,22 +97,49 @@ struct SentSnapshot {
     name: String,
     /// Number of the btrfs transaction up to which the snapshot has all changes.
     transaction: u64,
+    /// False if the agent of the standby is too old for comparisons.
+    can_compare: bool,
 }
 
 impl Rounds {
     /// Brings the copy of the standby up to date. After a success, it has all that was written before this
-    /// call.
+    /// call. The last round of a handover also compares both sides.
     pub(super) async fn send(
         &mut self,
         services: &Services,
         unit: &Arc<Unit>,
         record: &Record,
+        is_last: bool,
     ) -> Result<()> {
         let epoch = record.member.order().epoch;
-        let last = self.last.take();
+        if self.comparisons.take_if(|comparisons| comparisons.epoch != epoch).is_some() {
+            self.failures = StreamFailures::default();
+        }
+        let comparisons = self.comparisons.get_or_insert_with(|| Comparisons::new(epoch));
+        let is_due = comparisons.is_due();
+        // Without `last`, the round sends a new snapshot even if nothing seems to have changed.
+        let last = self.last.take().filter(|last| {
+            let needs_snapshot = is_last || comparisons.needs_repair || (is_due && last.can_compare);
+            last.epoch == epoch && !needs_snapshot
+        });
         let round = async {
             let link = self.link.open(services, record).await?;
-            send_round(unit, link, epoch, last.filter(|last| last.epoch == epoch)).await
+            let sent = send_round(unit, link, epoch, last, &mut self.failures, &mut comparisons.needs_repair)
+                .await?;
+            if sent.can_compare && is_last {
+                comparisons.check_last(unit, link, &sent.name).await?;
+            } else if sent.can_compare
+                && let Err(error) = comparisons.advance(unit, link, is_due.then(|| sent.name.clone())).await
+            {
+                // The round itself has succeeded, and another comparison follows.
+                tracing::warn!(
+                    unit = unit.id,
+                    error = format_error(&error),
+                    "cannot compare volumes with their standby"
+                );
+                self.link.close();
+            }
+            anyhow::Ok(sent)
         };
         match round.await {
             Ok(sent) => {
@@ -149,14 +181,16 @@ async fn send_round(
     link: &mut NodeLink,
     epoch: u64,
     last: Option<SentSnapshot>,
+    failures: &mut StreamFailures,
+    needs_repair: &mut bool,
 ) -> Result<SentSnapshot> {
     let start = async {
         send(link, Frame::Start(epoch)).await?;
-        receive(link).await
+        receive_with_version(link).await
     };
     // The standby counts the age of its copy from its offer, so the snapshot must be made after the offer has
     // arrived.
-    let Frame::Offer(offer) = unit.run_in_epoch(epoch, start).await? else {
+    let (Frame::Offer(offer), stream_version) = unit.run_in_epoch(epoch, start).await? else {
         bail!("the standby has sent an unexpected message")
     };
     let last = last.filter(|last| last.name == offer);
@@ -171,18 +205,32 @@ async fn send_round(
     }
     let blocking_unit = unit.clone();
     let (name, transaction) = run_blocking(move || blocking_unit.store.create_snapshot()).await?;
-    unit.run_in_epoch(epoch, send_stream(unit, link, &name, base.as_deref())).await?;
-    unit.require_lease(epoch).await?;
-    send(link, Frame::End(true)).await?;
-    unit.run_in_epoch(epoch, receive_done(link)).await?;
+    // Both nodes keep `base` until a full stream has arrived. That stream has version 1, in case the newer
+    // version is what fails.
+    let is_replacement = std::mem::take(needs_repair) || failures.needs_full_stream(Instant::now());
+    let (parent, version) = if is_replacement { (None, 1) } else { (base.as_deref(), stream_version) };
+    let transfer = async {
+        unit.run_in_epoch(epoch, send_stream(unit, link, &name, parent, version)).await?;
+        unit.require_lease(epoch).await?;
+        send(link, Frame::End(true)).await?;
+        unit.run_in_epoch(epoch, receive_done(link)).await
+    };
+    transfer.await.inspect_err(|_| failures.note(is_replacement, Instant::now()))?;
+    *failures = StreamFailures::default();
     unit.change(|record| record.copy = Some(name.clone())).await?;
-    Ok(SentSnapshot { epoch, name, transaction })
+    Ok(SentSnapshot { epoch, name, transaction, can_compare: stream_version > 0 })
 }
 
 /// Sends `Begin` and the output of `btrfs send`, but not `End`.
-async fn send_stream(unit: &Unit, link: &mut NodeLink, name: &str, base: Option<&str>) -> Result<()> {
+async fn send_stream(
+    unit: &Unit,
+    link: &mut NodeLink,
+    name: &str,
+    base: Option<&str>,
+    version: u32,
+) -> Result<()> {
     send(link, Frame::Begin(name.to_owned())).await?;
-    let mut command = tokio::process::Command::from(unit.store.create_sender(name, base));
+    let mut command = tokio::process::Command::from(unit.store.create_sender(name, base, version));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().context("cannot run btrfs send")?;
     let stdout = child.stdout.take().context("btrfs send has no output")?;

@@ -5,6 +5,7 @@
 //! UNIT/btrfs.img
 //! UNIT/mount/live/VOLUME     the data that tasks use; `live` is a subvolume
 //! UNIT/mount/<32 hex digits> read-only snapshots of `live`, for `btrfs send` and from `btrfs receive`
+//! UNIT/mount/compared        the content of one of them, while it is compared with the other node
 //! ```
 //!
 //! The size of the file follows the free space of the node's disk (`space`).
@@ -15,6 +16,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
@@ -22,6 +24,7 @@ use rustix::fs::{FallocateFlags, IFlags, StatVfsMountFlags, fallocate, ioctl_set
 use wharf_files::if_exists;
 
 use super::Claim;
+use super::digest::{Reading, Scan, Scope};
 use super::size_limit::SizeLimit;
 use super::space::Space;
 use crate::host::mount_table::read_mounts;
@@ -30,6 +33,7 @@ use crate::host::mount_table::read_mounts;
 const IMAGE_FILE: &str = "btrfs.img";
 const MOUNT_DIR: &str = "mount";
 const LIVE: &str = "live";
+const COMPARED: &str = "compared";
 
 /// `nodiscard`, because the loop device would turn discards into holes in the file.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard";
@@ -88,6 +92,22 @@ pub(super) fn run(program: &str, words: &[&str], paths: &[&Path]) -> io::Result<
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Returns the highest version of streams that this node can send and receive. Version 1 sends a punched hole
+/// as zeros. A store must be mounted, so that the kernel has loaded btrfs.
+pub(super) fn find_stream_version() -> u32 {
+    static VERSION: OnceLock<u32> = OnceLock::new();
+    *VERSION.get_or_init(|| {
+        let kernel = fs::read_to_string("/sys/fs/btrfs/features/send_stream_version").unwrap_or_default();
+        // The text begins like `btrfs-progs v6.2`. Before 6.1, the program can fail at the flags of a file.
+        let programs = run("btrfs", &["--version"], &[]).unwrap_or_default();
+        let parts = programs.split(|c: char| !c.is_ascii_digit());
+        let release: Vec<u32> = parts.filter_map(|part| part.parse().ok()).take(2).collect();
+        let is_known =
+            kernel.trim().parse::<u32>().is_ok_and(|version| version >= 2) && release >= vec![6, 1];
+        if is_known { 2 } else { 1 }
+    })
+}
+
 /// Returns the free bytes of the disk of `directory`, minus a reserve for the node's containers.
 pub(super) fn count_spare_bytes(directory: &Path) -> io::Result<u64> {
     let disk = statvfs(directory)?;
@@ -126,11 +146,19 @@ pub(super) struct Store {
     device: Mutex<Option<PathBuf>>,
     limit: Mutex<SizeLimit>,
     space: Mutex<Space>,
+    /// Latest scan of `COMPARED`.
+    scan: Mutex<Option<Scan>>,
 }
 
 impl Store {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Store { directory, device: Mutex::default(), limit: Mutex::default(), space: Mutex::default() }
+        Store {
+            directory,
+            device: Mutex::default(),
+            limit: Mutex::default(),
+            space: Mutex::default(),
+            scan: Mutex::default(),
+        }
     }
 
     /// Returns the directory of the unit, which is on the same file system as the directories of the volumes.
@@ -194,6 +222,8 @@ impl Store {
     }
 
     pub(super) fn unmount(&self) -> io::Result<()> {
+        // Its open files would keep the file system in use.
+        *self.scan.lock() = None;
         let mut device = self.device.lock();
         if device.is_some() {
             umount2(&self.root(), MntFlags::MNT_DETACH)?;
@@ -300,10 +330,36 @@ impl Store {
         Ok(read_transaction(&self.live())? > transaction)
     }
 
-    /// Deletes everything at the top of the file system, except for `live` and the given snapshot.
+    /// Starts to compute the digest of a snapshot, unless that was done. Returns the result once there is
+    /// one. The snapshot may be deleted after the first call.
+    pub(super) fn scan(&self, snapshot: &str, scope: Scope) -> io::Result<Option<Reading>> {
+        let mut scan = self.scan.lock();
+        if let Some(known) = scan.as_ref().filter(|known| known.snapshot == snapshot && known.scope == scope)
+        {
+            return Ok(known.read());
+        }
+        if !self.has_snapshot(snapshot) {
+            return Err(io::Error::other("the snapshot to compare is gone"));
+        }
+        *scan = None;
+        let compared = self.root().join(COMPARED);
+        delete(&compared)?;
+        // A new subvolume has nothing in the page cache, so the scan reads the disk. It is writable, because
+        // `btrfs receive` could take a read-only one for the base of a stream.
+        run("btrfs", &["subvolume", "snapshot"], &[&self.locate_snapshot(snapshot), &compared])?;
+        *scan = Some(Scan::start(snapshot, scope, &compared)?);
+        Ok(None)
+    }
+
+    /// Deletes everything at the top of the file system, except for `live`, the given snapshot, and what a
+    /// scan is reading.
     pub(super) fn keep_only(&self, snapshot: Option<&str>) -> io::Result<()> {
+        let is_scanning = self.scan.lock().as_ref().is_some_and(|scan| scan.read().is_none());
         for entry in fs::read_dir(self.root())? {
             let entry = entry?;
+            if is_scanning && entry.file_name() == COMPARED {
+                continue;
+            }
             if entry.file_name() != LIVE && snapshot.map(OsStr::new) != Some(entry.file_name().as_os_str()) {
                 delete(&entry.path())?;
             }
@@ -311,15 +367,18 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the command that prints a snapshot, or its difference from `base`.
-    pub(super) fn create_sender(&self, name: &str, base: Option<&str>) -> Command {
-        let path = self.locate_snapshot(name);
-        match base {
-            Some(base) => {
-                create_command("btrfs", &["-q", "send", "-p"], &[&self.locate_snapshot(base), &path])
-            }
-            None => create_command("btrfs", &["-q", "send"], &[&path]),
+    /// Returns the command that prints a snapshot, or its difference from `base`. The stream has the highest
+    /// version that this node knows, up to `max_version`.
+    pub(super) fn create_sender(&self, name: &str, base: Option<&str>, max_version: u32) -> Command {
+        let mut command = create_command("btrfs", &["-q", "send"], &[]);
+        if let Some(base) = base {
+            command.arg("-p").arg(self.locate_snapshot(base));
         }
+        if max_version.min(find_stream_version()) >= 2 {
+            command.args(["--proto", "2"]);
+        }
+        command.arg(self.locate_snapshot(name));
+        command
     }
 
     /// Returns the command that reads the output of `btrfs send`. It chroots into the top of this file

@@ -1,6 +1,6 @@
-//! Checks a stream of `btrfs send` (version 1) from another node before `btrfs receive` gets it. That program
-//! trusts its input: a path with `..` could rename the last complete copy, and a stream that ends early would
-//! look complete.
+//! Checks a stream of `btrfs send` (version 1 or 2) from another node before `btrfs receive` gets it. That
+//! program trusts its input: a path with `..` could rename the last complete copy, and a stream that ends
+//! early would look complete.
 //!
 //! A checked stream creates one subvolume with the announced name, and has only paths below it. The receiving
 //! file system is mounted with `nosymfollow` and `nodev` (`store.rs`), so these paths cannot lead elsewhere.
@@ -8,10 +8,12 @@
 use anyhow::{Context, Result, ensure};
 
 const STREAM_HEADER: &[u8] = b"btrfs-stream\0\x01\0\0\0";
+const STREAM_HEADER_2: &[u8] = b"btrfs-stream\0\x02\0\0\0";
 /// A command begins with the length of its attributes (4 bytes), its number (2 bytes) and a checksum (4
 /// bytes).
 const COMMAND_HEADER_SIZE: usize = 10;
 const MAX_COMMAND_SIZE: usize = 64 << 10;
+const MAX_COMMAND_SIZE_2: usize = 256 << 10;
 
 // Numbers of commands. All commands from `MKFILE` to `END` work on the files of the new subvolume.
 const SUBVOL: u16 = 1;
@@ -19,13 +21,18 @@ const SNAPSHOT: u16 = 2;
 const MKFILE: u16 = 3;
 const SYMLINK: u16 = 8;
 const END: u16 = 21;
+// Version 2 adds these. Its compressed writes are never requested.
+const FALLOCATE: u16 = 23;
+const FILEATTR: u16 = 24;
 
 // Numbers of attributes.
 const PATH: u16 = 15;
 const PATH_TO: u16 = 16;
 const PATH_LINK: u16 = 17;
+const DATA: u16 = 19;
 const CLONE_PATH: u16 = 22;
 const LAST_ATTRIBUTE: u16 = 24;
+const LAST_ATTRIBUTE_2: u16 = 26;
 
 /// Part of the stream that comes next.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,13 +48,14 @@ enum Position {
 pub(super) struct StreamFilter<'a> {
     snapshot: &'a str,
     position: Position,
+    is_version_2: bool,
     /// Beginning of an incomplete command.
     pending: Vec<u8>,
 }
 
 impl<'a> StreamFilter<'a> {
     pub(super) fn new(snapshot: &'a str) -> Self {
-        StreamFilter { snapshot, position: Position::Header, pending: Vec::new() }
+        StreamFilter { snapshot, position: Position::Header, is_version_2: false, pending: Vec::new() }
     }
 
     /// Takes the next bytes, and returns the commands that are now complete and checked.
@@ -73,19 +81,29 @@ impl<'a> StreamFilter<'a> {
         ensure!(self.position != Position::End || bytes.is_empty(), "it continues after its end");
         if self.position == Position::Header {
             let Some(header) = bytes.get(..STREAM_HEADER.len()) else { return Ok(None) };
-            ensure!(header == STREAM_HEADER, "it has an unknown format");
+            self.is_version_2 = header == STREAM_HEADER_2;
+            ensure!(self.is_version_2 || header == STREAM_HEADER, "it has an unknown format");
             self.position = Position::Subvolume;
             return Ok(Some(header.len()));
         }
         let Some((header, rest)) = bytes.split_first_chunk::<COMMAND_HEADER_SIZE>() else { return Ok(None) };
         let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
         let command = u16::from_le_bytes([header[4], header[5]]);
-        ensure!(length < MAX_COMMAND_SIZE - COMMAND_HEADER_SIZE, "a command is too long");
+        let max_size = if self.is_version_2 { MAX_COMMAND_SIZE_2 } else { MAX_COMMAND_SIZE };
+        ensure!(length < max_size - COMMAND_HEADER_SIZE, "a command is too long");
         let expected = if self.position == Position::Subvolume { SUBVOL..=SNAPSHOT } else { MKFILE..=END };
-        ensure!(expected.contains(&command), "command {command} is unexpected");
+        let is_added =
+            self.is_version_2 && self.position == Position::Files && matches!(command, FALLOCATE | FILEATTR);
+        ensure!(expected.contains(&command) || is_added, "command {command} is unexpected");
         let Some(mut attributes) = rest.get(..length) else { return Ok(None) };
         while !attributes.is_empty() {
-            let (number, value) = take_attribute(&mut attributes).context("an attribute is malformed")?;
+            // In version 2, the data of a write has no length, and fills the rest of its command.
+            if self.is_version_2 && attributes.starts_with(&DATA.to_le_bytes()) {
+                break;
+            }
+            let last = if self.is_version_2 { LAST_ATTRIBUTE_2 } else { LAST_ATTRIBUTE };
+            let (number, value) =
+                take_attribute(&mut attributes, last).context("an attribute is malformed")?;
             self.check_attribute(command, number, value)?;
         }
         self.position = if command == END { Position::End } else { Position::Files };
@@ -109,13 +127,14 @@ impl<'a> StreamFilter<'a> {
 }
 
 /// Removes the first attribute from `bytes`, and returns its number and its value. An attribute consists of
-/// its number (2 bytes), its length (2 bytes) and its value. Returns `None` if it is truncated or unknown.
-fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
+/// its number (2 bytes), its length (2 bytes) and its value. Returns `None` if it is truncated, or if its
+/// number is not from 1 to `last`.
+fn take_attribute<'a>(bytes: &mut &'a [u8], last: u16) -> Option<(u16, &'a [u8])> {
     let (header, rest) = bytes.split_first_chunk::<4>()?;
     let number = u16::from_le_bytes([header[0], header[1]]);
     let (value, rest) = rest.split_at_checked(u16::from_le_bytes([header[2], header[3]]).into())?;
     *bytes = rest;
-    (1..=LAST_ATTRIBUTE).contains(&number).then_some((number, value))
+    (1..=last).contains(&number).then_some((number, value))
 }
 
 /// Returns whether a path stays within the snapshot. The empty path is the snapshot itself. Zero bytes are

@@ -37,6 +37,10 @@ use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
 use crate::tasks::task::now;
 
+/// Error of a writer from a failed comparison to the next successful one.
+pub(super) const BAD_COPY: &str = "the copy on the standby differs from the data, and is being replaced; if \
+                                   that recurs, check the standby's disk: dmesg";
+
 /// Name of the record in the directory of a unit. It is stored on the disks of nodes.
 const RECORD_FILE: &str = "record.json";
 /// Minimum remaining time of the lease for a task to start.
@@ -111,6 +115,8 @@ pub(super) struct Status {
     pub(super) error: String,
     /// Failure of the last round; empty after a success.
     pub(super) round_error: String,
+    /// On a writer, the epoch in which the last comparison has found that the copy differs.
+    pub(super) bad_copy_epoch: Option<u64>,
 }
 
 /// File with the deadline that shims enforce.
@@ -314,13 +320,18 @@ impl Unit {
         let mut status = self.status.lock();
         let record = self.read();
         let is_missing = |name: &String| record.expects_data(name) && !status.bound.contains(name);
-        let report = Report {
+        let has_bad_copy = status.bad_copy_epoch == Some(record.member.order().epoch);
+        let mut report = Report {
+            has_bad_copy,
             lacks_data: record.is_active_writer() && record.volumes.iter().any(is_missing),
             awaits_promotion: record.awaits_promotion,
             blocking_tasks: status.blocking_tasks.clone(),
             error: if status.error.is_empty() { status.round_error.clone() } else { status.error.clone() },
             ..record.member.report(&mut status.observations, read_clock())
         };
+        if has_bad_copy && report.error.is_empty() {
+            report.error = BAD_COPY.to_owned();
+        }
         StandbyReport { unit: self.id.clone(), volumes: record.volumes.clone(), ..report.into() }
     }
 

@@ -109,6 +109,8 @@ pub struct Report {
     pub lacks_data: bool,
     /// True if the writer has sent its last round.
     pub is_sealed: bool,
+    /// True if the writer has found that the copy of its standby differs from the data.
+    pub has_bad_copy: bool,
     /// True if the standby knows that the lease of the writer has ended.
     pub has_fenced: bool,
     /// Age of the standby's copy, if it has one of this epoch.

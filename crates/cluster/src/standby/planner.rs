@@ -268,7 +268,9 @@ impl Planner {
         let standby = state.node(order.standby?)?;
         let copied = self.find_copy_time(order);
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
-        if age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
+        let is_bad =
+            self.find_fresh(order, Some(order.writer), now).is_some_and(|report| report.has_bad_copy);
+        if !is_bad && age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
             // A stored delay is only cleared when a report shows a recent copy. A new leader has no such
             // report yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));

@@ -1,0 +1,187 @@
+//! Compares the copy of a standby with the data of its writer, from time to time and in each handover.
+//!
+//! ```text
+//! writer                                standby
+//! Compare(snapshot)             ->      starts to read the snapshot, unless it has done that
+//!                               <-      Digest(empty while it reads), Done
+//! ```
+//!
+//! Both nodes read in the background, and the writer asks again after each round, so the copy stays recent.
+//! If the digests differ, the writer reports that, and replaces the copy with a full stream.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use tokio::time::{Instant, sleep};
+use wharf_cluster::ids::NodeId;
+use wharf_proto::v1::standby_frame::Frame;
+use wharf_proto::v1::{StandbyComparison, StandbyDigest};
+
+use super::digest::{Reading, Scope};
+use super::link::{receive, receive_done, send};
+use super::run_blocking;
+use super::unit::{BAD_COPY, Unit};
+use crate::images::NodeLink;
+
+/// The pause after a comparison is this multiple of its duration, within the bounds below.
+const PAUSE_FACTOR: u32 = 200;
+const MIN_PAUSE: Duration = Duration::from_secs(60);
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
+/// Longest time for the comparison of a handover, and the time between its requests.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(120);
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Result of a comparison.
+enum Verdict {
+    /// Both sides are equal. The writer has read for this time.
+    Equal(Duration),
+    /// The copy differs, or cannot be read. The writer has read for this time.
+    Different(Duration),
+    /// The writer cannot read its own data, for this reason. The copy may be the better one, so it stays.
+    Unreadable(String),
+}
+
+/// The writer's comparisons in one epoch.
+pub(super) struct Comparisons {
+    pub(super) epoch: u64,
+    due: Instant,
+    /// Snapshot that both nodes are reading.
+    running: Option<String>,
+    /// True from a failed comparison until a full stream begins. If that fails, rounds go on as usual, and
+    /// the next comparison asks for another.
+    pub(super) needs_repair: bool,
+}
+
+impl Comparisons {
+    pub(super) fn new(epoch: u64) -> Self {
+        Comparisons { epoch, due: Instant::now() + MIN_PAUSE, running: None, needs_repair: false }
+    }
+
+    /// Returns whether a comparison should begin. It needs a new snapshot, which also checks that no round
+    /// has overlooked a write.
+    pub(super) fn is_due(&self) -> bool {
+        self.running.is_none() && Instant::now() >= self.due
+    }
+
+    /// Continues the present comparison, or begins one of `new_snapshot`. An error makes the link unusable.
+    pub(super) async fn advance(
+        &mut self,
+        unit: &Arc<Unit>,
+        link: &mut NodeLink,
+        new_snapshot: Option<String>,
+    ) -> Result<()> {
+        let Some(snapshot) = self.running.take().or(new_snapshot) else { return Ok(()) };
+        self.due = Instant::now() + MIN_PAUSE;
+        match poll(unit, link, self.epoch, &snapshot, Scope::All).await? {
+            Some(verdict) => self.conclude(unit, &verdict, Scope::All),
+            None => self.running = Some(snapshot),
+        }
+        Ok(())
+    }
+
+    /// Compares the last snapshot of a handover, and fails if the copy differs.
+    pub(super) async fn check_last(
+        &mut self,
+        unit: &Arc<Unit>,
+        link: &mut NodeLink,
+        snapshot: &str,
+    ) -> Result<()> {
+        self.running = None;
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        loop {
+            if let Some(verdict) = poll(unit, link, self.epoch, snapshot, Scope::Sample).await? {
+                self.conclude(unit, &verdict, Scope::Sample);
+                ensure!(!self.needs_repair, BAD_COPY);
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "the comparison with the standby takes too long");
+            sleep(HANDOVER_INTERVAL).await;
+        }
+    }
+
+    fn conclude(&mut self, unit: &Unit, verdict: &Verdict, scope: Scope) {
+        let find_pause = |duration: Duration| (duration * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+        let mut status = unit.status.lock();
+        let pause = match verdict {
+            Verdict::Equal(duration) => {
+                tracing::debug!(unit = unit.id, "the copy on the standby equals the data");
+                status.bad_copy_epoch = None;
+                find_pause(*duration)
+            }
+            Verdict::Different(duration) => {
+                tracing::warn!(unit = unit.id, "{BAD_COPY}");
+                self.needs_repair = true;
+                // The first repair is checked at once. If it has not helped, full streams must not follow
+                // each other without a pause.
+                let is_repeated = status.bad_copy_epoch.replace(self.epoch) == Some(self.epoch);
+                if is_repeated { find_pause(*duration) } else { Duration::ZERO }
+            }
+            Verdict::Unreadable(error) => {
+                tracing::warn!(
+                    unit = unit.id,
+                    error,
+                    "cannot read volumes to compare them with their standby"
+                );
+                MAX_PAUSE
+            }
+        };
+        // A sample does not postpone the comparison of all data.
+        if scope == Scope::All {
+            self.due = Instant::now() + pause;
+        }
+    }
+}
+
+async fn read_own(unit: &Arc<Unit>, snapshot: &str, scope: Scope) -> Result<Option<Reading>> {
+    let (unit, snapshot) = (unit.clone(), snapshot.to_owned());
+    run_blocking(move || unit.store.scan(&snapshot, scope)).await
+}
+
+/// Lets both nodes read a snapshot. Returns `None` while one of them does.
+async fn poll(
+    unit: &Arc<Unit>,
+    link: &mut NodeLink,
+    epoch: u64,
+    snapshot: &str,
+    scope: Scope,
+) -> Result<Option<Verdict>> {
+    let own = read_own(unit, snapshot, scope).await?;
+    let request =
+        StandbyComparison { epoch, snapshot: snapshot.to_owned(), is_sample: scope == Scope::Sample };
+    send(link, Frame::Compare(request)).await?;
+    let Frame::Digest(other) = receive(link).await? else {
+        bail!("the standby has sent an unexpected message")
+    };
+    receive_done(link).await?;
+    let Some(Reading { digest, duration }) = own else { return Ok(None) };
+    Ok(match digest {
+        Err(error) => Some(Verdict::Unreadable(error)),
+        Ok(_) if !other.is_finished => None,
+        Ok(digest) if other.digest[..] == digest.as_bytes()[..] => Some(Verdict::Equal(duration)),
+        Ok(_) => Some(Verdict::Different(duration)),
+    })
+}
+
+/// Answers `Compare` on the standby.
+pub(super) async fn answer(
+    unit: &Arc<Unit>,
+    caller: NodeId,
+    request: &StandbyComparison,
+    link: &mut NodeLink,
+) -> Result<()> {
+    let record = unit.read();
+    let is_accepted = record.leftover.is_none() && record.member.accepts_round(caller, request.epoch);
+    ensure!(is_accepted, "it is not the standby of this writer");
+    let scope = if request.is_sample { Scope::Sample } else { Scope::All };
+    let disk = unit.disk.lock().await;
+    let reading = read_own(unit, &request.snapshot, scope).await?;
+    drop(disk);
+    let mut answer = StandbyDigest { is_finished: reading.is_some(), ..StandbyDigest::default() };
+    match reading.map(|reading| reading.digest) {
+        Some(Ok(digest)) => answer.digest = digest.as_bytes().to_vec().into(),
+        Some(Err(error)) => tracing::warn!(unit = unit.id, error, "cannot read the copy of volumes"),
+        None => {}
+    }
+    send(link, Frame::Digest(answer)).await
+}
