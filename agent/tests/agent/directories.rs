@@ -29,6 +29,8 @@ fn collect_files(files: &[(&str, &str)]) -> Files {
 struct Node {
     volumes: TempDir,
     copy: DirectoryCopy,
+    /// Paths that running tasks mount.
+    mounted: Vec<String>,
 }
 
 impl Node {
@@ -38,7 +40,7 @@ impl Node {
         let copy = DirectoryCopy::new(volumes.path(), NAME);
         let is_placed = false;
         copy.create(is_placed).unwrap();
-        Node { volumes, copy }
+        Node { volumes, copy, mounted: Vec::new() }
     }
 
     fn locate(&self, path: &str) -> PathBuf {
@@ -62,6 +64,7 @@ impl Node {
             lineage,
             writer: None,
             mount_points: &[],
+            mounted_paths: &self.mounted,
             read_chunk: &|digest| Ok(chunks[digest].as_bytes().to_vec()),
         };
         self.copy.merge(&delivery).unwrap();
@@ -118,6 +121,23 @@ fn a_project_replaces_uploaded_files_that_no_container_has_changed() {
         collect_files(&[("a", "newer"), ("b", "mine"), ("inner/c", "uploaded"), ("app.db", "uploaded")])
     );
     assert_eq!(BTreeSet::from_iter(node.copy.list_conflicts()), ["app.db", "b"].map(String::from).into());
+}
+
+#[test]
+fn a_failed_migration_leaves_the_files_that_a_task_mounts_or_has_open() {
+    let mut node = Node::new();
+    let old = collect_files(&[("a", "old"), ("b", "old")]);
+    node.merge(&old, "first");
+    node.mounted.push("content/a".to_owned());
+    let mounted = fs::File::open(node.locate("content/a")).unwrap();
+    let open = fs::File::options().append(true).open(node.locate("content/b")).unwrap();
+    let new = collect_files(&[("a", "much newer"), ("b", "much newer")]);
+    for (project, expected) in [(&new, &new), (&old, &old), (&Files::new(), &old), (&old, &old)] {
+        node.merge(project, "first");
+        assert_eq!(&node.read("content", &PATHS), expected);
+        assert_eq!([&mounted, &open].map(|file| file.metadata().unwrap().nlink()), [1, 1]);
+        assert_eq!(node.copy.list_conflicts(), [""; 0]);
+    }
 }
 
 #[test]

@@ -17,6 +17,9 @@
 //! unchanged   written by a container    the file stays
 //! ```
 //!
+//! A file that a running task mounts, or that a program has open for writing, is *in use*. It is overwritten
+//! in place and is not deleted, because later writes would otherwise go to a deleted file.
+//!
 //! An SQLite database and its journals only work together. If a container has written one of these files, the
 //! others are *protected*, and stay as well. The new record is written last, so that an interrupted merge can
 //! be repeated.
@@ -24,6 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -63,6 +67,8 @@ pub struct Delivery<'a> {
     /// Paths in `_data` that other mounts cover. The merge does not remove them, because that would end these
     /// mounts in running containers.
     pub mount_points: &'a [String],
+    /// Paths in `_data` that running tasks mount.
+    pub mounted_paths: &'a [String],
     /// Source of the files' contents.
     pub read_chunk: Reader<'a>,
 }
@@ -118,6 +124,13 @@ impl DirectoryCopy {
         // Apply the removals, and then the updates.
         let mut record = merge.base.clone();
         for path in removed {
+            // The path stays in the record, so that a later merge deletes it.
+            if let Ok(DiskEntry::Entry(file)) = merge.find(path)
+                && merge.is_in_use(path, &file)
+                && merge.is_untouched(path, &file)?
+            {
+                continue;
+            }
             merge.remove(path, protected.contains(path)).map_err(|error| explain_failure(path, &error))?;
             record.remove(path);
         }
@@ -234,6 +247,12 @@ impl Merge<'_> {
         }
     }
 
+    /// Returns whether a running task could go on writing to a file after it has lost its name.
+    fn is_in_use(&self, path: &str, file: &FileHandle) -> bool {
+        let is_mounted = self.delivery.mounted_paths.iter().any(|mounted| mounted == path);
+        file.metadata().is_file() && (is_mounted || is_open_for_writing(file))
+    }
+
     /// Returns whether `path` is an SQLite database or journal, and a container has written another file of
     /// the same database. For `app.db-wal`, the other files are `app.db` and the journals with other
     /// suffixes. Any path without such a suffix is treated as a database.
@@ -315,6 +334,12 @@ impl Merge<'_> {
                     self.unlink(path, &file)?;
                 }
                 self.remove_conflict(path);
+                if entry.kind() == Kind::File
+                    && self.is_in_use(path, &file)
+                    && self.overwrite(&file, entry)?
+                {
+                    return Ok(());
+                }
                 self.install(path, entry, (file.metadata().uid(), file.metadata().gid()))
             }
             // In the remaining cases, the disk stays as it is. A new mode or time alone is not worth a
@@ -433,6 +458,24 @@ impl Merge<'_> {
         })
     }
 
+    /// Gives a file the project's content without replacing it. Returns false for a running program, which
+    /// nobody can write to. After an interruption, the file counts as written, and becomes a conflict.
+    fn overwrite(&self, file: &FileHandle, entry: &ProjectEntry) -> io::Result<bool> {
+        let mut content = Vec::new();
+        for digest in &entry.chunks {
+            content.extend((self.delivery.read_chunk)(digest)?);
+        }
+        let mut opened = match File::options().write(true).open(file.path()) {
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => return Ok(false),
+            opened => opened?,
+        };
+        opened.write_all(&content)?;
+        opened.set_len(content.len() as u64)?;
+        opened.set_permissions(Permissions::from_mode(entry.mode))?;
+        opened.set_modified(UNIX_EPOCH + Duration::from_secs(to_modified_time(entry)))?;
+        opened.sync_all().map(|()| true)
+    }
+
     fn write_record(&self, record: &Record) -> io::Result<()> {
         // The record must not reach the disk before the directory entries of its files, so sync their
         // directories first. Uploaded files, which have no lineage, were not written by a merge.
@@ -459,6 +502,25 @@ impl Merge<'_> {
         create(&incoming.path)?;
         fs::rename(&incoming.path, &self.root.locate(path)?.path)
     }
+}
+
+/// Returns whether any process has a regular file open for writing. The kernel refuses a read lease then.
+fn is_open_for_writing(file: &FileHandle) -> bool {
+    /// From `asm-generic/fcntl.h`.
+    const F_SETSIG: libc::c_int = 10;
+    // Without the flag, the call would wait if a container has a lease of its own.
+    let Ok(opened) = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(file.path()) else {
+        return false;
+    };
+    let descriptor = opened.as_raw_fd();
+    // A process that opens the file during the lease causes a signal. The usual SIGIO would end the agent,
+    // but SIGURG is ignored.
+    // SAFETY: these commands take only integers. The lease ends when `opened` is closed.
+    let is_refused = unsafe {
+        libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_RDLCK) < 0
+    };
+    is_refused && io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
 }
 
 fn create_file(path: &Path) -> io::Result<File> {

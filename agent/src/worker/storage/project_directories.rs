@@ -64,6 +64,8 @@ pub(in crate::worker) struct TaskDirectoryMounts {
     /// Volumes with a driver or `driver_opts`, which cannot hold a project directory.
     mounted: Vec<String>,
     mounts: Vec<PlannedMount>,
+    /// Directory mounts of the node's other tasks that have not ended.
+    other_mounts: Vec<DirectoryMount>,
 }
 
 /// Mount of a project directory, with its path in the container.
@@ -106,7 +108,9 @@ impl TaskDirectoryMounts {
             let DirectoryMount { source, volume, .. } = &mount.directory;
             let copy = DirectoryCopy::new(&self.volumes_dir, volume);
             copy.create(self.placed.contains(volume))
-                .and_then(|()| self.merge(&copy, mount, &Vec::from_iter(targets()), user))
+                .and_then(|()| {
+                    self.merge(&copy, mount, &Vec::from_iter(targets()), user, /* is_running */ false)
+                })
                 .with_context(|| format!("cannot bring the files of {source}"))
                 .map_err(|error| self.describe_error(volume, error, /* is_permanent */ false))?;
         }
@@ -176,18 +180,25 @@ impl TaskDirectoryMounts {
         mount: &PlannedMount,
         targets: &[&Path],
         user: (u32, u32),
+        is_running: bool,
     ) -> io::Result<()> {
-        let DirectoryMount { subpath, version, lineage, .. } = &mount.directory;
+        let DirectoryMount { volume, subpath, version, lineage, .. } = &mount.directory;
         let files = self.secrets.project_files();
         let listing = if version.is_empty() { None } else { Some(files.read_listing(version)?) };
         let mount_points: Vec<String> =
             targets.iter().filter_map(|inner| mount.locate_inner(inner, targets.iter().copied())).collect();
+        // A task that has started uses its own mounts, too.
+        let own = if is_running { &self.mounts[..] } else { &[] };
+        let used = self.other_mounts.iter().chain(own.iter().map(|own| &own.directory));
+        let used = used.filter(|used| used.volume == *volume);
+        let mounted_paths = Vec::from_iter(used.map(|used| DirectoryCopy::locate_content(&used.subpath)));
         copy.merge(&Delivery {
             subpath,
             listing: listing.as_ref(),
             lineage,
             writer: (!mount.read_only).then_some(user),
             mount_points: &mount_points,
+            mounted_paths: &mounted_paths,
             read_chunk: &|digest| files.read_chunk(digest),
         })
     }
@@ -229,7 +240,7 @@ impl RemainingMount<'_> {
         let targets = Vec::from_iter(self.spec.mounts.iter().map(|mount| Path::new(&mount.target)));
         // The present owner of the directory stands in for the container's user.
         let owner = copy.find_owner(&DirectoryCopy::locate_content(subpath))?;
-        self.plan.merge(&copy, self.mount, &targets, owner)
+        self.plan.merge(&copy, self.mount, &targets, owner, /* is_running */ true)
     }
 }
 
@@ -253,6 +264,13 @@ impl Worker {
                 read_only: mount.read_only,
             })
         });
+        let mut others = self.assignments();
+        others.retain(|other| {
+            other.id != task.id && self.status(other.id).is_none_or(|status| !status.state.is_final())
+        });
+        let other_specs = others.iter().flat_map(|other| &other.container);
+        let other_mounts: Vec<DirectoryMount> =
+            other_specs.flat_map(ContainerSpec::directory_mounts).cloned().collect();
         Some(Arc::new(TaskDirectoryMounts {
             task: task.id,
             directories: self.project_directories.clone(),
@@ -263,6 +281,7 @@ impl Worker {
             placed: task.placed_directories.clone(),
             mounted: task.volume_options.keys().chain(task.plugin_volumes.keys()).cloned().collect(),
             mounts: mounts.collect(),
+            other_mounts,
         }))
     }
 

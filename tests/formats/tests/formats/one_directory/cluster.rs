@@ -223,6 +223,7 @@ impl Cluster {
             lineage: &mount.lineage,
             writer: None,
             mount_points: &[],
+            mounted_paths: &[],
             read_chunk: &|digest| Ok(self.chunks[digest].clone()),
         };
         copy.merge(&delivery).unwrap();
