@@ -125,7 +125,8 @@ impl DirectoryCopy {
         let mut record = merge.base.clone();
         for path in removed {
             // The path stays in the record, so that a later merge deletes it.
-            if let Ok(DiskEntry::Entry(file)) = merge.find(path)
+            if !protected.contains(path)
+                && let Ok(DiskEntry::Entry(file)) = merge.find(path)
                 && merge.is_in_use(path, &file)
                 && merge.is_untouched(path, &file)?
             {

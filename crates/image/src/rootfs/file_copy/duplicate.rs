@@ -224,23 +224,23 @@ fn find_times(metadata: &Metadata) -> Timestamps {
 /// Translates the user and group IDs inside the value of an extended attribute, like the owner of a file. IDs
 /// that `ids` does not map stay as they are.
 fn map_embedded_ids(name: &str, value: &mut [u8], ids: &IdMaps) {
-    // Each ID has 4 bytes, in little-endian order.
-    let (first_id_offset, id_distance) = match name {
+    /// Type of the entry of an access control list that names a group.
+    const ACL_GROUP: [u8; 2] = [8, 0];
+    // Each entry ends with an ID of 4 bytes, in little-endian order.
+    let (header_size, entry_size) = match name {
         // File capabilities for a user namespace have 20 bytes, and then the ID of its root user.
         "security.capability" => (20, 4),
         // An access control list has a header of 4 bytes, and then entries of 8 bytes: type and permissions
         // in 4 bytes, and an ID.
-        "system.posix_acl_access" | "system.posix_acl_default" => (8, 8),
+        "system.posix_acl_access" | "system.posix_acl_default" => (4, 8),
         _ => return,
     };
-    for part in value.get_mut(first_id_offset..).unwrap_or_default().chunks_mut(id_distance) {
-        let Some(bytes) = part.first_chunk_mut::<4>() else { continue };
+    for entry in value.get_mut(header_size..).unwrap_or_default().chunks_exact_mut(entry_size) {
+        let Some((kind, bytes)) = entry.split_last_chunk_mut::<4>() else { continue };
         let id = u32::from_le_bytes(*bytes);
-        // `ids` translates pairs of a user and a group, so the ID is passed as both.
-        let (mapped_user, mapped_group) = ids.to_container((id, id));
-        // An unmapped ID becomes `nobody`. Translating back detects that case, and the ID is then kept.
-        if ids.to_host((mapped_user, mapped_group)) == Some((id, id)) {
-            *bytes = mapped_user.to_le_bytes();
+        let mapped = if kind.starts_with(&ACL_GROUP) { ids.find_group(id) } else { ids.find_user(id) };
+        if let Some(mapped) = mapped {
+            *bytes = mapped.to_le_bytes();
         }
     }
 }

@@ -45,14 +45,17 @@ impl IdMaps {
     /// Translates an owner on the host to IDs in the container. Unmapped IDs become `nobody`.
     #[must_use]
     pub fn to_container(&self, (user, group): (u32, u32)) -> (u32, u32) {
-        let map_id = |ranges: &[IdRange], id: u32| {
-            if ranges.is_empty() {
-                return id;
-            }
-            let found = ranges.iter().find(|r| id >= r.host_start && id - r.host_start < r.count);
-            found.map_or(OVERFLOW_ID, |r| r.container_start + (id - r.host_start))
-        };
-        (map_id(&self.users, user), map_id(&self.groups, group))
+        (self.find_user(user).unwrap_or(OVERFLOW_ID), self.find_group(group).unwrap_or(OVERFLOW_ID))
+    }
+
+    /// Returns the container's ID of a user of the host, if it is mapped.
+    pub(super) fn find_user(&self, id: u32) -> Option<u32> {
+        find_container_id(&self.users, id)
+    }
+
+    /// Returns the container's ID of a group of the host, if it is mapped.
+    pub(super) fn find_group(&self, id: u32) -> Option<u32> {
+        find_container_id(&self.groups, id)
     }
 
     /// Translates an owner in the container to IDs on the host. Returns `None` if an ID is not mapped.
@@ -67,6 +70,14 @@ impl IdMaps {
         };
         Some((map_id(&self.users, user)?, map_id(&self.groups, group)?))
     }
+}
+
+fn find_container_id(ranges: &[IdRange], id: u32) -> Option<u32> {
+    if ranges.is_empty() {
+        return Some(id);
+    }
+    let found = ranges.iter().find(|r| id >= r.host_start && id - r.host_start < r.count);
+    found.map(|r| r.container_start + (id - r.host_start))
 }
 
 /// Parses the content of `/proc/PID/uid_map` or `gid_map`. Each line has three numbers: the first ID in the
