@@ -1,5 +1,6 @@
 //! Volumes with a standby.
 
+mod contents;
 mod database;
 mod disks;
 mod recovery;

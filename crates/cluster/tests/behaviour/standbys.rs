@@ -327,6 +327,18 @@ fn lead_without_standby(world: &mut World, report: Report) {
 }
 
 #[test]
+fn a_copy_that_differs_is_recorded_although_it_is_recent() {
+    let (mut world, ..) = start();
+    lead_without_standby(&mut world, Report { error: "it differs".to_owned(), ..Report::default() });
+    assert!(read_record(&world).delay.is_none());
+    let report = Report { has_bad_copy: true, error: "it differs".to_owned(), ..Report::default() };
+    lead_without_standby(&mut world, report);
+    assert!(read_record(&world).delay.unwrap().reason.ends_with("reports: it differs"));
+    lead(&mut world, Duration::ZERO);
+    assert!(read_record(&world).delay.is_none());
+}
+
+#[test]
 fn only_joining_volumes_may_start_empty() {
     let (mut world, ..) = start();
     for names in [&["shop_a"][..], &["shop_a", "shop_b"]] {

@@ -76,7 +76,7 @@ fn list_cases(copy: &str, outside: &str) -> Vec<(Vec<u8>, &'static str)> {
 }
 
 /// Writes an executable file, which a running round never sees in part.
-fn write_atomically(path: &Path, bytes: &[u8]) {
+pub(super) fn write_atomically(path: &Path, bytes: &[u8]) {
     let unfinished = path.with_extension("new");
     fs::write(&unfinished, bytes).expect("write a file");
     fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o755)).expect("set the mode");
