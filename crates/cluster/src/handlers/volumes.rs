@@ -9,6 +9,7 @@
 //!
 //! The submodules have the commands about reports of data, moves, holds, backups, standbys and CSI drivers.
 
+mod adoption;
 pub(super) mod backups;
 pub(super) mod csi;
 mod legacy_removal;
@@ -252,7 +253,8 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         }
         if let Some(existing) = existing {
             check_settings_can_change(state, name, existing, wanted, &stack)?;
-            if keeps_settings(existing, wanted, &stack) {
+            if keeps_settings(existing, wanted, &stack) && !adoption::decide(state, existing, wanted, &stack)?
+            {
                 continue;
             }
         }
@@ -309,7 +311,7 @@ fn can_change_driver(state: &State, volume: &Volume, stack: &Arc<str>) -> bool {
 ///
 /// * A found volume gets the settings of the first stack that declares it.
 /// * A volume of this stack gets the new settings, if they differ.
-/// * Any other volume keeps its settings, with two exceptions in which the stack takes it over:
+/// * Any other volume keeps its settings, unless the stack adopts it (`adoption`), or takes it over:
 ///   * The stack declares backups for it, for example after a user has restored it. `backups::check_policy`
 ///     has ensured that no other stack declares it.
 ///   * It belongs to no stack and holds a directory of the Compose project, which was uploaded before the

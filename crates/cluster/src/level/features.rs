@@ -211,6 +211,14 @@ impl Level {
     pub const TOKEN_RESET_LOGOUTS: Level = Level::EIGHTH;
 }
 
+/// Features of level 8 for the settings of volumes.
+impl Level {
+    /// A stack adopts a volume that no stack declares, and its settings for a volume are never ignored.
+    pub const VOLUME_ADOPTION: Level = Level::EIGHTH;
+    /// An agent that knows no leases gets no task with a volume that has a standby.
+    pub const LEASED_PLACEMENTS: Level = Level::EIGHTH;
+}
+
 /// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.

@@ -247,6 +247,7 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
 /// Creates the record of a volume, or gives the existing volume a new spec.
 fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) {
     let now = state.now;
+    let follows_settings = state.level() >= Level::VOLUME_ADOPTION;
     let Some(volume) = get_mut(&mut state.volumes, name) else {
         state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now)));
         return;
@@ -262,11 +263,11 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     // `global` is the scope of the old driver's plugin, and says nothing about another driver.
     volume.global &= volume.spec.driver == spec.driver;
     volume.spec = spec.clone();
-    // A volume keeps its stack, except in three cases: it was known only from a node's report and has no
-    // stack yet, it has backups, whose secrets are in the declaring stack, or it is a path of that stack's
-    // project.
+    // A volume belongs to the stack whose settings it has. Below feature level 8, its stack changes only in
+    // three cases: it was known only from a node's report, it has backups, whose secrets are in the declaring
+    // stack, or it is a path of that stack's project.
     let was_only_reported = std::mem::take(&mut volume.found);
-    if was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
+    if follows_settings || was_only_reported || spec.backup.is_some() || spec.directory.is_some() {
         volume.stack.clone_from(stack);
     }
 }
