@@ -272,6 +272,8 @@ impl Worker {
     /// If the existing containers, files or records cannot be read.
     pub async fn start(components: Components) -> anyhow::Result<Arc<Self>> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        // Examining many containers can take longer than the lease that the previous agent has left.
+        let _renewals = components.renew_leases();
         let tasks = recover::recover(&components).await?;
         let generation = components.store.generation()?;
         // After a restart of the machine, a controller has to confirm the stored tasks, if there are any.
@@ -282,7 +284,7 @@ impl Worker {
                 && components.reports.get(id).is_none_or(|status| !status.state.is_final())
         };
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
-        // Like `leases` below, this directory is beside `tasks_dir`, so a restart of the machine empties it.
+        // Like that of the leases, this directory is beside `tasks_dir`, so a restart of the machine empties it.
         let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
         let logs_dir = find_logs_dir(components.runtime.as_ref());
         let removed_logs = RemovedLogs::load(&logs_dir, |id| tasks.contains_key(&id));
@@ -290,7 +292,7 @@ impl Worker {
             removed_logs,
             plugin_volumes,
             csi_volumes: CsiVolumes::new(volumes_dir.clone(), csi_grants),
-            standbys: Standbys::load(volumes_dir, components.node_config.tasks_dir.with_file_name("leases")),
+            standbys: components.load_standbys(),
             volume_sizes: VolumeSizes::default(),
             project_directories: Arc::default(),
             image_directories: Arc::default(),

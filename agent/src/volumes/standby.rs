@@ -39,6 +39,7 @@ mod stream;
 mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -47,6 +48,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use wharf_cluster::ids::{NodeId, TaskId};
 
@@ -157,6 +159,24 @@ impl Standbys {
             leader: Mutex::default(),
             sync_requested: Notify::new(),
         })
+    }
+
+    /// Renews the leases of the stored units at their standbys, until the result is dropped. Changes nothing
+    /// else.
+    pub(crate) fn renew_leases(
+        self: Arc<Self>,
+        node: NodeId,
+        neighbours: Arc<NodeNeighbours>,
+    ) -> JoinSet<Infallible> {
+        let units = self.list_units();
+        let list_users: ListUsers = Box::new(|_| Vec::new());
+        let services = Arc::new(Services { standbys: self, node, neighbours, list_users });
+        let mut renewals = JoinSet::new();
+        for unit in units {
+            let services = services.clone();
+            renewals.spawn(async move { sender::ask_standby(&services, &unit).await });
+        }
+        renewals
     }
 
     /// Starts the background work, which runs until the process ends.

@@ -5,11 +5,13 @@
 //! shim kills the container if the lease expires because nobody has confirmed that this node is still the
 //! writer.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerSpec, TaskState};
@@ -18,8 +20,8 @@ use wharf_runtime::lease::Lease;
 use crate::error::format_error;
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::volumes::standby::{POLL_INTERVAL, Standbys};
-use crate::worker::Worker;
 use crate::worker::runner::Runner;
+use crate::worker::{Components, Worker};
 
 /// File in the directory of a task that exists if the shim has ended its container.
 const EXPIRY_MARK: &str = "lease-expired";
@@ -27,6 +29,21 @@ const EXPIRY_MARK: &str = "lease-expired";
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 const EXPIRY_REASON: &str = "killed, because neither the leader nor the standby has confirmed that this node is the writer of its volume";
+
+impl Components {
+    /// Reads the records of the node's replicated volumes.
+    pub(in crate::worker) fn load_standbys(&self) -> Arc<Standbys> {
+        let config = &self.node_config;
+        Standbys::load(&config.volumes_dir, config.tasks_dir.with_file_name("leases"))
+    }
+
+    /// Renews the leases that the previous agent has left, until the result is dropped.
+    pub(in crate::worker) fn renew_leases(&self) -> Option<JoinSet<Infallible>> {
+        let node = self.node_config.id.parse().ok()?;
+        let neighbours = self.images.neighbours()?.clone();
+        Some(self.load_standbys().renew_leases(node, neighbours))
+    }
+}
 
 impl Worker {
     pub(crate) fn standbys(&self) -> &Arc<Standbys> {
