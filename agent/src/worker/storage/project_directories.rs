@@ -371,14 +371,14 @@ impl Worker {
     /// Removes the copies that are still unwritten, and that no task needs. Blocks.
     fn remove_unused_copies(&self, assigned: &[Arc<TaskAssignment>]) {
         let volumes_dir = &self.components.node_config.volumes_dir;
-        // A task that is no longer assigned may still run, and its mounts are unknown. While there is one, no
-        // copy is removed.
-        let knows_all_tasks =
-            self.tasks.lock().values().all(|entry| entry.assignment.borrow().task.is_some());
-        let live =
-            assigned.iter().filter(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
-        let used: BTreeSet<&str> =
-            live.flat_map(|task| task.container.iter().flat_map(ContainerSpec::volume_names)).collect();
+        let mut live = assigned.to_vec();
+        live.retain(|task| self.status(task.id).is_none_or(|status| !status.state.is_final()));
+        // No copy is removed while a task may run whose mounts are unknown: it is no longer assigned, or an
+        // older agent has stored its assignment without the mounts that it did not understand.
+        let knows_all_tasks = live.iter().all(|task| task.container.is_ok())
+            && self.tasks.lock().values().all(|entry| entry.assignment.borrow().task.is_some());
+        let specs = live.iter().flat_map(|task| &task.container);
+        let used: BTreeSet<&str> = specs.flat_map(ContainerSpec::volume_names).collect();
         let examine = |name: &str| -> io::Result<()> {
             // This call also notices the first write to a copy, and then marks it as written.
             let is_unwritten = DirectoryCopy::new(volumes_dir, name).check_unwritten()?;

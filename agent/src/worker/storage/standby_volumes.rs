@@ -69,11 +69,13 @@ impl Worker {
     /// just being prepared. `volume_users` alone is not enough, because it lacks the tasks of an earlier
     /// agent process.
     fn list_mounting_tasks(&self, name: &str) -> Vec<TaskId> {
-        // The mounts of a task that is no longer assigned are unknown, so it may use any volume.
+        // The mounts of a task are unknown if it is no longer assigned, or its spec cannot be read. It may then
+        // use any volume.
         let may_mount = |id: &TaskId| {
             let task = self.assignment(*id);
             task.is_none_or(|task| {
-                task.container.iter().flat_map(ContainerSpec::volume_names).any(|used| used == name)
+                let spec = task.container.as_ref().ok();
+                spec.is_none_or(|spec| spec.volume_names().any(|used| used == name))
             })
         };
         let prepared = self.states().into_keys().filter(may_mount).filter(|id| self.prepared(*id).is_some());

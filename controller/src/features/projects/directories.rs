@@ -300,6 +300,14 @@ impl<'a> Staging<'a> {
                     offer,
                     format!("the data in {old} stays on its node; to keep using it, mount {old}"),
                 );
+            } else if binding == Some(Binding::PerNode) && self.contents.state.volume(&mount.volume).is_none()
+            {
+                // The state has no records of the paths of a global service that was removed.
+                let text = format!(
+                    "data that a node has in {} is not used; to use it, set x-wharf-from: node",
+                    bind.path
+                );
+                self.staged.add_note(offer, text);
             }
         }
         let mount = self.add_files(offer, &content, directories.has_moved, mount)?;
