@@ -284,7 +284,7 @@ impl Worker {
                 && components.reports.get(id).is_none_or(|status| !status.state.is_final())
         };
         let plugin_volumes = PluginVolumes::new(plugin_dirs.clone(), volumes_dir.clone(), is_active);
-        // Like that of the leases, this directory is beside `tasks_dir`, so a restart of the machine empties it.
+        // Like the leases, this directory is beside `tasks_dir`, so a restart of the machine empties it.
         let csi_grants = components.node_config.tasks_dir.with_file_name("csi");
         let logs_dir = find_logs_dir(components.runtime.as_ref());
         let removed_logs = RemovedLogs::load(&logs_dir, |id| tasks.contains_key(&id));

@@ -32,7 +32,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
-    standby::{Planner, Unit, grants_lease, is_home, judge_leftover},
+    standby::{Planner, Unit, grants_lease, is_home, judge_leftover, stays_plain},
     state::State,
 };
 use wharf_proto::v1::{
@@ -132,7 +132,7 @@ pub(crate) async fn sync(
     // The node asks about volumes of which it has data. `own_volumes` are the volumes that no other node has.
     // `plain_volumes` are the `own_volumes` that belong to no unit.
     for name in request.volumes.into_iter().filter(|name| is_home(&state, node, name)) {
-        if state.volume(&name).is_none_or(|volume| state.find_standby_writer(volume).is_none()) {
+        if state.volume(&name).is_none_or(|volume| stays_plain(&state, volume)) {
             response.plain_volumes.push(name.clone());
         }
         response.own_volumes.push(name);

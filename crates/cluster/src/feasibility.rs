@@ -73,15 +73,7 @@ pub fn compute_allocation(
         nano_cpus: own_reservation.nano_cpus.saturating_add(user_reservation.nano_cpus),
         memory: own_reservation.memory.saturating_add(user_reservation.memory),
     };
-    // A task that reserves nothing fits on every node, even on an overcommitted one.
-    if load.reserved.nano_cpus.saturating_add(needed.nano_cpus) > node.description.nano_cpus
-        && needed.nano_cpus > 0
-    {
-        return Err(Reason::Cpus);
-    }
-    if load.reserved.memory.saturating_add(needed.memory) > node.description.memory && needed.memory > 0 {
-        return Err(Reason::Memory);
-    }
+    check_reservation(needed, node, load)?;
     // A standalone container occupies its ports only while it runs, so its node checks them at each start.
     if !template.container.is_standalone() {
         check_host_ports(candidate, load, locations)?;
@@ -99,6 +91,31 @@ pub fn compute_allocation(
         }
     }
     Ok((allocation != Allocation::default()).then(|| Arc::new(allocation)))
+}
+
+/// Checks only that a node with `load` has the processors, memory, ports and devices for `candidate`.
+pub(crate) fn check_capacity(
+    candidate: Candidate<'_>,
+    node: &Node,
+    load: &NodeLoad,
+    locations: &Locations<'_>,
+) -> Result<(), Reason> {
+    check_reservation(candidate.template.resources.reservations, node, load)?;
+    check_host_ports(candidate, load, locations)?;
+    assign_devices(candidate.template, Vec::new(), node, load).map(drop)
+}
+
+fn check_reservation(needed: Reservation, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
+    // A task that reserves nothing fits on every node, even on an overcommitted one.
+    if load.reserved.nano_cpus.saturating_add(needed.nano_cpus) > node.description.nano_cpus
+        && needed.nano_cpus > 0
+    {
+        return Err(Reason::Cpus);
+    }
+    if load.reserved.memory.saturating_add(needed.memory) > node.description.memory && needed.memory > 0 {
+        return Err(Reason::Memory);
+    }
+    Ok(())
 }
 
 /// Checks that the node has a free number for each port that the task publishes on its own node.

@@ -182,7 +182,7 @@ pub use standalone_container::{
 };
 pub use standby::{
     Failover, Standby, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase,
-    StandbyPolicy, StandbyStep, format_kept_snapshot_name,
+    StandbyPolicy, StandbyStep, count_lost_seconds, format_kept_snapshot_name,
 };
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};

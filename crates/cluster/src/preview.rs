@@ -167,6 +167,7 @@ pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
         notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
     }
     let mut warnings = splits::create_warnings(&after, &spec.name);
+    warnings.extend(standbys::create_warnings(state, &after, &spec.name));
     notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),

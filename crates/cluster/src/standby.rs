@@ -5,6 +5,8 @@
 //!
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
+//! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
+//! * `limits`: what a standby does not protect, for plans and problems
 //! * `leftovers`: decides what a node does with the data of a unit that it has left
 //!
 //! # Phases of a unit
@@ -21,12 +23,18 @@
 //! A handover is planned, and loses nothing. A takeover is the failover from a lost writer. It loses the
 //! writes since the last copy, so it needs a user's consent if they exceed `max_loss`.
 
+mod failover;
 mod grouping;
 mod leftovers;
+mod limits;
 mod member;
 mod planner;
+mod users;
 
 pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
+pub use failover::{find_failover_obstacle, is_loss_allowed};
 pub use leftovers::{Leftover, is_home, judge_leftover};
+pub use limits::{list_limits, list_uncopied_writes, loses_quorum};
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;
+pub use users::{find_lasting_user, stays_plain};

@@ -75,6 +75,7 @@ define_kinds! {
     BackupFailing: "backup-failing", Volume;
     BackupOverdue: "backup-overdue", Volume;
     StandbyBehind: "standby-behind", Volume;
+    StandbyLimited: "standby-limited", Volume;
     FailedOver: "failed-over", Volume;
     FailoverWaiting: "failover-waiting", Volume;
     StateBackupFailing: "state-backup-failing", Controller;
@@ -137,6 +138,8 @@ impl Kind {
             Kind::DnsFailing => Duration::from_secs(10),
             // The nodes of a new cluster join one after the other.
             Kind::StandbyBehind => Duration::from_secs(10),
+            // An update on the standby needs additional capacity for a while.
+            Kind::StandbyLimited => Duration::from_secs(5),
             // Services that change their node move one after the other.
             Kind::PortsSplit => Duration::from_secs(10),
             // A rolling update needs additional capacity for a while.

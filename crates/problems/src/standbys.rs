@@ -4,20 +4,24 @@
 //! * The standby is missing or lags behind, while the writer is up.
 //! * The writer is lost, but the failover waits, for example because it would lose more writes than
 //!   `max_loss` allows.
+//! * The standby works, but with limits, for example because it has no room for the tasks.
 //! * A failover has happened recently, and may have lost writes.
 //!
 //! Volumes that fail over together form a *unit*, and share one replicated record. The record's `order` names
 //! the writer and the standby. Its `delay` is only present while the copy is too old, and `delay.loss` only
-//! if a failover would exceed `max_loss`. `Unit::check_promotable` returns the standby's node if that could
+//! if a failover waits for consent. `Unit::check_promotable` returns the standby's node if that could
 //! take over, and otherwise the obstacle.
 
 use std::time::Duration;
 
 use wharf_cluster::{
     access::quote,
-    ids::{Millis, NodeId, Timestamp},
-    model::{Failover, NodeState, StandbyPhase, Volume},
-    standby::{LEASE, Unit},
+    ids::{NodeId, Timestamp},
+    model::{Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
+    standby::{
+        LEASE, Unit, find_failover_obstacle, find_lasting_user, is_loss_allowed, list_limits,
+        list_uncopied_writes,
+    },
     state::State,
 };
 use wharf_proto::v1::Problem;
@@ -39,16 +43,41 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
     let writer = volume.nodes.keys().next();
     let is_writer_lost =
         writer.is_some_and(|id| state.node(*id).is_none_or(|node| node.status.state == NodeState::Down));
-    let current_problem =
-        if is_writer_lost { find_waiting_failover(state, volume) } else { find_delay(state, volume, now) };
-    let problems = recent.map(|failover| describe_failover(state, volume, failover)).chain(current_problem);
+    // A writer that answers may have lost its data.
+    let delay = volume.standby.as_ref().and_then(|record| record.delay.as_ref());
+    let current = if is_writer_lost || delay.is_some_and(|delay| delay.loss.is_some()) {
+        [find_waiting_failover(state, volume), None]
+    } else {
+        [find_delay(state, volume, now), find_limits(state, volume)]
+    };
+    let problems = recent
+        .map(|failover| describe_failover(state, volume, failover))
+        .chain(current.into_iter().flatten());
     let stack = volume.stack.as_deref().unwrap_or_default();
     problems.map(|problem| Problem { stack: stack.to_owned(), ..problem }).collect()
 }
 
-/// Formats the time span of lost writes. It is rounded up, so that it never looks shorter than it is.
-fn format_loss(loss: Millis) -> String {
-    format!("{} s", loss.0.div_ceil(1000))
+/// Returns a problem if a standby protects less than its user expects.
+fn find_limits(state: &State, volume: &Volume) -> Option<Problem> {
+    let name = &volume.name;
+    let writer = state.node_name(volume.standby.as_ref()?.order.writer);
+    let mut limits = list_limits(state, volume);
+    limits.extend(list_uncopied_writes(state, volume));
+    if limits.is_empty() {
+        return None;
+    }
+    let title = format!("The standby of {name} is limited");
+    let remedy =
+        advise("See what the loss of its node would mean:", format!("wharf plan --without-node {writer}"));
+    let reason = limits.join(". Also, ");
+    Some(create_problem(Kind::StandbyLimited, name, Severity::Warning, title, &reason, vec![remedy]))
+}
+
+/// Returns whether the standby of a unit takes over from a lost writer without a user's help.
+fn fails_over(state: &State, unit: &Unit<'_>) -> bool {
+    let waits = unit.record.delay.as_ref().is_some_and(|delay| delay.loss.is_some())
+        || find_failover_obstacle(state, unit).is_some();
+    unit.check_promotable(state).is_ok() && (unit.record.is_forced || !waits)
 }
 
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
@@ -73,8 +102,8 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         )
     };
     let reason = format!(
-        "The writes of the last {} s before {from} failed may be lost. If its machine kept running without a \
-         network, its tasks wrote for up to {} s more. {place} of its agent.",
+        "Up to {} s of the last writes on {from} may be lost. This includes the {} s of its lease, for which its \
+         tasks may have kept running. {place} of its agent.",
         failover.count_lost_seconds(),
         LEASE.as_secs()
     );
@@ -89,8 +118,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
 /// removes the node in a hurry.
 pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
     let is_down = state.node(node).is_some_and(|node| node.status.state == NodeState::Down);
-    let can_fail_over =
-        |unit: &Unit<'_>| unit.record.order.writer == node && unit.check_promotable(state).is_ok();
+    let can_fail_over = |unit: &Unit<'_>| unit.record.order.writer == node && fails_over(state, unit);
     if is_down && state.list_standby_units().iter().any(can_fail_over) {
         let text =
             "Its volumes with a standby fail over by themselves, within their max_loss. To follow that:";
@@ -103,11 +131,8 @@ pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
 pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
     let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else { return };
     let Some(unit) = state.find_standby_unit(&record.order.unit) else { return };
-    // A user can force the failover, which accepts any loss.
-    let is_blocked_by_max_loss =
-        !record.is_forced && record.delay.as_ref().is_some_and(|delay| delay.loss.is_some());
     if let Ok(standby) = unit.check_promotable(state)
-        && !is_blocked_by_max_loss
+        && fails_over(state, &unit)
     {
         problem.reason = format!(
             "Volume {name} is failing over to {}. The task starts there when the lease of its present node has ended.",
@@ -126,23 +151,31 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
         &format!("To lose nothing, bring {writer} back. On its machine, check:"),
         "systemctl status wharf-agent",
     );
+    let delay = unit.record.delay.as_ref().filter(|delay| delay.loss.is_some());
+    let cause = delay.map_or_else(|| format!("{writer} is lost"), |delay| delay.reason.clone());
     let (reason, remedies) = match unit.check_promotable(state) {
         Ok(standby) => {
             // A user has already accepted the loss of a forced failover.
             if unit.record.is_forced {
                 return None;
             }
-            let loss = unit.record.delay.as_ref()?.loss?;
+            let loss = delay?.loss?;
+            let limit = if is_loss_allowed(&unit, loss) {
+                String::new()
+            } else {
+                format!(", and max_loss allows {} s", unit.find_max_loss().0 / 1000)
+            };
+            let obstacle = find_failover_obstacle(state, &unit).map(|obstacle| format!(", and {obstacle}"));
             let reason = format!(
-                "{writer} is lost, and the copy on {} is {} older than its last sign of life. max_loss allows {}.",
+                "{cause}{}. A failover to {} may lose {} s of writes, including the lease{limit}.",
+                obstacle.unwrap_or_default(),
                 standby.name,
-                format_loss(loss),
-                format_loss(unit.find_max_loss())
+                count_lost_seconds(loss)
             );
             let command = format!("wharf volume use {name} --node {}", quote(&standby.name));
             (reason, vec![advise("To accept this loss:", command), wait])
         }
-        Err(obstacle) => (format!("{writer} is lost, and {}.", obstacle.0), vec![wait]),
+        Err(obstacle) => (format!("{cause}, and {}.", obstacle.0), vec![wait]),
     };
     let title = format!("The failover of {name} waits");
     Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
@@ -157,6 +190,15 @@ fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem>
     };
     if let Some(obstacle) = state.explain_missing_standby(volume) {
         return Some(create(format!("Volume {name} has no standby"), &obstacle.0));
+    }
+    if volume.spec.standby.is_some()
+        && volume.standby.is_none()
+        && let Some(task) = find_lasting_user(state, volume)
+    {
+        let task = state.task_name(task);
+        let reason =
+            format!("{task} uses it, and would not start again. The copy begins when that task has ended.");
+        return Some(create(format!("Volume {name} has no standby"), &reason));
     }
     // The lag is not reported while the writer is being changed.
     let record = volume.standby.as_ref().filter(|record| record.order.phase == StandbyPhase::Steady)?;

@@ -84,7 +84,11 @@ impl From<v1::ImageVolumeReport> for ImageVolumeReport {
         let limit = |paths: Vec<String>| {
             paths.into_iter().filter(|path| path.len() <= MAX_PATH_LENGTH).take(MAX_IMAGE_VOLUMES).collect()
         };
-        ImageVolumeReport { written: limit(message.written), undeclared: limit(message.undeclared) }
+        ImageVolumeReport {
+            written: limit(message.written),
+            undeclared: limit(message.undeclared),
+            has_unkept_writes: message.has_unkept_writes,
+        }
     }
 }
 
@@ -93,6 +97,7 @@ impl From<&ImageVolumeReport> for v1::ImageVolumeReport {
         v1::ImageVolumeReport {
             written: report.written.iter().cloned().collect(),
             undeclared: report.undeclared.iter().cloned().collect(),
+            has_unkept_writes: report.has_unkept_writes,
         }
     }
 }

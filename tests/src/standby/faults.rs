@@ -51,7 +51,7 @@ pub struct Outcome {
     pub lost_writes: u64,
     /// Time from the first lost write to the fault.
     pub loss: Duration,
-    /// Loss that the cluster has reported.
+    /// Loss that the cluster has reported. It includes the lease.
     pub reported: Duration,
     /// Name under which the lost node keeps its data.
     pub snapshot: String,

@@ -273,6 +273,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     // The module `standbys` causes the kinds of standbys, and `compose_placement` those of split stacks.
     let others = [
         Kind::StandbyBehind,
+        Kind::StandbyLimited,
         Kind::FailedOver,
         Kind::FailoverWaiting,
         Kind::DnsFailing,

@@ -3,6 +3,7 @@
 mod contents;
 mod database;
 mod disks;
+mod lost_store;
 mod recovery;
 mod streams;
 
@@ -10,7 +11,7 @@ use nix::sys::signal::Signal;
 use std::{fs, process::Command};
 use wharf_tests::{
     import_busybox, is_running,
-    standby::{Entry, LEASE, TIMEOUT, Trial, VOLUME, find_index},
+    standby::{Entry, TIMEOUT, Trial, VOLUME, find_index},
     wait_for, wait_until,
 };
 
@@ -114,7 +115,7 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     assert!(!is_running(task.pid.unwrap()), "the previous writer still runs");
     let (reported, snapshot) = trial.read_failover();
     let lost = trial.check_witness().pop().unwrap().expect("the separated writer has confirmed writes");
-    assert!(lost <= reported + LEASE.as_secs() + 1, "{lost} s are lost, and {reported} s were reported");
+    assert!(lost <= reported + 1, "{lost} s are lost, and {reported} s were reported");
     let status = trial.wait_for_problem("failed-over");
     assert!(status.contains(&snapshot), "{status}");
     // Like a restore, this waits until the tasks have stopped, which the lost task never reports.
@@ -151,7 +152,8 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     fs::create_dir(&repository).unwrap();
     trial.cluster.write_file("word", "word");
     let stack = SQLITE.replace("REPOSITORY", &repository);
-    trial.apply(&stack, &image, "x-wharf-standby: {max_loss: 20s}");
+    // Beside the lease, this allows a copy of 20 seconds.
+    trial.apply(&stack, &image, "x-wharf-standby: {max_loss: 36s}");
     let (first, second) = trial.wait_for_copy();
     trial.cluster.run_ok(&["volume", "move", VOLUME, "--to", &second]);
     trial.wait_for_writes(|node| node == second);
@@ -187,12 +189,16 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     trial.cluster.cut_power(find_index(&second));
     let status = trial.wait_for_problem("failover-waiting");
     let command = format!("volume use {VOLUME} --node {first}");
-    assert!(status.contains(&command) && status.contains("fail over by themselves"), "{status}");
+    assert!(status.contains(&command), "{status}");
+    let read = || trial.wait_for_problem("failover-waiting");
+    wait_until("no failover is promised", TIMEOUT, read, |status| {
+        !status.contains("fail over by themselves")
+    });
     assert!(trial.cluster.run_line(&command).contains("as soon as the lease"));
     trial.wait_for_writes(|node| node == first);
     let lost = trial.check_witness().pop().unwrap().unwrap();
     let reported = trial.read_failover().0;
-    assert!(reported > 20 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
+    assert!(reported > 36 && lost <= reported + 2, "{lost} s are lost, and {reported} s were reported");
     trial.cluster.restore_power(find_index(&second));
     assert_eq!(trial.wait_for_copy(), (first.clone(), second.clone()));
 

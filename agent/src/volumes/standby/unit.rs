@@ -323,7 +323,11 @@ impl Unit {
         let has_bad_copy = status.bad_copy_epoch == Some(record.member.order().epoch);
         let mut report = Report {
             has_bad_copy,
-            lacks_data: record.is_active_writer() && record.volumes.iter().any(is_missing),
+            lacks_data: if record.is_active_writer() {
+                record.volumes.iter().any(is_missing)
+            } else {
+                !status.error.is_empty()
+            },
             awaits_promotion: record.awaits_promotion,
             blocking_tasks: status.blocking_tasks.clone(),
             error: if status.error.is_empty() { status.round_error.clone() } else { status.error.clone() },

@@ -409,7 +409,7 @@ impl Runner {
         };
         let has_news = !paths.is_empty() || !undeclared.is_empty();
         self.image_volumes =
-            has_news.then(|| Arc::new(ImageVolumeReport { written: BTreeSet::new(), undeclared }));
+            has_news.then(|| Arc::new(ImageVolumeReport { undeclared, ..ImageVolumeReport::default() }));
         // A task that is being moved brings its marks.
         if paths.is_empty() || task.moving.is_some() {
             return Ok(());
@@ -468,9 +468,11 @@ impl Runner {
             self.image_volumes.as_ref().map(|report| report.undeclared.clone()).unwrap_or_default();
         let has_news = !marks.is_empty() || !undeclared.is_empty();
         let awaits_write = marks.iter().any(|mark| mark.is_kept && mark.unwritten_hash.is_some());
+        let has_unkept_writes = marks.iter().any(|mark| !mark.is_kept && mark.unwritten_hash.is_none());
         let kept = marks.into_iter().filter(|mark| mark.is_kept && mark.unwritten_hash.is_none());
         let written = kept.map(|mark| mark.path).filter(|path| !path.is_empty()).collect();
-        self.image_volumes = has_news.then(|| Arc::new(ImageVolumeReport { written, undeclared }));
+        self.image_volumes =
+            has_news.then(|| Arc::new(ImageVolumeReport { written, undeclared, has_unkept_writes }));
         awaits_write
     }
 

@@ -69,8 +69,8 @@ impl Worker {
     /// just being prepared. `volume_users` alone is not enough, because it lacks the tasks of an earlier
     /// agent process.
     fn list_mounting_tasks(&self, name: &str) -> Vec<TaskId> {
-        // The mounts of a task are unknown if it is no longer assigned, or its spec cannot be read. It may then
-        // use any volume.
+        // The mounts of a task are unknown if it is no longer assigned, or its spec cannot be read. It may
+        // then use any volume.
         let may_mount = |id: &TaskId| {
             let task = self.assignment(*id);
             task.is_none_or(|task| {

@@ -251,7 +251,7 @@ impl Examiner {
                     announce_failovers(problem, state, *id);
                     warn_about_volume_data(problem, state, *id);
                 }
-                Vec::from_iter(problem).into()
+                Examination::from(Vec::from_iter(problem)).with_failovers(state, *id, *now)
             }
             Part::Service(id) => {
                 let service = state.service(*id)?;

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use super::examiner::Examination;
-use wharf_cluster::{ids::Timestamp, model::Volume, state::State};
+use wharf_cluster::{
+    ids::{NodeId, Timestamp},
+    model::Volume,
+    state::State,
+};
 use wharf_problems::find_standby_problems;
 
 /// Time between two examinations of a volume with a standby. Changes of nodes and services affect it.
@@ -17,6 +21,15 @@ impl Examination {
             self.repeat_by(now.plus(INTERVAL));
         }
         self.problems.extend(problems);
+        self
+    }
+
+    /// Repeats the examination of a node whose problem tells about failovers, until these are over.
+    pub(super) fn with_failovers(mut self, state: &State, node: NodeId, now: Timestamp) -> Self {
+        let is_writer = || state.list_standby_units().iter().any(|unit| unit.record.order.writer == node);
+        if !self.problems.is_empty() && is_writer() {
+            self.repeat_by(now.plus(INTERVAL));
+        }
         self
     }
 }

@@ -30,6 +30,9 @@ pub struct ImageVolumeReport {
     /// Paths of the slot's image volumes that the task's image does not declare.
     #[serde(skip_serializing_if = "is_default")]
     pub undeclared: BTreeSet<String>,
+    /// True if a path has written data that is to become no named volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_unkept_writes: bool,
 }
 
 /// State of a task, reported by an agent.

@@ -241,6 +241,13 @@ impl NodeDescription {
         self.address == address || self.addresses.iter().any(|own| own == address)
     }
 
+    /// Returns whether the agent is older than the leases of standbys. Directories of projects came with the
+    /// same version, and need nothing of the machine.
+    #[must_use]
+    pub fn ignores_leases(&self) -> bool {
+        !self.keeps_standbys && !self.has_directories
+    }
+
     /// Returns whether the node has a CNI plugin list of this name.
     #[must_use]
     pub fn has_conf_list(&self, name: &str) -> bool {

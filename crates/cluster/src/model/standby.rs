@@ -18,7 +18,7 @@ pub struct StandbyPolicy {
 }
 
 impl StandbyPolicy {
-    /// Smallest `max_loss`. Rounds are seconds apart, so a healthy standby could miss a smaller limit.
+    /// Smallest valid `max_loss`. It is the length of the lease, so each failover then needs consent.
     pub const MIN_LOSS: Millis = Millis::from_secs(15);
 }
 
@@ -87,8 +87,8 @@ pub struct StandbyDelay {
     pub recorded: Timestamp,
     /// Time of the copy's data, if the leader knows it.
     pub copied: Option<Timestamp>,
-    /// Time span of the writes that a failover would lose, if the writer is lost and that is more than
-    /// `max_loss`.
+    /// Time span of the writes that a failover would lose, if the writer is lost, and the failover waits for
+    /// a user's consent.
     pub loss: Option<Millis>,
     /// Cause, for users.
     pub reason: String,
@@ -105,19 +105,25 @@ pub struct Failover {
     pub to: String,
     /// Time of the data with which the new writer has started.
     pub copied: Timestamp,
-    /// Time from then to the last sign of life of the previous writer.
+    /// Time from then to the end of the previous writer's lease.
     pub loss: Millis,
     /// Name of the snapshot in which the previous writer keeps its data when it returns.
     pub snapshot: String,
 }
 
 impl Failover {
-    /// Returns the seconds of writes that may be lost. A node asks for its lease at least once a second, so
-    /// it can have written for that long after its last sign of life.
+    /// Returns the seconds of writes that may be lost.
     #[must_use]
     pub fn count_lost_seconds(&self) -> u64 {
-        self.loss.0.div_ceil(1000) + 1
+        count_lost_seconds(self.loss)
     }
+}
+
+/// Returns the seconds of writes that a failover may lose, if the writer's lease ends `loss` after the copy.
+/// The kill of its tasks can take another second.
+#[must_use]
+pub fn count_lost_seconds(loss: Millis) -> u64 {
+    loss.0.div_ceil(1000) + 1
 }
 
 /// Past writers of a volume.

@@ -258,6 +258,10 @@ pub struct TaskStatus {
     /// there. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_image_volumes: bool,
+    /// True if the task has written to a volume of its image whose data does not follow it to another node.
+    /// (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_unkept_writes: bool,
 }
 
 impl TaskStatus {

@@ -17,7 +17,10 @@ use super::simulation::execute;
 use crate::{
     command::Command,
     ids::{Millis, NodeId},
-    model::{Service, StandbyOrder, StandbyPhase, StandbyStep},
+    model::{NodeState, Service, ServiceName, StandbyOrder, StandbyPhase, StandbyStep},
+    standby::{
+        LEASE, find_failover_obstacle, find_lasting_user, list_limits, list_uncopied_writes, loses_quorum,
+    },
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
@@ -33,7 +36,9 @@ pub(super) fn promote_standbys(
     for unit in simulated.list_standby_units() {
         let StandbyOrder { unit: unit_id, writer, phase, .. } = &unit.record.order;
         let is_due = *phase != StandbyPhase::Steady || is_leaving(*writer);
-        if is_due && unit.record.delay.is_none() && unit.check_promotable(simulated).is_ok() {
+        let is_lost = simulated.node(*writer).is_none_or(|node| node.status.state == NodeState::Down);
+        let waits = is_lost && !unit.record.is_forced && find_failover_obstacle(simulated, &unit).is_some();
+        if is_due && !waits && unit.record.delay.is_none() && unit.check_promotable(simulated).is_ok() {
             due_units.push((unit_id.clone(), *phase));
         }
     }
@@ -61,22 +66,31 @@ fn take_step(simulated: &mut State, unit_id: &str, step: StandbyStep) -> Result<
 #[must_use]
 pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<String> {
     let mut notes = Vec::new();
+    let has_no_leader = loses_quorum(state, nodes);
     for unit in state.list_standby_units() {
         let order = &unit.record.order;
         let Some(standby_id) = order.standby else { continue };
         let standby = state.node_name(standby_id);
         let loses_writer = nodes.contains(&order.writer);
         let loses_standby = nodes.contains(&standby_id);
+        let obstacle = || unit.check_promotable(state).err().or_else(|| find_failover_obstacle(state, &unit));
         let effect = match (loses_writer, loses_standby) {
             (false, false) => continue,
+            (false, true) if has_no_leader => format!(
+                "would lose its standby {standby} and the controllers, so its tasks would be killed after {} s",
+                LEASE.as_secs()
+            ),
             (false, true) => format!("would lose its standby {standby}"),
             (true, true) => format!("would be lost together with its standby {standby}"),
-            (true, false) => match (unit.check_promotable(state), &unit.record.delay) {
-                (Err(obstacle), _) => format!("could not fail over: {obstacle}"),
-                (Ok(_), Some(delay)) => {
+            (true, false) if has_no_leader => {
+                "could not fail over: the controllers would be lost, too".to_owned()
+            }
+            (true, false) => match (obstacle(), &unit.record.delay) {
+                (Some(obstacle), _) => format!("could not fail over: {obstacle}"),
+                (None, Some(delay)) => {
                     format!("may not fail over, because its copy is old: {}", delay.reason)
                 }
-                (Ok(_), None) => format!("would fail over to {standby}, and lose its last writes"),
+                (None, None) => format!("would fail over to {standby}, and lose its last writes"),
             },
         };
         notes.extend(unit.volumes.iter().map(|volume| format!("volume {} {effect}", volume.name)));
@@ -100,9 +114,40 @@ pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> 
             (Some(_), None) if previous.standby.is_some() => "loses its standby",
             _ => return None,
         };
+        if let Some(task) = find_lasting_user(before, previous) {
+            let task = before.task_name(task);
+            return Some(format!(
+                "volume {name} {change} only after {task} has ended, which would not start again"
+            ));
+        }
         // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the
         // data in both cases: into that file system, or back out of it.
         Some(format!("volume {name} {change}: its node copies the data, and then restarts the tasks"))
     });
     notes.collect()
+}
+
+/// Returns warnings about the limits of the standbys of a stack's volumes, once for each volume.
+pub(super) fn create_warnings(before: &State, after: &State, stack: &str) -> Vec<(ServiceName, String)> {
+    let mut warnings = Vec::new();
+    let mut seen = BTreeSet::new();
+    for service in after.services_of(stack) {
+        for volume in service.spec.template.container.volume_names().filter_map(|name| after.volume(name)) {
+            if volume.spec.standby.is_none() || !seen.insert(&volume.name) {
+                continue;
+            }
+            let mut limits = list_limits(after, volume);
+            // The simulated tasks write nothing, so the present tasks tell, unless the mounts change.
+            let keeps_mounts = before.service(service.id).is_some_and(|previous| {
+                previous.spec.template.container.mounts == service.spec.template.container.mounts
+            });
+            if keeps_mounts {
+                limits.extend(list_uncopied_writes(before, volume));
+            }
+            let describe =
+                |limit: String| format!("the standby of volume {} is limited: {limit}", volume.name);
+            warnings.extend(limits.into_iter().map(|limit| (service.name.clone(), describe(limit))));
+        }
+    }
+    warnings
 }

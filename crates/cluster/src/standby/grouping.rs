@@ -1,7 +1,9 @@
 //! Groups replicated volumes into *units*. Such a volume is used on one node, its *writer*, and copied to
 //! another, its *standby*. The volumes of a unit are copied at one moment and fail over together. Two volumes
-//! of a node belong to one unit if a service uses both, or if they are in one unit already.
+//! of a node belong to one unit if a service uses both, or if they are in one unit already. A container of
+//! `wharf run` or `docker run` ties no volumes together, because it never fails over.
 
+use super::users::{find_lasting_user, stays_plain};
 use crate::{
     ids::NodeId,
     model::{ServiceName, StandbyChange, Volume},
@@ -26,15 +28,20 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
         // A volume without such a writer is not to be replicated (any more), so it leaves its unit.
         // `volume.standby` is the record of its present unit.
         let Some(node) = state.find_standby_writer(volume) else {
-            if volume.standby.is_some() && may_change(volume) {
+            if volume.standby.is_some() && may_change(volume) && find_lasting_user(state, volume).is_none() {
                 changes.push(StandbyChange::Leave { volume: volume.name.clone() });
             }
             continue;
         };
+        if stays_plain(state, volume) {
+            continue;
+        }
+        let mut services = state.services_using_volume(&volume.name);
+        services.retain(|name| state.service_named(name).is_some_and(|service| !service.is_run()));
         let mut group = Group {
             node,
             volumes: vec![volume],
-            services: state.services_using_volume(&volume.name),
+            services,
             units: volume.standby.iter().map(|standby| &*standby.order.unit).collect(),
         };
         // Merge all earlier groups that share a unit or a service with this volume.
@@ -52,10 +59,19 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
     for Group { volumes, units, .. } in groups {
         // Nothing changes if all volumes of the group are in the same unit already.
         let is_one_unit = units.len() == 1 && volumes.iter().all(|volume| volume.standby.is_some());
-        if !is_one_unit && volumes.iter().copied().all(&may_change) {
+        if !is_one_unit && volumes.iter().copied().all(&may_change) && can_merge(state, &volumes) {
             let names: BTreeSet<Arc<str>> = volumes.iter().map(|volume| volume.name.clone()).collect();
             changes.push(StandbyChange::Group { volumes: names.into_iter().collect() });
         }
     }
     changes
+}
+
+/// Returns whether the tasks of the volumes that would change their unit can be stopped. The unit of the
+/// first name is continued.
+fn can_merge(state: &State, volumes: &[&Volume]) -> bool {
+    let members =
+        || volumes.iter().filter_map(|volume| Some((*volume, &volume.standby.as_ref()?.order.unit)));
+    let continued = members().min_by_key(|(volume, _)| volume.name.clone()).map(|(_, unit)| unit);
+    members().all(|(volume, unit)| Some(unit) == continued || find_lasting_user(state, volume).is_none())
 }

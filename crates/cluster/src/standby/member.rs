@@ -30,6 +30,8 @@ pub const LEASE: Duration = Duration::from_secs(15);
 /// second.
 pub const FENCE_TIME: Duration = Duration::from_secs(17);
 
+const _: () = assert!(FENCE_TIME.as_millis() * 100 / 103 >= LEASE.as_millis() * 100 / 97 + 1000);
+
 /// Returns whether the leader renews the lease of a node. `order` must be from a linearizable read after the
 /// request.
 #[must_use]
@@ -105,7 +107,7 @@ pub struct Report {
     pub epoch: u64,
     /// True if the node is the new writer, and has the data only as its copy so far.
     pub awaits_promotion: bool,
-    /// True if a volume that was copied before is not mounted on the writer.
+    /// True if a volume that was copied before is not mounted on the writer, or the standby's store fails.
     pub lacks_data: bool,
     /// True if the writer has sent its last round.
     pub is_sealed: bool,

@@ -7,8 +7,8 @@
 //!
 //! Both nodes of each unit report regularly. `decide` takes at most one step for each unit:
 //!
-//! * `Steady`: confirm the first copy; begin a takeover if the writer is lost and the loss is within
-//!   `max_loss`; begin a handover if the writer is drained; replace an unusable standby; record that the copy
+//! * `Steady`: confirm the first copy; begin a takeover if the writer or its data is lost, and `failover`
+//!   allows it; begin a handover if the writer is drained; replace an unusable standby; record that the copy
 //!   is too old (a *delay*).
 //! * `Handover`: promote the standby when the writer has sent its last round; give up after errors or a
 //!   timeout.
@@ -17,7 +17,13 @@
 //!
 //! All times are in the cluster's time.
 
-use super::{Report, Unit, grouping::regroup};
+use super::{
+    LEASE, Report, Unit,
+    failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
+    grouping::regroup,
+    limits::loses_quorum,
+    users::{list_unfenced_tasks, select_stoppable},
+};
 use crate::{
     command::Command,
     handlers::derive_events,
@@ -39,8 +45,6 @@ const FRESH_TIME: Duration = Duration::from_secs(3);
 /// Time for which a standby may be down until another node replaces it. A reboot should not cause a full
 /// copy.
 const ABSENCE_TIME: Duration = Duration::from_secs(2 * 60);
-/// Age from which a copy is too old, unless `max_loss` is smaller.
-const MAX_AGE: Duration = Duration::from_secs(60);
 /// Shortest time between two records of a delay.
 const DELAY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a handover is given up if its rounds fail.
@@ -57,6 +61,7 @@ pub struct Planner {
     reports: BTreeMap<(Arc<str>, NodeId), (Timestamp, Report)>,
     /// Tasks that nodes have asked to stop since the last decision.
     blocking_tasks: BTreeSet<TaskId>,
+    lost_stores: LostStores,
 }
 
 /// Writes that a takeover would lose.
@@ -84,13 +89,19 @@ impl Planner {
     /// Begins a term.
     #[must_use]
     pub fn new(now: Timestamp) -> Self {
-        Planner { started: now, reports: BTreeMap::new(), blocking_tasks: BTreeSet::new() }
+        Planner {
+            started: now,
+            reports: BTreeMap::new(),
+            blocking_tasks: BTreeSet::new(),
+            lost_stores: LostStores::default(),
+        }
     }
 
     /// Records the report of a node. A node can have only its own tasks stopped.
     pub fn receive(&mut self, state: &State, node: NodeId, unit: &str, report: Report, now: Timestamp) {
-        let is_own = |id: &&TaskId| state.task(**id).is_some_and(|task| task.node == Some(node));
-        self.blocking_tasks.extend(report.blocking_tasks.iter().filter(is_own));
+        let is_own = |id: &TaskId| state.task(*id).is_some_and(|task| task.node == Some(node));
+        self.blocking_tasks
+            .extend(select_stoppable(state, &report.blocking_tasks).into_iter().filter(is_own));
         self.reports.insert((unit.into(), node), (now, report));
     }
 
@@ -105,6 +116,8 @@ impl Planner {
         let units = state.list_standby_units();
         let ids: BTreeSet<&str> = units.iter().map(|unit| &*unit.record.order.unit).collect();
         self.reports.retain(|(unit, _), _| ids.contains(&**unit));
+        self.lost_stores.update(state, &units, &self.reports, now);
+        self.blocking_tasks.extend(units.iter().flat_map(|unit| list_unfenced_tasks(state, unit)));
         let steps = units
             .iter()
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));
@@ -127,15 +140,11 @@ impl Planner {
         commands
     }
 
-    /// Stops the tasks that keep their nodes from moving data. Tasks that would get no successor are left
-    /// running: the tasks of `wharf run` or `docker run`, and tasks without restarts.
+    /// Stops the tasks that keep their nodes from moving data, or that no lease would stop.
     fn stop_blocking_tasks(&mut self, state: &State) -> Option<Command> {
         let blocking = std::mem::take(&mut self.blocking_tasks).into_iter().filter_map(|id| state.task(id));
-        let replaceable = blocking.filter(|task| {
-            let is_run = state.service(task.service).is_none_or(|service| service.is_run());
-            task.is_wanted() && !is_run && !state.has_no_restarts(task)
-        });
-        let tasks: Vec<_> = replaceable.map(|task| (task.id, DesiredState::Shutdown)).collect();
+        let wanted = blocking.filter(|task| task.is_wanted());
+        let tasks: Vec<_> = wanted.map(|task| (task.id, DesiredState::Shutdown)).collect();
         (!tasks.is_empty()).then_some(Command::SetDesired { tasks })
     }
 
@@ -158,9 +167,10 @@ impl Planner {
         Some(subtract(*time, report.copy_age?))
     }
 
-    /// Estimates what a takeover would lose: the writes from the time of the copy to the writer's last sign
-    /// of life.
-    fn estimate_loss(&self, state: &State, order: &StandbyOrder) -> Option<LossEstimate> {
+    /// Estimates what a takeover would lose: the writes from the time of the copy to the end of the lease
+    /// that the writer may have got with its last sign of life.
+    fn estimate_loss(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<LossEstimate> {
+        let order = &unit.record.order;
         let copied = self.find_copy_time(order)?;
         // The writer may have reached only the standby, or only a leader, so the later contact counts.
         let (time, report) = self.find_latest(order, order.standby)?;
@@ -174,7 +184,46 @@ impl Planner {
                 down.map_or(self.started, |node| node.status.since.min(self.started))
             }
         };
-        Some(LossEstimate { copied, loss: seen_by_leader.max(seen_by_standby).duration_since(copied).into() })
+        // A writer without its data still answers, but writes nothing.
+        let last_seen = self.lost_stores.find(unit, now).unwrap_or(seen_by_leader.max(seen_by_standby));
+        Some(LossEstimate { copied, loss: last_seen.duration_since(copied).saturating_add(LEASE).into() })
+    }
+
+    /// Returns `step` if the standby may take over by itself. Otherwise, records that the failover waits.
+    fn allow_failover(
+        &self,
+        state: &State,
+        unit: &Unit<'_>,
+        estimate: &LossEstimate,
+        step: StandbyStep,
+        now: Timestamp,
+    ) -> Option<StandbyStep> {
+        let order = &unit.record.order;
+        let standby = order.standby?;
+        let failure = self.find_fresh(order, Some(standby), now).filter(|report| report.lacks_data);
+        if failure.is_none()
+            && is_loss_allowed(unit, estimate.loss)
+            && unit.check_promotable(state).is_ok()
+            && find_failover_obstacle(state, unit).is_none()
+        {
+            let has_waited = unit.record.delay.as_ref().is_some_and(|stored| stored.loss.is_some());
+            return Some(if has_waited { StandbyStep::RecordDelay(None) } else { step });
+        }
+        let writer = state.node_name(order.writer);
+        let cause = if is_writer_lost(state, order) { "is lost" } else { "cannot use its data" };
+        let reason = match failure {
+            Some(report) => {
+                format!("{writer} {cause}, and {} reports: {}", state.node_name(standby), report.error)
+            }
+            None => format!("{writer} {cause}"),
+        };
+        let is_known = unit.record.delay.as_ref().is_some_and(|stored| {
+            let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
+            stored.loss.is_some() && is_same
+        });
+        let delay =
+            StandbyDelay { recorded: now, copied: Some(estimate.copied), loss: Some(estimate.loss), reason };
+        (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
 
     /// Returns the next step of a unit, if one is due. `all` are the units of the cluster.
@@ -203,15 +252,16 @@ impl Planner {
         if !unit.record.has_copy && self.find_copy_time(order).is_some() {
             return Some(StandbyStep::ConfirmCopy);
         }
-        if is_writer_lost(state, order) {
-            // A takeover ends the lease of a writer that may be alive. So it begins only if it can succeed:
-            // the standby reports, and the loss is acceptable.
-            self.find_fresh(order, order.standby, now)?;
-            let LossEstimate { copied, loss } = self.estimate_loss(state, order)?;
-            if loss <= unit.find_max_loss() {
-                return Some(StandbyStep::TakeOver);
-            }
-            return record_loss(unit, copied, loss, now);
+        let is_lost = is_writer_lost(state, order);
+        if is_lost || self.lost_stores.find(unit, now).is_some() {
+            // A takeover ends the lease of a writer that may be alive. So it begins only if it can succeed,
+            // for which the standby has to report.
+            let report = self.find_fresh(order, order.standby, now);
+            return match report.and_then(|_| self.estimate_loss(state, unit, now)) {
+                Some(estimate) => self.allow_failover(state, unit, &estimate, StandbyStep::TakeOver, now),
+                None if is_lost => None,
+                None => self.update_delay(state, unit, now),
+            };
         }
         if is_handover_due(state, unit) {
             return Some(StandbyStep::HandOver);
@@ -247,18 +297,18 @@ impl Planner {
         // A writer that is back resumes. Only a takeover that a user has forced goes on, as long as the
         // standby can still become the writer.
         let must_go_on = record.is_forced && unit.check_promotable(state).is_ok();
-        if has_state(state.node(order.writer), NodeState::Ready) && !must_go_on {
+        let is_back = has_state(state.node(order.writer), NodeState::Ready)
+            && self.lost_stores.find(unit, now).is_none();
+        if is_back && !must_go_on {
             return Some(StandbyStep::Resume);
         }
         // The standby reports `has_fenced` when the writer's lease has certainly ended.
         if !self.find_fresh(order, order.standby, now)?.has_fenced {
             return None;
         }
-        let LossEstimate { copied, loss } = self.estimate_loss(state, order)?;
-        if record.is_forced || loss <= unit.find_max_loss() {
-            return Some(StandbyStep::Promote { copied, loss });
-        }
-        record_loss(unit, copied, loss, now)
+        let estimate = self.estimate_loss(state, unit, now)?;
+        let step = StandbyStep::Promote { copied: estimate.copied, loss: estimate.loss };
+        if record.is_forced { Some(step) } else { self.allow_failover(state, unit, &estimate, step, now) }
     }
 
     /// Returns the step that records that the copy is too old and why, or that it is recent again.
@@ -270,7 +320,7 @@ impl Planner {
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
         let is_bad =
             self.find_fresh(order, Some(order.writer), now).is_some_and(|report| report.has_bad_copy);
-        if !is_bad && age <= unit.find_max_loss().to_duration().min(MAX_AGE) {
+        if !is_bad && age <= find_max_age(unit) {
             // A stored delay is only cleared when a report shows a recent copy. A new leader has no such
             // report yet.
             return (record.delay.is_some() && copied.is_some()).then_some(StandbyStep::RecordDelay(None));
@@ -292,8 +342,8 @@ impl Planner {
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
-            let is_same = stored.reason == reason && stored.loss.is_none() && !has_moved;
-            is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL
+            let is_same = stored.reason == reason && !has_moved;
+            stored.loss.is_none() && (is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL)
         });
         let copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
         (!is_known).then_some(StandbyStep::RecordDelay(Some(StandbyDelay {
@@ -303,14 +353,6 @@ impl Planner {
             reason,
         })))
     }
-}
-
-/// Records that a failover would lose too much, unless that is known.
-fn record_loss(unit: &Unit<'_>, copied: Timestamp, loss: Millis, now: Timestamp) -> Option<StandbyStep> {
-    let is_known = unit.record.delay.as_ref().is_some_and(|stored| stored.loss.is_some());
-    let reason = "its writer was lost".to_owned();
-    let delay = StandbyDelay { recorded: now, copied: Some(copied), loss: Some(loss), reason };
-    (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
 }
 
 /// Returns whether a handover should begin: the writer has to give up its tasks, as in a drain, and all tasks
@@ -336,16 +378,21 @@ fn choose_standby(state: &State, unit: &Unit<'_>, all: &[Unit<'_>], now: Timesta
         // there is nothing to wait for.
         let is_gone = node.status.state == NodeState::Down
             && (!unit.record.was_copied || now.duration_since(node.status.since) > ABSENCE_TIME);
-        !is_gone && state.check_standby_node(&unit.volumes, node).is_ok()
+        !is_gone
+            && state.check_standby_node(&unit.volumes, node).is_ok()
+            && state.check_standby_trust(order.writer, node).is_ok()
     };
     if order.standby.and_then(|id| state.node(id)).is_some_and(is_usable) {
         return None;
     }
     let candidates = state.list_standby_candidates(&unit.volumes, order.writer);
-    // Prefer the node that is the standby of the fewest units, and then that with the fewest tasks.
+    // Avoid a machine whose loss ends both sources of the lease, and then a node without room. Of the others,
+    // prefer the node that is the standby of the fewest units, and then that with the fewest tasks.
     let rank = |node: &&Node| {
         let copies = all.iter().filter(|other| other.record.order.standby == Some(node.id)).count();
-        (copies, state.find_load(node.id).map_or(0, NodeLoad::count_all_wanted_tasks))
+        let is_needed = loses_quorum(state, &BTreeSet::from([node.id]));
+        let is_full = check_room(state, unit, node).is_err();
+        (is_needed, is_full, copies, state.find_load(node.id).map_or(0, NodeLoad::count_all_wanted_tasks))
     };
     let mut candidates: Vec<&Node> = candidates.filter_map(Result::ok).collect();
     candidates.retain(|node| Some(node.id) != order.standby);

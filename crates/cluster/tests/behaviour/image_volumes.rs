@@ -28,7 +28,11 @@ fn apply(world: &mut World, spec: ServiceSpec) {
 
 fn create_report(world: &World, task: &Task, written: &[&str], undeclared: &[&str]) -> TaskReport {
     let collect = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect();
-    let volumes = ImageVolumeReport { written: collect(written), undeclared: collect(undeclared) };
+    let volumes = ImageVolumeReport {
+        written: collect(written),
+        undeclared: collect(undeclared),
+        ..ImageVolumeReport::default()
+    };
     let last = world.delivered_reports.iter().rfind(|report| report.task == task.id).unwrap();
     TaskReport { image_volumes: Some(Arc::new(volumes)), ..last.clone() }
 }

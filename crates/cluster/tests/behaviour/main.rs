@@ -84,6 +84,7 @@ mod single_services;
 mod single_writer;
 mod sleeping;
 mod sources;
+mod standby_limits;
 mod standbys;
 mod state_invariants;
 mod stop_order;

@@ -15,11 +15,11 @@ use wharf_cluster::{
     state::RecoveryController,
 };
 
-const DATA: &str = "shop_data";
-const LOGS: &str = "shop_logs";
+pub(crate) const DATA: &str = "shop_data";
+pub(crate) const LOGS: &str = "shop_logs";
 
 /// Returns a stack whose database has two volumes. Those in `copied` have a standby.
-fn create_stack(copied: &[&str]) -> StackSpec {
+pub(crate) fn create_stack(copied: &[&str]) -> StackSpec {
     let db = modify(replicated("db:1", 1), |spec| {
         spec.template.container.mounts = vec![volume_mount(DATA), volume_mount(LOGS)];
     });
@@ -32,7 +32,7 @@ fn create_stack(copied: &[&str]) -> StackSpec {
     StackSpec { name: "shop".to_owned(), services, volumes, ..StackSpec::default() }
 }
 
-fn create_world() -> World {
+pub(crate) fn create_world() -> World {
     let mut world = World::at_newest_level(3);
     for node in world.state.nodes().cloned().collect::<Vec<_>>() {
         let description =
@@ -43,7 +43,7 @@ fn create_world() -> World {
 }
 
 /// Starts the stack, and lets its standby get a copy.
-fn start() -> (World, NodeId, NodeId) {
+pub(crate) fn start() -> (World, NodeId, NodeId) {
     let mut world = create_world();
     world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
     world.run_for(1_000);
@@ -53,12 +53,12 @@ fn start() -> (World, NodeId, NodeId) {
     (world, record.order.writer, record.order.standby.unwrap())
 }
 
-fn read_record(world: &World) -> Standby {
+pub(crate) fn read_record(world: &World) -> Standby {
     Standby::clone(world.state.volume(DATA).unwrap().standby.as_ref().unwrap())
 }
 
 /// Lets a new leader decide once. The nodes have done all that they were told, and the copy has this age.
-fn lead(world: &mut World, age: Duration) {
+pub(crate) fn lead(world: &mut World, age: Duration) {
     let mut planner = Planner::new(world.now);
     for unit in world.state.list_standby_units() {
         let order = &unit.record.order;
@@ -86,7 +86,7 @@ fn find_third_node(world: &World, others: [NodeId; 2]) -> NodeId {
     world.state.nodes().map(|node| node.id).find(|id| !others.contains(id)).unwrap()
 }
 
-fn list_wanted_nodes(world: &World) -> Vec<Option<NodeId>> {
+pub(crate) fn list_wanted_nodes(world: &World) -> Vec<Option<NodeId>> {
     world.tasks("shop/db").iter().filter(|task| task.is_wanted()).map(|task| task.node).collect()
 }
 
@@ -123,7 +123,7 @@ fn an_old_copy_takes_over_only_on_request() {
     let record = read_record(&world);
     assert_eq!(
         (record.order.phase, record.delay.unwrap().loss),
-        (StandbyPhase::Steady, Some(Millis(90_000)))
+        (StandbyPhase::Steady, Some(Millis(105_000)))
     );
     assert_eq!(list_wanted_nodes(&world), [None]);
 

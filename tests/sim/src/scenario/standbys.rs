@@ -31,7 +31,8 @@ const MAX_DELAY: u64 = 2_000;
 const NODE_TIMEOUT: u64 = 5_000;
 /// Time that a shim needs to end a container.
 const KILL_TIME: u64 = 500;
-const MAX_LOSS: u64 = 30_000;
+/// Beside the lease, this allows a copy of 30 seconds.
+const MAX_LOSS: u64 = 46_000;
 const FAULT_TIME: u64 = 600_000;
 /// Time in which the cluster has to settle. It includes the longest fault.
 const CALM_TIME: u64 = 200_000;
@@ -92,10 +93,9 @@ struct Node {
     clock_rate: u64,
     off_until: u64,
     paused_until: u64,
-    /// Real times of the data in its copy, of its last write, and of its last request that was granted.
+    /// Real times of the data in its copy, and of its last write.
     copy: u64,
     last_write: u64,
-    last_grant: u64,
     /// Real time of its last message at the leader.
     heard: u64,
 }
@@ -215,10 +215,11 @@ impl Run {
         self.switches.failovers += 1;
         // The report about the copy needs time, and the standby's clock drifts.
         let slack = MAX_DELAY + 2 * TICK + (self.now - copy) / 25;
-        let real_loss = writer.last_grant.saturating_sub(copy);
-        let is_true = real_loss <= failover.loss.0 + slack && failover.copied.0 <= copy + slack;
+        let real_loss = writer.last_write.saturating_sub(copy);
+        let reported = failover.count_lost_seconds() * 1000;
+        let is_true = real_loss <= reported + slack && failover.copied.0 <= copy + slack;
         let describe = || format!("{failover:?} has the data of {copy}, and loses {real_loss}");
-        require(is_true && failover.loss.0 <= MAX_LOSS, Check::DataLost, describe)
+        require(is_true && reported <= MAX_LOSS, Check::DataLost, describe)
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
@@ -368,11 +369,7 @@ impl Run {
         let caller = self.nodes.get(from).map(|node| node.id).unwrap_or_default();
         let node = &mut self.nodes[to];
         let time = node.read_clock(self.now);
-        let renew = |node: &mut Node, sent: Duration| {
-            node.granted = node.granted.max(Some(sent));
-            node.last_grant =
-                node.last_grant.max(u64::try_from(sent.as_millis()).unwrap_or(0) * 1000 / node.clock_rate);
-        };
+        let renew = |node: &mut Node, sent: Duration| node.granted = node.granted.max(Some(sent));
         match message {
             Message::Sync(..) => {}
             Message::Order(sent, order) => {

@@ -30,6 +30,7 @@ const NOT_RUN: &[(Kind, &str)] = &[
         Kind::StandbyBehind,
         "it needs a volume with a standby, as in `standbys`, and its command only lists volumes",
     ),
+    (Kind::StandbyLimited, "it needs a volume with a standby; `standbys` causes it, and runs its remedy"),
     (Kind::FailedOver, "it needs the loss of a writer; `standbys` causes that, and removes the snapshot"),
     (Kind::FailoverWaiting, "it needs the loss of a writer; `standbys` causes that, and accepts the loss"),
     (Kind::CertificateFailing, "it needs an authority; `status` runs the remedy for an expired certificate"),

@@ -33,7 +33,7 @@ fn databases_return_after_power_cuts_and_partitions_with_a_prefix_of_their_order
         let moment = MOMENTS[number % MOMENTS.len()];
         let outcome = trial.cause_failover(fault, moment);
         eprintln!("failover {}: {fault:?}, {moment:?}: {outcome:.1?}", number + 1);
-        assert!(outcome.loss <= outcome.reported + TOLERANCE, "more is lost than was reported");
+        assert!(outcome.loss + LEASE <= outcome.reported + TOLERANCE, "more is lost than was reported");
         assert!(outcome.overrun <= LEASE + TOLERANCE, "the writer has outlived its lease");
         trial.check_witness();
         trial.end_fault(fault, &outcome.writer);

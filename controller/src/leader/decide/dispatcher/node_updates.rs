@@ -187,7 +187,8 @@ impl NodeUpdates {
             && let Some((node, mut volumes)) = self.stored_volumes.pop_first()
         {
             if let Some(names) = &mut volumes {
-                omit_unwritten_directories(state, commands, node, names);
+                let waiting = self.responding.get(&node).and_then(Option::as_ref);
+                omit_unwritten_directories(state, node, waiting, names);
             }
             if state.is_volume_report_new(node, volumes.as_deref()) {
                 commands.push(Command::ReportVolumes { node, held: volumes });
@@ -296,15 +297,16 @@ fn make_ready(node: &Node) -> (NodeId, NodeState, String) {
 }
 
 /// Takes the unwritten directories of projects out of the report of a downgraded agent. It lists its copies
-/// although no container has written to them, which would tie them to its node. `commands` are proposed before
-/// the report, and may have the agent's description.
-fn omit_unwritten_directories(state: &State, commands: &[Command], id: NodeId, names: &mut Vec<String>) {
+/// although no container has written to them, which would tie them to its node. `waiting` is a description of
+/// the node that the state does not have yet.
+fn omit_unwritten_directories(
+    state: &State,
+    id: NodeId,
+    waiting: Option<&NodeDescription>,
+    names: &mut Vec<String>,
+) {
     let Some(node) = state.node(id) else { return };
-    let proposed = commands.iter().find_map(|command| match command {
-        Command::DescribeNode { node, description } if *node == id => Some(description.has_directories),
-        _ => None,
-    });
-    if !proposed.unwrap_or(node.description.has_directories) {
+    if !waiting.unwrap_or(&*node.description).has_directories {
         names.retain(|name| {
             node.volumes.has_data_of(name)
                 || !state.volume(name).is_some_and(|volume| volume.is_unwritten_directory())

@@ -56,6 +56,7 @@ pub(super) fn record(state: &State, events: &[Event]) -> Vec<Event> {
 pub(super) fn has_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
     let Some(volumes) = report.image_volumes.as_deref() else { return false };
     !task.status.has_image_volumes
+        || task.status.has_unkept_writes != volumes.has_unkept_writes
         || Reporter::new(state, task)
             .is_some_and(|reporter| !reporter.record_written(volumes, &mut BTreeSet::new()).is_empty())
 }

@@ -402,6 +402,9 @@ fn report_task(state: &mut State, report: &TaskReport) {
         level >= Level::SINGLE_ATTEMPTS && report.never_started && status.started.is_none();
     status.exposed_port = report.exposed_port.or(status.exposed_port);
     status.has_image_volumes |= report.image_volumes.is_some();
+    if let Some(volumes) = &report.image_volumes {
+        status.has_unkept_writes = volumes.has_unkept_writes;
+    }
     if let Some(container) = &report.container {
         standalone::update_status(status, report, container);
     } else {

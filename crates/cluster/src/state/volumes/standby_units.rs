@@ -13,9 +13,10 @@ use super::{check_not_moved_or_held, check_users_start_again};
 use crate::{
     error::Obstacle,
     ids::{Millis, NodeId},
+    level::Level,
     model::{
-        Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, Volume,
-        expand::has_placeholder,
+        Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, TRUST_LABEL,
+        Volume, expand::has_placeholder,
     },
     state::{Candidate, State, check_placement_rules},
 };
@@ -39,6 +40,13 @@ fn check_standby_support(node: &Node) -> Result<(), Obstacle> {
         "{} cannot keep volumes with a standby (it needs btrfs-progs, a kernel with btrfs, and a current agent as root)",
         node.name
     )))
+}
+
+fn describe_old_agent(volume: &Volume, node: &Node) -> Obstacle {
+    Obstacle(format!(
+        "the agent of {} is too old for the standby of volume {} (wharf upgrade)",
+        node.name, volume.name
+    ))
 }
 
 impl Unit<'_> {
@@ -224,6 +232,18 @@ impl State {
         checked.map_err(|reason| Obstacle(format!("{name} cannot run on {}: {reason}", node.name)))
     }
 
+    /// Checks that `node` may get the data of `writer`, and after a failover the secrets of its services.
+    pub(crate) fn check_standby_trust(&self, writer: NodeId, node: &Node) -> Result<(), Obstacle> {
+        if self.is_trusted(node) || !self.node(writer).is_some_and(|writer| self.is_trusted(writer)) {
+            return Ok(());
+        }
+        Err(Obstacle(format!(
+            "{} is not trusted with the data of {} (label {TRUST_LABEL})",
+            node.name,
+            self.node_name(writer)
+        )))
+    }
+
     /// Returns a result for each node except the writer: the node if it could become the standby of these
     /// volumes now, and otherwise the reason.
     pub(crate) fn list_standby_candidates<'a>(
@@ -233,6 +253,7 @@ impl State {
     ) -> impl Iterator<Item = Result<&'a Node, Obstacle>> {
         self.nodes().filter(move |node| node.id != writer).map(move |node| {
             self.check_standby_node(volumes, node)?;
+            self.check_standby_trust(writer, node)?;
             if !node.is_schedulable() {
                 return Err(Obstacle(format!("{} cannot start tasks at present", node.name)));
             }
@@ -267,6 +288,9 @@ impl State {
         {
             return Some(obstacle);
         }
+        if writer.description.ignores_leases() {
+            return Some(describe_old_agent(volume, writer));
+        }
         let volumes = [volume];
         let standby = volume.standby.as_ref().and_then(|record| self.node(record.order.standby?));
         if let Some(standby) = standby {
@@ -283,6 +307,7 @@ impl State {
     /// Checks whether the replication of a volume allows a new task on `node`:
     ///
     /// * No task starts during a handover or a failover.
+    /// * A downgraded agent would start the task without a lease, or on an empty directory.
     /// * The first task of a new volume decides its writer, so it needs a node that supports standbys.
     pub(crate) fn check_standby_placement(&self, volume: &Volume, node: &Node) -> Result<(), Obstacle> {
         if let Some(order) = volume.standby.as_ref().map(|record| &record.order)
@@ -292,6 +317,12 @@ impl State {
             let name = &volume.name;
             let standby = self.node_name(standby);
             return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
+        }
+        if self.level() >= Level::LEASED_PLACEMENTS
+            && volume.standby.as_ref().is_some_and(|record| record.order.writer == node.id)
+            && node.description.ignores_leases()
+        {
+            return Err(describe_old_agent(volume, node));
         }
         let needs_first_writer = volume.spec.standby.is_some()
             && volume.nodes.is_empty()

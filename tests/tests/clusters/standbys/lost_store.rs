@@ -1,0 +1,53 @@
+//! A volume gets its standby beside a one-off container, and fails over when its writer loses the store.
+
+use super::{COUNTER, TIMEOUT, Trial, find_index};
+use std::fs;
+use wharf_tests::import_busybox;
+
+fn check_run_stops_nothing(trial: &Trial, image: &str) {
+    let task = trial.find_task();
+    let script = "trap exit TERM; sleep 1000 & wait";
+    let mounts = ["-v", "shop_data:/a:ro", "-v", "shop_index:/b:ro"];
+    let args = [&["run", "-d", "--name", "look"][..], &mounts[..], &[image, "sh", "-c", script][..]];
+    trial.cluster.run_ok(&args.concat());
+    trial.cluster.wait_for_running("run/look", 1, TIMEOUT);
+
+    let plan = trial.apply(COUNTER, image, "{x-wharf-standby: {}}");
+    assert!(plan.contains("only after run/look"), "{plan}");
+    let status = trial.wait_for_problem("standby-behind");
+    assert!(status.contains("run/look"), "{status}");
+    trial.wait_for_writes(|_| true);
+    assert_eq!(trial.find_task().id, task.id, "the database was stopped");
+    trial.cluster.run_line("rm run/look --yes");
+}
+
+fn check_one_controller_is_a_problem(trial: &Trial, writer: &str) {
+    let status = trial.wait_for_problem("standby-limited");
+    let remedy = format!("plan --without-node {writer}");
+    assert!(status.contains("controllers") && status.contains(&remedy), "{status}");
+    let plan = trial.cluster.run_line(&remedy);
+    assert!(plan.contains("would fail over"), "{plan}");
+}
+
+#[test]
+fn a_run_stops_no_database_and_a_lost_store_fails_over() {
+    let mut trial = Trial::start(2, &[]);
+    let image = import_busybox(&trial.cluster, "1");
+    trial.cluster.run_line("volume create shop_data --node a1");
+    trial.apply(COUNTER, &image, "{}");
+    check_run_stops_nothing(&trial, &image);
+    let (writer, standby) = trial.wait_for_copy();
+    check_one_controller_is_a_problem(&trial, &writer);
+
+    trial.wait_for_writes(|node| node == writer);
+    trial.wait_for_copy();
+    trial.cluster.cut_power(find_index(&writer));
+    for unit in fs::read_dir(trial.locate(&writer, ".standby")).unwrap() {
+        fs::remove_file(unit.unwrap().path().join("btrfs.img")).unwrap();
+    }
+    trial.cluster.restore_power(find_index(&writer));
+    trial.wait_for_writes(|node| node == standby);
+    let lost = trial.check_witness().pop().unwrap().unwrap_or_default();
+    let (reported, _) = trial.read_failover();
+    assert!(lost <= reported && reported <= 60, "{lost} s are lost, and {reported} s were reported");
+}
