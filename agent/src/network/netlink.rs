@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::AddressFamily;
@@ -264,6 +265,20 @@ impl Netlink {
             }
             _ => Ok(true),
         }
+    }
+
+    /// Deletes the link that now has this name after a delay, unless the kernel has done that by then.
+    pub(super) async fn delete_link_later(&self, name: String, delay: Duration) -> Result<(), NetworkError> {
+        // A new link of the same name has another index.
+        let Some(index) = self.find_link(&name).await? else { return Ok(()) };
+        let handle = self.handle.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            if let Err(error) = ignore_missing(handle.link().del(index).execute().await, "delete a link") {
+                tracing::warn!(link = name, %error, "the link of an ended container stays");
+            }
+        });
+        Ok(())
     }
 
     /// Returns the IPv4 subnets of a link.

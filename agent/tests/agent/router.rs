@@ -184,6 +184,20 @@ fn open_connections_do_not_keep_the_network_of_a_detached_task() {
 }
 
 #[test]
+fn the_routes_of_a_detached_task_go_although_another_program_holds_its_namespace() {
+    in_own_network(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let router = open(dir.path()).await;
+        let attached = router.attach(TaskId(1), AttachOptions::default()).await.unwrap();
+        let _holder = std::fs::File::open(&attached.netns).unwrap();
+        let has_route = || run("ip", &["route"]).contains(&format!("{} dev", attached.address));
+        assert!(has_route());
+        router.detach(TaskId(1)).await.unwrap();
+        wait_until("the removal of the route", || !has_route()).await;
+    });
+}
+
+#[test]
 fn a_later_agent_restores_attachments_and_removes_incomplete_ones() {
     in_own_network(|| async {
         let dir = tempfile::tempdir().unwrap();

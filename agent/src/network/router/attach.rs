@@ -26,6 +26,9 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for another task of the node to release an address or a port.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time that the kernel gets to delete a link with its namespace.
+const LINK_REMOVAL_DELAY: Duration = Duration::from_secs(2);
+
 /// Number of attempts to bind a port. A port that was released just now may still seem to be in use, because
 /// a process that the agent has just started holds copies of the agent's sockets until it calls exec.
 const BIND_ATTEMPTS: u32 = 20;
@@ -219,7 +222,10 @@ impl Router {
         }
         // Remove only the namespace, and leave the link and its routes to the kernel, which deletes them in
         // batches. Deleting a single link takes 30 ms, during which no other link can be created on the
-        // machine.
+        // machine. But other programs can keep the namespace alive, for example by a connection that the
+        // container made to their Unix socket. The link's routes would then hide the next owners of its
+        // addresses.
+        self.netlink.delete_link_later(format!("{LINK_PREFIX}{task}"), LINK_REMOVAL_DELAY).await?;
         let namespaces = self.namespaces.clone();
         tokio::task::spawn_blocking(move || namespaces.remove(task))
             .await
