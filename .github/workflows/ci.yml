@@ -1,5 +1,7 @@
 # Runs all tests and builds a release, with the commands that developers use. A tag publishes the release. Each night, only the
 # simulation runs, with new seeds.
+#
+# Actions are named by commit, because a tag can move. Artifacts are downloaded by id, because any job can replace one by its name.
 name: CI
 
 on:
@@ -26,7 +28,7 @@ jobs:
     outputs:
       commands: ${{ steps.list.outputs.commands }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
       - id: list
@@ -57,7 +59,7 @@ jobs:
       # The tests create namespaces, cgroups and overlays. Overlays cannot store their files in the container's own overlay.
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp --volume /var/lib
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           # The tests need the commit of the last release, and the age of each shard's last run.
           fetch-depth: 0
@@ -71,7 +73,7 @@ jobs:
           echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           # A container has only the devices that existed at its start.
           for n in $(seq 0 63); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
-      - uses: mamba-org/setup-micromamba@v3
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -88,12 +90,17 @@ jobs:
     runs-on: ubuntu-24.04
     # The runners of a private repository have half of the processors.
     timeout-minutes: 300
+    # An empty output does not replace that of another platform.
+    outputs:
+      x86_64: ${{ matrix.platform == 'x86_64' && steps.upload.outputs.artifact-id || '' }}
+      aarch64: ${{ matrix.platform == 'aarch64' && steps.upload.outputs.artifact-id || '' }}
+      macos: ${{ matrix.platform == 'macos' && steps.upload.outputs.artifact-id || '' }}
     container:
       image: rust:1.95-bookworm
     env:
       WHARF_PROFILE: ${{ github.event_name == 'pull_request' && 'quick' || 'dist' }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           # The version of the packages comes from the tags and the number of commits.
           fetch-depth: 0
@@ -102,7 +109,8 @@ jobs:
       - if: github.ref_type == 'tag'
         run: echo "WHARF_BUILD_RELEASE=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME" >>"$GITHUB_ENV"
       - run: deploy/release ${{ matrix.platform }}
-      - uses: actions/upload-artifact@v7
+      - id: upload
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: programs-${{ matrix.platform }}
           path: target/programs
@@ -114,24 +122,38 @@ jobs:
     needs: programs
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    outputs:
+      artifact: ${{ steps.upload.outputs.artifact-id }}
     container:
       image: rust:1.95-bookworm
       options: --privileged --init --cgroupns=host --volume /var/tmp
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/download-artifact@v8
+      # With several ids in one step, a missing artifact would only cause a warning.
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          pattern: programs-*
+          artifact-ids: ${{ needs.programs.outputs.x86_64 }}
+          merge-multiple: true
+          path: target/programs
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          artifact-ids: ${{ needs.programs.outputs.aarch64 }}
+          merge-multiple: true
+          path: target/programs
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          artifact-ids: ${{ needs.programs.outputs.macos }}
           merge-multiple: true
           path: target/programs
       - if: github.ref_type == 'tag'
         run: echo "WHARF_BUILD_RELEASE=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME" >>"$GITHUB_ENV"
       - run: deploy/release pack
       - run: cargo xtask test-arm64
-      - uses: actions/upload-artifact@v7
+      - id: upload
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: wharf-release
           path: target/package
@@ -150,12 +172,13 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          name: wharf-release
+          artifact-ids: ${{ needs.release.outputs.artifact }}
+          merge-multiple: true
           path: release
       - uses: ./deploy/action
         with:
@@ -168,7 +191,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [tests, install]
+    needs: [tests, release, install]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -177,13 +200,14 @@ jobs:
       id-token: write
       attestations: write
     steps:
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          name: wharf-release
+          artifact-ids: ${{ needs.release.outputs.artifact }}
+          merge-multiple: true
           path: release
       # In a private repository, this needs GitHub Enterprise Cloud.
       - if: ${{ !github.event.repository.private }}
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@977bb373ede98d70efdf65b84cb5f73e068dcc2a # v3
         with:
           subject-path: release/*
       - env:
