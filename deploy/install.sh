@@ -9,6 +9,8 @@ export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 downloads=/var/cache/wharf
 # URL of the release that has this script. Only a published release knows it.
 published_release=
+# SHA-256 that the release's SHA256SUMS must have; empty if any is accepted.
+release_checksum=
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 has_program() { command -v "$1" >/dev/null; }
@@ -22,6 +24,19 @@ find_installation() {
     fi
 }
 
+# download_with_wget URL: prints a file. wget cannot forbid a redirect from HTTPS to HTTP, so the download fails afterwards.
+download_with_wget() {
+    local log
+    if ! { log=$(wget --no-verbose --server-response --timeout 60 --tries 1 --output-document - "$1" 2>&1 >&3); } 3>&1; then
+        tail -n 2 <<<"$log" >&2
+        return 1
+    fi
+    if [[ $1 == https://* ]] && grep -qiE '^ *location:[[:space:]]*(http|ftps?):' <<<"$log"; then
+        echo "the server redirects to an address without HTTPS" >&2
+        return 1
+    fi
+}
+
 # read_file RELEASE NAME: prints a file of the release.
 read_file() {
     # S3 would read a plus sign as a space.
@@ -32,10 +47,22 @@ read_file() {
         # A server that stalls must not block an upgrade for ever.
         curl --fail --silent --show-error --location --proto-redir "=https,${1%%:*}" --connect-timeout 20 --speed-time 60 "$url"
     elif has_program wget; then
-        wget --no-verbose --timeout 60 --tries 1 --output-document - "$url"
+        download_with_wget "$url"
     else
         die "this machine has neither curl nor wget; install one of them, or use a directory as the release"
     fi || die "cannot read $2 of the release; check that the release has this file, and that this machine can reach it"
+}
+
+# print_checksum: prints the SHA-256 of standard input.
+print_checksum() { if has_program sha256sum; then sha256sum; else shasum -a 256; fi | cut -d ' ' -f 1; }
+
+# read_sums RELEASE: prints SHA256SUMS of the release.
+read_sums() {
+    local sums
+    sums=$(read_file "$1" SHA256SUMS) || exit
+    [ -z "$release_checksum" ] || [ "$(print_checksum <<<"$sums")" = "$release_checksum" ] ||
+        die "SHA256SUMS of the release does not have the checksum $release_checksum, so nothing was installed; check the release"
+    printf '%s\n' "$sums"
 }
 
 # select_file PATTERN...: reads SHA256SUMS, and prints the checksum and the name of the file that matches the earliest pattern.
@@ -73,7 +100,7 @@ select_package() {
 # find_package RELEASE: prints the checksum and the name of the release's package for this machine.
 find_package() {
     local sums
-    sums=$(read_file "$1" SHA256SUMS) || exit
+    sums=$(read_sums "$1") || exit
     select_package <<<"$sums"
 }
 
@@ -157,12 +184,11 @@ install_package() {
 # copy_programs RELEASE DIRECTORY PATTERN...: copies the programs of an archive to a directory. This needs no root, and also runs
 # on macOS.
 copy_programs() (
-    sums=$(read_file "$1" SHA256SUMS) && file=$(select_file "${@:3}" <<<"$sums") || exit
+    sums=$(read_sums "$1") && file=$(select_file "${@:3}" <<<"$sums") || exit
     mkdir -p "$2" && work=$(mktemp -d "$2/.wharf.XXXXXX") || die "cannot write to $2; choose another directory"
     trap 'rm -rf "$work"' EXIT
     read_file "$1" "${file#* }" >"$work/archive" || exit
-    sum=$(if has_program sha256sum; then sha256sum; else shasum -a 256; fi <"$work/archive")
-    [ "${sum%% *}" = "${file% *}" ] ||
+    [ "$(print_checksum <"$work/archive")" = "${file% *}" ] ||
         die "${file#* } does not have the checksum that SHA256SUMS lists, so it was not installed; copy or build the release again"
     tar -C "$work" --strip-components=1 --no-same-owner -xzf "$work/archive" || exit
     # A rename also replaces a program that is running.
@@ -193,6 +219,8 @@ Usage: install.sh [--from URL|DIRECTORY] [--join HOST:7400[,HOST:7400...] [--add
 Installs Wharf from a release, after verifying its checksum. WHARF_RELEASE replaces --from${published_release:+, whose default is
 $published_release}.
 
+With --checksum SHA256, accepts only a release whose file SHA256SUMS has this checksum.
+
 With --join, also checks this machine and adds it to a cluster as a node, with the join token in WHARF_TOKEN. An existing
 installation stays; wharf upgrade changes it.
 
@@ -206,6 +234,7 @@ main() {
     while [ $# -gt 0 ]; do
         case $1:${2:-} in
             --from:?*) release=$2 ;;
+            --checksum:?*) release_checksum=$2 ;;
             --join:?*) join=$2 ;;
             --address:?*) address=(--address "$2") ;;
             --to:?*) directory=$2 ;;

@@ -4,17 +4,21 @@ inputs:
   release:
     description: URL or directory of the release. The default has this action's version. Required inside another action.
     required: false
+  checksum:
+    description: SHA-256 of the release's file SHA256SUMS. With it, a release that was changed is refused.
+    required: false
 runs:
   using: composite
   steps:
     - shell: bash
       env:
         RELEASE: ${{ inputs.release }}
+        CHECKSUM: ${{ inputs.checksum }}
         # In a composite action, only `env` can read this.
         ACTION_REPOSITORY: ${{ github.action_repository }}
       # The text after the @ in `uses` can also be a commit or a branch, so the version comes from the source.
       run: |
         version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$GITHUB_ACTION_PATH/../../Cargo.toml")
-        bash "$GITHUB_ACTION_PATH/../install.sh" --client --to "$RUNNER_TEMP/wharf" \
+        bash "$GITHUB_ACTION_PATH/../install.sh" --client --to "$RUNNER_TEMP/wharf" ${CHECKSUM:+--checksum "$CHECKSUM"} \
           --from "${RELEASE:-$GITHUB_SERVER_URL/$ACTION_REPOSITORY/releases/download/v$version}"
         echo "$RUNNER_TEMP/wharf" >>"$GITHUB_PATH"
