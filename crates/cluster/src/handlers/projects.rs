@@ -9,23 +9,27 @@
 
 use super::rules::{Handler, Rules};
 use crate::{
-    access::{Refusal, User},
+    access::{Action, Refusal, Rights, User},
     command::Command,
     event::Event,
     level::Level,
-    model::{AuditEntry, ContainerSpec, ProjectContent, StackSpec},
+    model::{AuditEntry, ContainerSpec, ProjectContent, StackPattern, StackSpec},
     state::{
         Rejection, State,
         projects::{measure, redact_content},
         reject_missing_files,
     },
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 /// Largest size of the contents of a stack with all its versions, and of all stacks of a quota.
 const MAX_STACK_BYTES: u64 = 256 << 20;
 /// Size of all contents from which only admins can store more. Each controller has them in memory.
 const MAX_CLUSTER_BYTES: u64 = 1 << 30;
+/// Part of that size for the stacks of one account, together with the other previews of their source.
+const MAX_ACCOUNT_BYTES: u64 = MAX_CLUSTER_BYTES / 2;
+/// Largest number of stacks that a refusal names.
+const MAX_NAMED_STACKS: usize = 3;
 
 /// Stores contents for a stack that is about to be applied.
 pub(crate) fn store<'a>(
@@ -39,7 +43,7 @@ pub(crate) fn store<'a>(
     };
     let check = move |user: User| {
         user.rights.check_creation(stack)?;
-        check_shared_limits(user.state, stack, measure(&list_new(user.state)))
+        check_shared_limits(user.state, user.rights, stack, measure(&list_new(user.state)))
     };
     let audit = move |_: &State| AuditEntry::new("project.upload", stack).in_stack(stack);
     let redact = |command: &mut Command| {
@@ -71,23 +75,54 @@ fn measure_stacks(state: &State, is_counted: impl Fn(&str) -> bool) -> u64 {
 }
 
 /// Checks the limits that keep a user from filling the controllers' memory with many stacks.
-fn check_shared_limits(state: &State, stack: &str, added: u64) -> Result<(), Refusal> {
-    let refuse = |owner: &str, limit: u64| {
+fn check_shared_limits(state: &State, rights: &Rights, stack: &str, added: u64) -> Result<(), Refusal> {
+    let refuse = |owner: &str, limit: u64, is_counted: &dyn Fn(&str) -> bool| {
         Err(Refusal(format!(
-            "the projects of {owner} would have more than {} MiB of files; remove stacks, or ask an admin to apply this one",
-            limit >> 20
+            "the projects of {owner} would have more than {} MiB of files ({}); remove stacks, or ask an admin to apply this one",
+            limit >> 20,
+            describe_holders(state, rights, is_counted)
         )))
     };
     for (name, quota) in state.quotas() {
         let is_counted = |stack: &str| quota.stacks.iter().any(|pattern| pattern.matches(stack));
         if is_counted(stack) && measure_stacks(state, is_counted).saturating_add(added) > MAX_STACK_BYTES {
-            return refuse(&format!("quota {name}"), MAX_STACK_BYTES);
+            return refuse(&format!("quota {name}"), MAX_STACK_BYTES, &is_counted);
         }
     }
     if measure_stacks(state, |_| true).saturating_add(added) > MAX_CLUSTER_BYTES {
-        return refuse("the cluster", MAX_CLUSTER_BYTES);
+        return refuse("the cluster", MAX_CLUSTER_BYTES, &|_: &str| true);
+    }
+    // The rights of a preview cover only its own stack, but one person can push many branches.
+    let is_sibling = |other: &str| {
+        let source = state.find_source_of_preview(other);
+        source.and_then(|source| stack.strip_prefix(&*source.name)).is_some_and(|rest| rest.starts_with('-'))
+    };
+    let is_own = |other: &str| rights.allows(Action::Deploy, other) || is_sibling(other);
+    // A share would protect nobody from a user who may remove every stack.
+    let owns_all = rights.list_patterns(Action::Deploy).any(|pattern| pattern.includes(&StackPattern::all()));
+    if !owns_all && measure_stacks(state, is_own).saturating_add(added) > MAX_ACCOUNT_BYTES {
+        return refuse("your stacks", MAX_ACCOUNT_BYTES, &is_own);
     }
     Ok(())
+}
+
+/// Names the largest of the counted stacks that the caller may read, and the size of the rest.
+fn describe_holders(state: &State, rights: &Rights, is_counted: &dyn Fn(&str) -> bool) -> String {
+    let mut visible = Vec::new();
+    for (stack, record) in state.projects() {
+        if is_counted(stack) && rights.allows(Action::Read, stack) {
+            visible.push((Reverse(record.bytes), stack));
+        }
+    }
+    visible.sort();
+    let mut rest = measure_stacks(state, is_counted);
+    let mut parts = Vec::new();
+    for (Reverse(bytes), stack) in visible.into_iter().take(MAX_NAMED_STACKS) {
+        rest -= bytes;
+        parts.push(format!("{stack} has {} MiB", bytes >> 20));
+    }
+    parts.push(format!("other stacks have {} MiB", rest >> 20));
+    parts.join(", ")
 }
 
 /// Checks that a stack has the files of a container. A container cannot name the files of another stack.

@@ -102,7 +102,8 @@ fn uploads_wait_for_an_hour_and_are_limited() {
     let rights: Rights = ["deploy:shop*".parse().unwrap()].into_iter().collect();
     for number in 1..=4 {
         let command = upload(&format!("shop{number}"), "v1", 200 << 20);
-        check_command(&world.state, &rights, &command).unwrap();
+        let of_stack: Rights = [format!("deploy:shop{number}").parse().unwrap()].into_iter().collect();
+        check_command(&world.state, &of_stack, &command).unwrap();
         world.request(command).unwrap();
     }
     let refusal = check_command(&world.state, &rights, &upload("shop5", "v1", 200 << 20)).unwrap_err();
@@ -119,6 +120,27 @@ fn uploads_wait_for_an_hour_and_are_limited() {
     assert_eq!(printed.level(), Level::SIXTH);
     printed.remove_secrets();
     assert!(!format!("{printed:?}").contains("Blob(6 bytes)"), "{printed:?}");
+}
+
+#[test]
+fn the_files_of_one_account_leave_room_for_others() {
+    let mut world = World::at_newest_level(0);
+    for stack in ["ann-1", "ann-2"] {
+        world.request(upload(stack, "v1", 250 << 20)).unwrap();
+    }
+    let check = |world: &World, role: &str, stack: &str| {
+        let rights: Rights = [role.parse().unwrap()].into_iter().collect();
+        check_command(&world.state, &rights, &upload(stack, "v1", 100 << 20))
+    };
+    let refusal = check(&world, "deploy:ann-*", "ann-3").unwrap_err();
+    assert!(refusal.0.contains("your stacks") && refusal.0.contains("ann-1 has 250 MiB"), "{refusal}");
+    check(&world, "deploy:bob-*", "bob-1").unwrap();
+    check(&world, "deploy:*", "ann-3").unwrap();
+    for stack in ["eve-1", "eve-2"] {
+        world.request(upload(stack, "v1", 250 << 20)).unwrap();
+    }
+    let refusal = check(&world, "deploy:bob-*", "bob-1").unwrap_err();
+    assert!(refusal.0.contains("(other stacks have 1000 MiB)"), "{refusal}");
 }
 
 #[test]
