@@ -155,8 +155,8 @@ pub use project_directory::{Binding, DirectoryMount, DirectorySpec};
 pub use provider::{GITHUB_ISSUER, JOB_OWNER_CLAIMS, LoginRule, Provider};
 pub use proxy::{
     AcmeSettings, ChallengeKind, DnsApi, DnsProvider, ExternalAccount, HostRecords, IssuedCertificate,
-    Issuer, IssuerKey, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, ProxyRecord, ProxySettings, RecordStatus,
-    SiteCertificate,
+    Issuer, IssuerKey, LETS_ENCRYPT, LETS_ENCRYPT_STAGING, ProxyRecord, ProxySettings, RecordOwner,
+    RecordStatus, SiteCertificate,
 };
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{

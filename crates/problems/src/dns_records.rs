@@ -1,9 +1,11 @@
 //! Problems of the A and AAAA records that the cluster maintains at a DNS provider, so that the host names of
 //! routes point to the nodes with a proxy.
 
+use std::collections::BTreeSet;
+
 use wharf_cluster::{
     model::RecordStatus,
-    routing::addresses::{ManagedHost, PUBLIC_ADDRESS_LABEL},
+    routing::addresses::{MAX_STACK_NAMES, ManagedHost, PUBLIC_ADDRESS_LABEL},
 };
 use wharf_proto::v1::Problem;
 
@@ -37,4 +39,24 @@ pub fn find_record_problem(host: &ManagedHost, status: &RecordStatus) -> Option<
     let reason = status.to_string();
     let problem = create_problem(Kind::DnsFailing, name, Severity::Warning, title, &reason, vec![remedy]);
     Some(Problem { stack, ..problem })
+}
+
+/// Returns one problem for each stack that has more host names than get records. It names the first of them.
+#[must_use]
+pub fn find_excess_names(hosts: &[ManagedHost]) -> Vec<Problem> {
+    let mut stacks = BTreeSet::new();
+    let mut problems = Vec::new();
+    for host in hosts.iter().filter(|host| host.exceeds_limit) {
+        let Some(stack) = host.stack.clone().filter(|stack| stacks.insert(stack.clone())) else { continue };
+        let name = &host.name;
+        let title = format!("The name {name} gets no DNS records");
+        let reason = format!(
+            "stack {stack} already has {MAX_STACK_NAMES} names with records, including those of recent routes"
+        );
+        let remedy =
+            advise("Use fewer names, or a wildcard. An admin sees all names in:", "wharf proxy show");
+        let problem = create_problem(Kind::DnsFailing, name, Severity::Warning, title, &reason, vec![remedy]);
+        problems.push(Problem { stack, ..problem });
+    }
+    problems
 }

@@ -59,7 +59,7 @@ pub use directories::{
     find_conflict_problem, find_split_problem,
 };
 pub use disks::{Disk, find_disk_problem};
-pub use dns_records::find_record_problem;
+pub use dns_records::{find_excess_names, find_record_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,

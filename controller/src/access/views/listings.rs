@@ -307,13 +307,14 @@ pub(crate) fn list_dns_records(state: &State, routing: &Routing) -> Vec<v1::DnsR
     let mut listed = Vec::new();
     for host in list_managed_hosts(state, routing) {
         let stored = state.host_records(&host.name);
+        let why_missing =
+            if host.exceeds_limit { "its stack has too many names" } else { "it was not checked yet" };
         listed.push(v1::DnsRecords {
             host: host.name,
             stack: host.stack.unwrap_or_default(),
             addresses: stored.iter().flat_map(|stored| &stored.addresses).map(ToString::to_string).collect(),
             ttl_seconds: ttl.as_secs(),
-            note: stored
-                .map_or_else(|| "it was not checked yet".to_owned(), |stored| stored.status.to_string()),
+            note: stored.map_or_else(|| why_missing.to_owned(), |stored| stored.status.to_string()),
         });
     }
     listed.sort_by(|one, other| one.host.cmp(&other.host));

@@ -29,8 +29,8 @@ use wharf_cluster::{
 use wharf_problems::{
     Disk, Kind, ProblemList, ProblemTracker, Timing, announce_failovers, describe_proxy_failure,
     find_backup_problem, find_certificate_problems, find_clock_problem, find_controller_problems,
-    find_disk_problem, find_node_problem, find_overdue_time, find_record_problem, find_source_problems,
-    find_target_problem, find_timing_problems, warn_about_volume_data,
+    find_disk_problem, find_excess_names, find_node_problem, find_overdue_time, find_record_problem,
+    find_source_problems, find_target_problem, find_timing_problems, warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -239,8 +239,10 @@ impl Examiner {
                 // appear expired because of that.
                 let real_time = facts.timing.clocks.map_or(*now, |clocks| clocks.min(*now));
                 let listed = list_certificates(state, routing, &Rights::ADMIN, real_time).certificates;
-                let of_records = (list_managed_hosts(state, routing).into_iter())
-                    .filter_map(|host| find_record_problem(&host, &state.host_records(&host.name)?.status));
+                let hosts = list_managed_hosts(state, routing);
+                let of_records = (hosts.iter())
+                    .filter_map(|host| find_record_problem(host, &state.host_records(&host.name)?.status))
+                    .chain(find_excess_names(&hosts));
                 let problems = listed.iter().flat_map(find_certificate_problems).chain(of_records).collect();
                 let deadline = (!listed.is_empty()).then(|| now.plus(CERTIFICATE_INTERVAL));
                 Examination { problems, deadline, tasks: listed.len() }

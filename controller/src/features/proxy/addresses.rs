@@ -27,6 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::Command,
+    ids::Timestamp,
     model::{AcmeSettings, HostRecords, ProxyRecord, RecordStatus},
     routing::addresses::{
         FoundRecords, ManagedHost, NodeAddresses, ProxyReport, find_domain, find_mark, list_managed_hosts,
@@ -113,7 +114,9 @@ fn observe(sessions: &Sessions, state: &State) -> (Vec<ManagedHost>, NodeAddress
         let status = statuses.get(&node)?;
         Some(ProxyReport { ports: status.ports.clone(), has_problem: !status.problem.is_empty() })
     };
-    (list_managed_hosts(state, &routing), NodeAddresses::observe(state, &routing, find_report))
+    let mut hosts = list_managed_hosts(state, &routing);
+    hosts.retain(|host| !host.exceeds_limit);
+    (hosts, NodeAddresses::observe(state, &routing, find_report))
 }
 
 /// Forgets the names that the settings no longer cover. Their records stay in the zone.
@@ -174,9 +177,11 @@ impl Keeper {
         nodes: &NodeAddresses,
         hosts: Vec<ManagedHost>,
     ) -> Result<(), WriteError> {
+        let now = core.proposer.now();
         let results = match self.open_client(core).await {
             Ok(client) => {
-                let checks = Vec::from_iter(hosts.iter().map(|host| check_host(client, state, nodes, host)));
+                let checks =
+                    Vec::from_iter(hosts.iter().map(|host| check_host(client, state, nodes, host, now)));
                 join_all(checks).await
             }
             Err(error) => hosts.iter().map(|_| Err(anyhow!("{error:#}"))).collect(),
@@ -193,7 +198,11 @@ impl Keeper {
                         self.pause_end = Some(Instant::now() + *pause);
                     }
                     let reason = format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect();
-                    Some(HostRecords { addresses, status: RecordStatus::Failed(reason) })
+                    Some(HostRecords {
+                        addresses,
+                        status: RecordStatus::Failed(reason),
+                        owner: host.owner.clone(),
+                    })
                 }
             };
             // A name is settled if the leader has nothing left to do for it.
@@ -252,13 +261,14 @@ async fn check_host(
     state: &State,
     nodes: &NodeAddresses,
     host: &ManagedHost,
+    now: Timestamp,
 ) -> Result<Option<HostRecords>> {
     // A name has no stack if its route is gone. If the cluster has no records for it either, there is nothing
     // to remove. Do not ask the provider then, which may not even have the zone.
     if host.stack.is_none() && list_stored_addresses(state, host).is_empty() {
         return Ok(None);
     }
-    let decide = |found: &FoundRecords| plan_records(state, nodes, host, found);
+    let decide = |found: &FoundRecords| plan_records(state, nodes, host, found, now);
     // New records are marked with the cluster's id, which shows who owns them.
     let plan = client.change_addresses(host, find_mark(state), decide).await?;
     if !plan.add.is_empty() || !plan.remove.is_empty() {

@@ -82,6 +82,9 @@ pub(crate) fn store(record: &ProxyRecord) -> Handler<'_> {
 /// Returns the feature level that a controller needs to read a record.
 fn find_level(record: &ProxyRecord) -> Level {
     match record {
+        ProxyRecord::Addresses { records: Some(records), .. } if records.owner.is_some() => {
+            Level::RECORD_OWNERS
+        }
         ProxyRecord::Addresses { .. } => Level::SEVENTH,
         ProxyRecord::Settings(settings) => find_settings_level(settings),
         ProxyRecord::Certificate(certificate) if certificate.postponements > 0 => Level::SIXTH,

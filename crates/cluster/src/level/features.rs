@@ -219,6 +219,12 @@ impl Level {
     pub const LEASED_PLACEMENTS: Level = Level::EIGHTH;
 }
 
+/// Features of level 8 for the limits that users share.
+impl Level {
+    /// The DNS records of a user's route name their stack, and the time at which the route has ended.
+    pub const RECORD_OWNERS: Level = Level::EIGHTH;
+}
+
 /// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.

@@ -82,6 +82,18 @@ pub struct HostRecords {
     pub addresses: BTreeSet<IpAddr>,
     /// Result of the last check.
     pub status: RecordStatus,
+    /// Set if the name belongs to a user's route, so that it ends after that route. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub owner: Option<RecordOwner>,
+}
+
+/// Stack of a non-admin user, or preview, whose route has caused [`HostRecords`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordOwner {
+    /// Name of the stack.
+    pub stack: String,
+    /// Time since which the name has no route.
+    pub route_ended: Option<Timestamp>,
 }
 
 /// Result of a check of [`HostRecords`].

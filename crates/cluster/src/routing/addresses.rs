@@ -9,14 +9,16 @@
 
 use super::Routing;
 use crate::{
-    access::is_public,
-    ids::NodeId,
-    model::{HostRecords, Node, NodeState, RecordStatus},
+    access::{has_limited_routes, is_public},
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{HostRecords, Node, NodeState, RecordOwner, RecordStatus},
     state::State,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    time::Duration,
 };
 use wharf_routes::host::is_within;
 
@@ -26,6 +28,11 @@ pub const PUBLIC_ADDRESS_LABEL: &str = "wharf.public-address";
 /// Largest number of A records of a name, and of its AAAA records. An answer with more may not fit into a
 /// packet.
 const MAX_RECORDS: usize = 8;
+/// Largest number of names with records for the routes of users in one stack. All stacks share the
+/// zone and the provider's rate limit.
+pub const MAX_STACK_NAMES: usize = 50;
+/// Time for which the records of a user's route outlast it. A route that returns soon finds them in place.
+const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Host name whose records the leader checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +45,10 @@ pub struct ManagedHost {
     pub stack: Option<String>,
     /// True if an admin has asked to replace the records of other owners.
     pub takes_over: bool,
+    /// Owner to store with the records; `None` for the names of admins, which never end.
+    pub owner: Option<RecordOwner>,
+    /// True if the name gets no records, because its stack has `MAX_STACK_NAMES` others.
+    pub exceeds_limit: bool,
 }
 
 /// Report of an agent about its proxy.
@@ -106,16 +117,56 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
     let unrouted = stored.chain(settings.takeovers.iter().map(String::as_str)).map(|host| (host, None));
     let mut seen = BTreeSet::new();
     let hosts = routed.chain(unrouted).filter(|(host, _)| seen.insert(*host));
-    hosts
+    let mut of_admins: BTreeSet<&str> = BTreeSet::new();
+    for source in &routing.sources {
+        if !state.service_named(&source.service).is_some_and(|service| has_limited_routes(&service.spec)) {
+            of_admins.extend(source.router.rule.list_hosts());
+        }
+    }
+    let find_owner = |host: &str, stack: Option<&String>| match stack {
+        Some(_) if of_admins.contains(host) => None,
+        Some(stack) => Some(RecordOwner { stack: stack.clone(), route_ended: None }),
+        None => {
+            let owner = state.host_records(host)?.owner.clone()?;
+            Some(RecordOwner { route_ended: owner.route_ended.or(Some(state.now())), ..owner })
+        }
+    };
+    let mut hosts: Vec<ManagedHost> = hosts
         .filter_map(|(host, stack)| {
             Some(ManagedHost {
                 name: host.to_owned(),
                 domain: find_domain(&settings.record_domains, host)?.clone(),
                 stack: stack.cloned(),
                 takes_over: settings.takeovers.contains(host),
+                owner: find_owner(host, stack),
+                exceeds_limit: false,
             })
         })
-        .collect()
+        .collect();
+    mark_excess(state, &mut hosts);
+    if state.level() < Level::RECORD_OWNERS {
+        for host in &mut hosts {
+            host.owner = None;
+        }
+    }
+    hosts
+}
+
+/// Marks the new names beyond the limit of their stack. Stored names always stay, and they count even without
+/// a route. Otherwise, a user could fill the zone by changing the names again and again.
+fn mark_excess(state: &State, hosts: &mut [ManagedHost]) {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let (stored, new): (Vec<_>, Vec<_>) =
+        hosts.iter_mut().partition(|host| state.host_records(&host.name).is_some());
+    for owner in stored.iter().filter_map(|host| host.owner.as_ref()) {
+        *counts.entry(owner.stack.clone()).or_default() += 1;
+    }
+    for host in new {
+        let Some(owner) = &host.owner else { continue };
+        let count = counts.entry(owner.stack.clone()).or_default();
+        *count += 1;
+        host.exceeds_limit = *count > MAX_STACK_NAMES;
+    }
 }
 
 /// Returns the addresses at which visitors reach a node: the addresses in its label, or else its first public
@@ -211,7 +262,8 @@ pub fn find_mark(state: &State) -> &str {
 
 /// Decides how the records of a name change. The first case that applies wins:
 ///
-/// 1. The name has neither a route nor records of this cluster: the cluster forgets it.
+/// 1. The name has no route, and it has no records of this cluster, or they have outlasted a user's route by
+///    `RETENTION`: the cluster removes its records, and forgets the name.
 /// 2. The name has a CNAME record: no change.
 /// 3. All its records belong to others, and there is no takeover: no change.
 /// 4. No node can serve it: no change.
@@ -223,6 +275,7 @@ pub fn plan_records(
     nodes: &NodeAddresses,
     host: &ManagedHost,
     found: &FoundRecords,
+    now: Timestamp,
 ) -> RecordPlan {
     let stored = state.host_records(&host.name);
     // A cluster that was restored from a backup has the same mark as the original, and both may run. So a
@@ -237,11 +290,13 @@ pub fn plan_records(
         .map(|(address, _)| *address)
         .collect();
     let keep_records = |status| RecordPlan {
-        result: Some(HostRecords { addresses: own.clone(), status }),
+        result: Some(HostRecords { addresses: own.clone(), status, owner: host.owner.clone() }),
         ..RecordPlan::default()
     };
-    if host.stack.is_none() && own.is_empty() {
-        return RecordPlan::default();
+    let route_ended = host.owner.as_ref().and_then(|owner| owner.route_ended);
+    let has_expired = route_ended.is_some_and(|ended| now.duration_since(ended) >= RETENTION);
+    if host.stack.is_none() && (own.is_empty() || has_expired) {
+        return RecordPlan { remove: own.clone(), ..RecordPlan::default() };
     }
     if let Some(target) = &found.alias {
         return keep_records(RecordStatus::Alias(target.clone()));
@@ -268,6 +323,6 @@ pub fn plan_records(
     RecordPlan {
         add: &wanted - &own,
         remove: changeable - &wanted,
-        result: Some(HostRecords { addresses: wanted, status }),
+        result: Some(HostRecords { addresses: wanted, status, owner: host.owner.clone() }),
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     routes::{apply, create_stack_of_user},
     world::World,
 };
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
@@ -17,8 +17,8 @@ use wharf_cluster::{
     routing::{
         Routing,
         addresses::{
-            FoundRecords, ManagedHost, NodeAddresses, PUBLIC_ADDRESS_LABEL, ProxyReport, RecordPlan,
-            find_mark, list_managed_hosts, list_public_addresses, plan_records,
+            FoundRecords, MAX_STACK_NAMES, ManagedHost, NodeAddresses, PUBLIC_ADDRESS_LABEL, ProxyReport,
+            RecordPlan, find_mark, list_managed_hosts, list_public_addresses, plan_records,
         },
     },
 };
@@ -70,7 +70,7 @@ fn plan_with(
     find_report: impl Fn(NodeId) -> Option<ProxyReport>,
 ) -> RecordPlan {
     let nodes = NodeAddresses::observe(&world.state, &Routing::derive(&world.state), find_report);
-    plan_records(&world.state, &nodes, list_hosts(world).last().unwrap(), found)
+    plan_records(&world.state, &nodes, list_hosts(world).last().unwrap(), found, world.state.now())
 }
 
 fn plan(world: &World, own: &[u8], unmarked: &[u8], of_others: &[u8]) -> RecordPlan {
@@ -78,12 +78,13 @@ fn plan(world: &World, own: &[u8], unmarked: &[u8], of_others: &[u8]) -> RecordP
 }
 
 fn expect(add: &[u8], remove: &[u8], result: &[u8], status: RecordStatus) -> RecordPlan {
-    let result = Some(HostRecords { addresses: create_addresses(result), status });
+    let result = Some(HostRecords { addresses: create_addresses(result), status, owner: None });
     RecordPlan { add: create_addresses(add), remove: create_addresses(remove), result }
 }
 
 fn store(host: &str, numbers: &[u8]) -> Command {
-    let records = HostRecords { addresses: create_addresses(numbers), status: RecordStatus::Kept };
+    let records =
+        HostRecords { addresses: create_addresses(numbers), status: RecordStatus::Kept, owner: None };
     Command::StoreProxyRecord {
         record: ProxyRecord::Addresses { host: host.into(), records: Some(records.into()) },
     }
@@ -159,6 +160,60 @@ fn a_name_without_a_route_follows_until_its_records_are_deleted() {
     assert_eq!(plan(&world, &[1], &[], &[]), expect(&[2], &[], &[1, 2], RecordStatus::Kept));
     assert_eq!(plan(&world, &[], &[], &[]), RecordPlan::default());
     assert_eq!(plan(&world, &[], &[77], &[]), RecordPlan::default());
+}
+
+/// Gives a user's stack a route for each of these names below shop.test.
+fn route_as_user(world: &mut World, stack: &str, names: &[String]) {
+    let hosts = Vec::from_iter(names.iter().map(|name| format!("{name}.shop.test")));
+    world.request(create_stack_of_user(stack, &format!("wharf.route={}", hosts.join(",")))).unwrap();
+    permit(world, stack, &["host:*.shop.test"]);
+}
+
+/// Checks a name as the leader does, some days after the last command, and stores the result.
+fn check_name(world: &mut World, name: &str, days: u64) -> RecordPlan {
+    let host = list_hosts(world).into_iter().find(|host| host.name == name).unwrap();
+    let nodes = NodeAddresses::observe(&world.state, &Routing::derive(&world.state), report_ports);
+    let now = world.state.now().plus(Duration::from_secs(days * 24 * 3600));
+    let plan = plan_records(&world.state, &nodes, &host, &create_records(world, &[1], &[], &[]), now);
+    let record = ProxyRecord::Addresses { host: name.into(), records: plan.result.clone().map(Into::into) };
+    world.propose(Command::StoreProxyRecord { record }).unwrap();
+    plan
+}
+
+#[test]
+fn the_records_of_a_user_end_a_week_after_their_route() {
+    let mut world = create_world(1);
+    route_as_user(&mut world, "blog", &["blog".to_owned()]);
+    for name in ["shop.test", "blog.shop.test"] {
+        assert!(check_name(&mut world, name, 30).remove.is_empty());
+    }
+    for stack in ["shop", "blog"] {
+        world.request(Command::RemoveStack { stack: stack.to_owned() }).unwrap();
+    }
+    world.run_until_idle();
+    assert!(check_name(&mut world, "blog.shop.test", 6).remove.is_empty());
+    let removal = RecordPlan { remove: create_addresses(&[1]), ..RecordPlan::default() };
+    assert_eq!(check_name(&mut world, "blog.shop.test", 8), removal);
+    assert!(check_name(&mut world, "shop.test", 30).remove.is_empty(), "the name of an admin stays");
+}
+
+#[test]
+fn a_stack_has_a_limited_number_of_names_including_its_former_ones() {
+    let mut world = create_world(1);
+    let list_excess = |world: &World| {
+        Vec::from_iter(list_hosts(world).into_iter().filter(|host| host.exceeds_limit).map(|host| host.stack))
+    };
+    route_as_user(&mut world, "blog", &["old".to_owned()]);
+    check_name(&mut world, "old.shop.test", 0);
+    route_as_user(
+        &mut world,
+        "blog",
+        &Vec::from_iter((0..MAX_STACK_NAMES).map(|number| format!("n{number}"))),
+    );
+    route_as_user(&mut world, "wiki", &["wiki".to_owned()]);
+    assert_eq!(list_excess(&world), [Some("blog".to_owned())]);
+    check_name(&mut world, "old.shop.test", 8);
+    assert!(list_excess(&world).is_empty());
 }
 
 #[test]
