@@ -37,7 +37,7 @@ use http::{Method, Request, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
-use wharf_identity::{Admission, Leaf, Throttle};
+use wharf_identity::{Admission, AttemptPermit, Leaf, Throttle};
 use wharf_image::is_shared_repository;
 use wharf_image::registry::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 
@@ -142,7 +142,16 @@ impl Api {
         measurement.count_response(response)
     }
 
-    /// Identifies the sender of a request. Requests with a password are throttled by client address.
+    /// Waits until a client may try a password. All clients of a controller's tunnel have one address, so the
+    /// holder of a certificate is counted by itself.
+    async fn begin_login(&self, client: &Client) -> AttemptPermit {
+        match &client.certificate {
+            Some(certificate) => self.logins.acquire_as(&certificate.identity).await,
+            None => self.logins.acquire(client.addr.ip()).await,
+        }
+    }
+
+    /// Identifies the sender of a request. Requests with a password are throttled.
     async fn identify(
         &self,
         client: &Client,
@@ -153,7 +162,7 @@ impl Api {
         if basic_credentials(&parts.headers).is_none() {
             return identified.await;
         }
-        let permit = self.logins.acquire(client.addr.ip()).await;
+        let permit = self.begin_login(client).await;
         let sender = identified.await?;
         // Only a successful attempt frees its permit at once, so wrong passwords slow their address down.
         permit.mark_successful();

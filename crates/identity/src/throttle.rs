@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::Identity;
 use crate::listener::find_origin;
 
 /// Number of simultaneous attempts of an address.
@@ -27,11 +28,25 @@ const MIN_CLEANUP_SIZE: usize = 64;
 #[derive(Debug, Default)]
 pub struct Throttle(Mutex<Addresses>);
 
+/// Client whose attempts are counted together.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Origin {
+    /// IPv6 addresses of the same /64 count as one, see `find_origin`.
+    Address(IpAddr),
+    Holder(Identity),
+}
+
+impl From<IpAddr> for Origin {
+    fn from(address: IpAddr) -> Self {
+        Origin::Address(find_origin(address))
+    }
+}
+
 #[derive(Debug, Default)]
 struct Addresses {
     /// Semaphore of each address. Permits and waiting attempts hold references to it, so an address is idle
     /// if this map has the only reference.
-    permits: HashMap<IpAddr, Arc<Semaphore>>,
+    permits: HashMap<Origin, Arc<Semaphore>>,
     /// Number of addresses at which the idle addresses are removed next.
     cleanup_size: usize,
 }
@@ -40,12 +55,17 @@ impl Throttle {
     /// Waits until an address may make an attempt.
     pub async fn acquire(&self, address: IpAddr) -> AttemptPermit {
         // Acquiring fails only if the semaphore is closed, which never happens.
-        AttemptPermit(self.find_semaphore(address).acquire_owned().await.ok())
+        AttemptPermit(self.find_semaphore(address.into()).acquire_owned().await.ok())
+    }
+
+    /// Waits until the holder of a verified certificate may make an attempt. Its address does not matter.
+    pub async fn acquire_as(&self, holder: &Identity) -> AttemptPermit {
+        AttemptPermit(self.find_semaphore(Origin::Holder(holder.clone())).acquire_owned().await.ok())
     }
 
     /// Begins an attempt, unless the address has too many of them just now.
     pub fn try_acquire(&self, address: IpAddr) -> Option<AttemptPermit> {
-        self.find_semaphore(address).try_acquire_owned().ok().map(|permit| AttemptPermit(Some(permit)))
+        self.find_semaphore(address.into()).try_acquire_owned().ok().map(|permit| AttemptPermit(Some(permit)))
     }
 
     /// Records a failed attempt. Returns false if the address has exceeded its rate of failures.
@@ -54,20 +74,15 @@ impl Throttle {
         self.try_acquire(address).is_some()
     }
 
-    /// Returns the semaphore of an address, and creates it if needed. IPv6 addresses of the same /64 share
-    /// one, see `find_origin`.
-    fn find_semaphore(&self, address: IpAddr) -> Arc<Semaphore> {
+    /// Returns the semaphore of a client, and creates it if needed.
+    fn find_semaphore(&self, origin: Origin) -> Arc<Semaphore> {
         let mut addresses = self.0.lock();
         // Idle addresses are removed whenever the map has doubled, which keeps the average cost constant.
         if addresses.permits.len() >= addresses.cleanup_size {
             addresses.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
             addresses.cleanup_size = MIN_CLEANUP_SIZE.max(2 * addresses.permits.len());
         }
-        addresses
-            .permits
-            .entry(find_origin(address))
-            .or_insert_with(|| Arc::new(Semaphore::new(PERMITS)))
-            .clone()
+        addresses.permits.entry(origin).or_insert_with(|| Arc::new(Semaphore::new(PERMITS))).clone()
     }
 }
 

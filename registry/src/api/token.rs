@@ -44,8 +44,8 @@ pub(super) async fn issue(api: &Api, client: &Client, parts: &Parts, body: &mut 
     // A request with several scopes repeats the field, or separates them by spaces.
     let scopes: Vec<&str> =
         fields.iter().filter(|(name, _)| name == "scope").map(|(_, value)| value.as_str()).collect();
-    // Attempts are throttled by client address. Only a successful one frees its permit at once.
-    let permit = api.logins.acquire(client.addr.ip()).await;
+    // Attempts are throttled. Only a successful one frees its permit at once.
+    let permit = api.begin_login(client).await;
     let issued =
         api.access.issue_token(client.certificate.as_ref(), credentials.as_ref(), &scopes.join(" ")).await;
     let token = issued.map_err(|error| {

@@ -45,3 +45,18 @@ async fn failures_slow_down_only_their_own_address() {
     throttle.acquire(neighbour).await.mark_successful();
     assert!(started.elapsed() >= Duration::from_secs(1));
 }
+
+#[tokio::test]
+async fn attempts_of_others_do_not_delay_the_holder_of_a_certificate() {
+    let throttle = Throttle::default();
+    let [ann, bob] =
+        ["ann", "bob"].map(|id| wharf_identity::Identity::new("c1", wharf_identity::Role::User, id).unwrap());
+    let mut attempts = Vec::new();
+    for _ in 0..16 {
+        attempts.push(throttle.acquire([127, 0, 0, 1].into()).await);
+        attempts.push(throttle.acquire_as(&ann).await);
+    }
+    let limit = std::time::Duration::from_millis(10);
+    assert!(tokio::time::timeout(limit, throttle.acquire_as(&ann)).await.is_err());
+    assert!(tokio::time::timeout(limit, throttle.acquire_as(&bob)).await.is_ok());
+}
