@@ -4,5 +4,6 @@ pub mod clock;
 pub(crate) mod data_dir;
 pub(crate) mod instruments;
 pub mod settings;
+pub(crate) mod shared_limit;
 #[cfg(test)]
 pub(crate) mod test_commands;

@@ -27,6 +27,35 @@ const MAX_CHECKPOINT_NAME: usize = 128;
 /// Largest number of rows or columns of a terminal.
 const MAX_TERMINAL_SIZE: u32 = 65_535;
 
+/// Largest number of streams with bulk data that an agent serves at the same time. `CONNECTION_WINDOW` in
+/// `wharf-identity` has room for this number.
+pub const MAX_NODE_STREAMS: usize = 512;
+
+/// Returns whether a request to an agent carries no bulk data: it only controls a container, calls a CSI
+/// plugin, or reads counters or lists.
+#[must_use]
+pub fn is_lightweight(request: &crate::v1::open_stream::What) -> bool {
+    use crate::v1::{interaction::What as Action, open_stream::What as Stream};
+    let Stream::Interaction(request) = request else {
+        return matches!(
+            request,
+            Stream::Csi(_) | Stream::Usage(_) | Stream::UsageHistory(_) | Stream::RemovedLogs(_)
+        );
+    };
+    matches!(
+        request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref()),
+        Some(
+            Action::Wait(_)
+                | Action::Start(_)
+                | Action::Stop(_)
+                | Action::Kill(_)
+                | Action::Pause(_)
+                | Action::Update(_)
+                | Action::Resize(_)
+        )
+    )
+}
+
 /// Checks the name of a checkpoint, which becomes the name of a directory. The rule is Docker's.
 fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), Invalid> {
     use v1::checkpoint_action::Action;

@@ -14,10 +14,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 use wharf_build::exec::Builder;
+use wharf_proto::interact::{MAX_NODE_STREAMS, is_lightweight};
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
-use wharf_proto::v1::{NodeUsage, OpenStream, RemovedLogs, StreamData, UsageHistory, interaction};
+use wharf_proto::v1::{NodeUsage, OpenStream, RemovedLogs, StreamData, UsageHistory};
 
 use crate::error::format_error;
 use crate::history::{History, HistoryUpdates};
@@ -25,8 +26,6 @@ use crate::proxy::Proxy;
 use crate::worker::{Worker, stream_data};
 use crate::{images, interact, logs, usage};
 
-/// Maximum number of streams with bulk data that are open at the same time.
-const MAX_STREAMS: usize = 64;
 /// Longest wait of a log for the end of another stream. The wait must end, because a client that merges long
 /// logs reads none of them to its end before all have begun.
 const MAX_LOG_WAIT: Duration = Duration::from_secs(5);
@@ -51,7 +50,13 @@ pub struct Streams {
 impl Streams {
     /// Serves streams for the tasks of a worker, and for image builds.
     pub fn new(worker: Arc<Worker>, builder: Option<Builder>, proxy: Option<Arc<Proxy>>) -> Self {
-        Streams { worker, builder, proxy, history: None, open_streams: Arc::new(Semaphore::new(MAX_STREAMS)) }
+        Streams {
+            worker,
+            builder,
+            proxy,
+            history: None,
+            open_streams: Arc::new(Semaphore::new(MAX_NODE_STREAMS)),
+        }
     }
 
     /// Also serves these measurements.
@@ -97,13 +102,14 @@ impl Streams {
         sender: mpsc::Sender<StreamData>,
         mut stream: Streaming<StreamData>,
     ) {
-        // Requests without bulk data do not count towards `MAX_STREAMS`: many clients may wait for the exit
+        // Requests without bulk data do not count towards the limit: many clients may wait for the exit
         // of a container, and users must be able to stop a container while many others read logs.
-        let permit = if is_lightweight(request.as_ref()) {
+        let permit = if request.as_ref().is_some_and(is_lightweight) {
             None
         } else {
             let Some(permit) = self.acquire_permit(request.as_ref()).await else {
-                let message = format!("the agent already has {MAX_STREAMS} open streams; try again later");
+                let message =
+                    format!("the agent already has {MAX_NODE_STREAMS} open streams; try again later");
                 return send_error(message, sender, stream).await;
             };
             Some(permit)
@@ -244,30 +250,6 @@ impl Streams {
         usage.proxy = json.unwrap_or_default().into();
         usage
     }
-}
-
-/// Returns whether a request carries no bulk data: it only controls a container, calls a CSI plugin, or reads
-/// counters or lists.
-fn is_lightweight(request: Option<&What>) -> bool {
-    let Some(What::Interaction(request)) = request else {
-        return matches!(
-            request,
-            Some(What::Csi(_) | What::Usage(_) | What::UsageHistory(_) | What::RemovedLogs(_))
-        );
-    };
-    let what = request.interaction.as_ref().and_then(|interaction| interaction.what.as_ref());
-    matches!(
-        what,
-        Some(
-            interaction::What::Wait(_)
-                | interaction::What::Start(_)
-                | interaction::What::Stop(_)
-                | interaction::What::Kill(_)
-                | interaction::What::Pause(_)
-                | interaction::What::Update(_)
-                | interaction::What::Resize(_)
-        )
-    )
 }
 
 /// Sends a history in parts that are not too large for one message.

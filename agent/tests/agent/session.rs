@@ -379,6 +379,7 @@ async fn tasks_can_be_controlled_while_many_clients_read_logs() {
             break;
         }
     }
+    assert_eq!(readers.len(), wharf_proto::interact::MAX_NODE_STREAMS + 1);
     let kill = Interaction {
         what: Some(interaction::What::Kill(Kill { signal: 9, stop: None })),
         ..Default::default()

@@ -19,6 +19,7 @@ use crate::{
         gate::{Actor, Caller},
         traces::TracedRequest,
     },
+    base::shared_limit::Holder,
     core::{
         Core,
         propose::{Committed, WriteError},
@@ -104,6 +105,16 @@ impl Call {
     /// Returns the roles of the client.
     pub(crate) fn rights(&self) -> &Rights {
         &self.actor.rights
+    }
+
+    /// Returns the client as the holder of places in shared limits. Containers use their account's share.
+    pub(crate) fn to_holder(&self) -> Holder {
+        let Actor { name, account, rights, .. } = &self.actor;
+        Holder {
+            id: account.as_ref().unwrap_or(name).clone(),
+            name: name.clone(),
+            is_admin: rights.is_admin(),
+        }
     }
 
     /// Checks a command without proposing it.

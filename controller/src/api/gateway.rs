@@ -4,7 +4,7 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all};
-use tokio::{io::copy_bidirectional, net::TcpStream, sync::Semaphore, time::timeout};
+use tokio::{io::copy_bidirectional, net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
@@ -16,6 +16,7 @@ use crate::{
         renew::{MAX_NAMES, update_own_certificate},
     },
     api::tunnel::open_tunnel,
+    base::shared_limit::{ShareSizes, SharedLimit},
     core::Core,
 };
 use wharf_cluster::{access::Action, ids::ControllerId, state::State};
@@ -29,21 +30,21 @@ use wharf_proto::{
     },
 };
 
-/// Largest number of connections to registries. They must not use up the controller's file descriptors.
-const MAX_TUNNELS: usize = 256;
+/// Shares of the connections to registries. They must not use up the controller's file descriptors.
+const TUNNEL_SHARES: ShareSizes = ShareSizes { account: 64, users: 192, clients: 256 };
 /// Longest wait for a registry or for another controller.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles the calls of such clients.
 pub(crate) struct GatewayService {
     core: Arc<Core>,
-    tunnels: Arc<Semaphore>,
+    tunnels: SharedLimit,
 }
 
 impl GatewayService {
     /// Creates the gRPC service.
     pub(crate) fn server(core: Arc<Core>) -> GatewayApiServer<Self> {
-        GatewayApiServer::new(GatewayService { core, tunnels: Arc::new(Semaphore::new(MAX_TUNNELS)) })
+        GatewayApiServer::new(GatewayService { core, tunnels: SharedLimit::new(TUNNEL_SHARES) })
     }
 
     /// Connects to the registry with this name in image names, if it is the cluster's own.
@@ -100,14 +101,15 @@ impl GatewayApi for GatewayService {
         &self,
         request: Request<Streaming<EngineData>>,
     ) -> Result<Response<Self::TunnelRegistryStream>, Status> {
-        Call::from_request(&self.core, &request)?.rights().check_anywhere(Action::Read).map_err(refuse)?;
+        let call = Call::from_request(&self.core, &request)?;
+        call.rights().check_anywhere(Action::Read).map_err(refuse)?;
         let host = request.metadata().get(REGISTRY_HEADER).and_then(|value| value.to_str().ok());
         let host = host.map(str::to_owned);
         let host = host.ok_or_else(|| Status::invalid_argument(format!("{REGISTRY_HEADER}: is missing")))?;
-        let permit = self.tunnels.clone().try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted(
-                "this controller carries too many connections to the registry; try again",
-            )
+        let permit = self.tunnels.acquire(&call.to_holder()).map_err(|reason| {
+            Status::resource_exhausted(format!(
+                "this controller carries too many connections to the registry: {reason}"
+            ))
         })?;
         let mut registry = self.connect_to_registry(&host).await?;
         let (mut client, responses) = open_tunnel(request.into_inner());

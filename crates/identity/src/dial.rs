@@ -28,9 +28,9 @@ pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Flow-control window of a stream in bytes. It includes data that the receiver has not read, so a slow
 /// receiver blocks the sender instead of using up memory.
 pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
-/// Flow-control window of a connection in bytes. 64 streams with blocked receivers fit into this window, so
-/// that they do not block other streams, such as the one with a node's heartbeats.
-pub(crate) const CONNECTION_WINDOW: u32 = 64 * STREAM_WINDOW;
+/// Flow-control window of a connection in bytes. All 512 streams of a node fit into this window with blocked
+/// receivers, so that they do not block other streams, such as the one with the node's heartbeats.
+pub(crate) const CONNECTION_WINDOW: u32 = (512 + 1) * STREAM_WINDOW;
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -3,7 +3,7 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{Shutdown, TcpStream},
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 use wharf_tests::{Cluster, Options, fetch, import_busybox, wait_for};
@@ -18,12 +18,15 @@ struct Forwarder(Child, Vec<String>);
 
 impl Forwarder {
     fn start(cluster: &Cluster, ports: &[&str]) -> Self {
-        let mut command = cluster.client_command(&[&["port-forward", "shop/db"], ports].concat());
+        Self::spawn(&mut cluster.client_command(&[&["port-forward", "shop/db"], ports].concat()), ports.len())
+    }
+
+    fn spawn(command: &mut Command, ports: usize) -> Self {
         let mut child = command.stdout(Stdio::piped()).spawn().expect("start the client");
         let lines =
             BufReader::new(child.stdout.take().expect("the output is piped")).lines().map_while(Result::ok);
         let addresses =
-            lines.take(ports.len()).filter_map(|line| Some(line.split(' ').nth(1)?.to_owned())).collect();
+            lines.take(ports).filter_map(|line| Some(line.split(' ').nth(1)?.to_owned())).collect();
         Forwarder(child, addresses)
     }
 }
@@ -41,6 +44,42 @@ fn connect(cluster: &Cluster, address: &str) -> TcpStream {
     let stream = stream.expect("the thread does not panic").expect("connect to the local port");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("set a timeout");
     stream
+}
+
+/// A user holds all streams that it can get. Other users and admins still reach the node.
+fn check_shares(cluster: &Cluster) {
+    let [ann, bob] =
+        ["ann", "bob"].map(|name| cluster.run_line(&format!("auth token add {name} --role operate:shop")));
+    let create_command = |token: &str, args: &[&str]| {
+        let mut command = cluster.client_command(args);
+        command.env("WHARF_TOKEN", token.trim());
+        command
+    };
+    let exec = |token: &str| {
+        let output = create_command(token, &["exec", "shop/db", "true"]).output().expect("start the client");
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    let forwarders = Vec::from_iter(
+        (0..6)
+            .map(|_| Forwarder::spawn(&mut create_command(&ann, &["port-forward", "shop/db", "0:7000"]), 1)),
+    );
+    let mut streams = Vec::new();
+    for forwarder in &forwarders {
+        for _ in 0..32 {
+            let mut stream = connect(cluster, &forwarder.1[0]);
+            let echoed = stream.write_all(b"x").and_then(|()| stream.read_exact(&mut [0]));
+            assert!(echoed.is_ok(), "connection {}: {echoed:?}", streams.len());
+            streams.push(stream);
+        }
+    }
+    let (has_run, errors) = exec(&ann);
+    assert!(!has_run && errors.contains("your account holds 192"), "{errors}");
+    let (has_run, errors) = exec(&bob);
+    assert!(has_run, "{errors}");
+    cluster.run_line("exec shop/db true");
+    cluster.run_line("logs shop/db.1");
+    drop((streams, forwarders));
+    wait_for("the user's share to be free again", 60, || exec(&ann).0.then_some(()));
 }
 
 #[test]
@@ -83,6 +122,7 @@ fn local_ports_reach_a_task_without_published_ports() {
     streams.drain(..40);
     streams.iter_mut().for_each(exchange);
     drop(streams);
+    check_shares(&cluster);
 
     // New connections go to the next task.
     cluster.run_line("restart shop/db");

@@ -110,6 +110,11 @@ pub(super) async fn start_interaction(
     // The node remembers the owner of a command, so that it can kill the command if the owner loses access.
     let owner = format_command_owner(&caller, &call.actor).unwrap_or_default();
     let stream_request = images::create_request(&state, call.rights(), task, owner, interaction);
+    let place = if interact::is_lightweight(&stream_request) {
+        None
+    } else {
+        Some(sessions.reserve_stream(target.node, &call.to_holder())?)
+    };
     let agent_stream = relay::open_stream(&sessions, &target, stream_request).await?;
     // Relay the frames, restricted to what the client may do and see.
     let (client, frames) = mpsc::channel(QUEUE_CAPACITY);
@@ -123,7 +128,7 @@ pub(super) async fn start_interaction(
     let relay = Relay { core: core.clone(), target, client, attachment, is_read_only };
     tokio::spawn(async move {
         relay.run(inbound, agent_stream).await;
-        drop(lease);
+        drop((lease, place));
     });
     let rights_check = RightsCheck::new(core.clone(), caller, call.rights().clone());
     Ok(Box::pin(ReceiverStream::new(frames).map(move |frame| {

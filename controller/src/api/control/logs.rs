@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     access::{Call, ResponseStream},
+    base::shared_limit::Holder,
     core::Core,
     leader::{
         agent_errors,
@@ -44,7 +45,7 @@ pub(super) async fn send_logs(call: &Call, request: LogsRequest) -> Result<Respo
     let state = core.published.state();
     let RequestedLogs { target, removed } = find_logs(call, &sessions, &state, &request).await?;
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
-    let reader = Reader { core: core.clone(), sessions, removed, request };
+    let reader = Reader { core: core.clone(), sessions, holder: call.to_holder(), removed, request };
     tokio::spawn(async move {
         let mut leadership = reader.core.leadership.clone();
         let stopping = reader.core.stopping.clone();
@@ -107,6 +108,7 @@ async fn find_logs(
 struct Reader {
     core: Arc<Core>,
     sessions: Arc<Sessions>,
+    holder: Holder,
     removed: RemovedLogs,
     request: LogsRequest,
 }
@@ -213,7 +215,7 @@ impl Reader {
 
     /// Returns the part of a task's log that `request` selects.
     fn open_log(&self, task: TaskId, request: LogsRequest) -> TaskLog {
-        TaskLog::new(self.core.clone(), self.sessions.clone(), task, request)
+        TaskLog::new(self.core.clone(), self.sessions.clone(), self.holder.clone(), task, request)
     }
 }
 

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use crate::{
     access::{Call, ResponseStream, refuse},
+    base::shared_limit::Holder,
     core::Core,
     features::registry_lookup::{LeaderRegistries, NamedBy, choose_nodes},
     leader::{
@@ -82,7 +83,7 @@ pub(super) async fn send_to_nodes(
     for (node, name) in nodes {
         // Only the controller needs the list of nodes.
         let request = NodeImagesRequest { nodes: Vec::new(), ..request.clone() };
-        spawn_relay(core, sessions.clone(), node, name, request, client.clone());
+        spawn_relay(core, sessions.clone(), call.to_holder(), node, name, request, client.clone());
     }
     Ok(Box::pin(ReceiverStream::new(replies)))
 }
@@ -106,6 +107,7 @@ fn find_required_action(request: &NodeImagesRequest) -> Result<Action, Status> {
 fn spawn_relay(
     core: &Core,
     sessions: Arc<Sessions>,
+    holder: Holder,
     node: NodeId,
     name: String,
     request: NodeImagesRequest,
@@ -115,7 +117,7 @@ fn spawn_relay(
     let stopping = core.stopping.clone();
     tokio::spawn(async move {
         let error = tokio::select! {
-            result = relay_replies(&sessions, node, &name, request, &client) => result.err().map(|error| error.to_string()),
+            result = relay_replies(&sessions, &holder, node, &name, request, &client) => result.err().map(|error| error.to_string()),
             () = client.closed() => return,
             _ = leadership.wait_for(|current| !current.leading) => Some("the leader has changed; try again".to_owned()),
             () = stopping.cancelled() => Some("this controller is stopping; try again".to_owned()),
@@ -152,11 +154,13 @@ fn select_nodes(core: &Core, names: &[String]) -> Result<Vec<(NodeId, String)>, 
 /// Relays the replies of one node until it has sent all of them.
 async fn relay_replies(
     sessions: &Sessions,
+    holder: &Holder,
     node: NodeId,
     name: &str,
     request: NodeImagesRequest,
     client: &Client,
 ) -> anyhow::Result<()> {
+    let _place = sessions.reserve_stream(node, holder).map_err(|status| anyhow!("{}", status.message()))?;
     let mut stream = sessions.open_stream(node, open_stream::What::Images(request)).await?;
     loop {
         let message = stream

@@ -19,11 +19,17 @@ use super::{
     pushes::{CurrentPushes, PushPermission},
     sessions::Sessions,
 };
+use crate::base::shared_limit::{Holder, Place, ShareSizes, SharedLimit};
 use wharf_cluster::ids::NodeId;
-use wharf_proto::v1::{OpenStream, StreamData, open_stream::What};
+use wharf_proto::{
+    interact::MAX_NODE_STREAMS,
+    v1::{OpenStream, StreamData, open_stream::What},
+};
 
 /// Longest time for an agent to open a requested stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shares of a node's streams. The rest is kept for the leader's own work, such as backups and failovers.
+const STREAM_SHARES: ShareSizes = ShareSizes { account: 192, users: 384, clients: MAX_NODE_STREAMS - 64 };
 
 /// Stream that an agent has opened. It ends when this is dropped.
 pub struct AgentStream {
@@ -62,6 +68,8 @@ struct PendingRequest {
 pub(super) struct Streams {
     /// Requests whose stream is not open yet, by the id of the stream.
     pending: Mutex<HashMap<String, PendingRequest>>,
+    /// Streams that clients hold on each node.
+    shares: Mutex<HashMap<NodeId, SharedLimit>>,
     /// Images that agents may push while they handle a request.
     pub(super) pushes: CurrentPushes,
 }
@@ -97,6 +105,16 @@ impl Sessions {
         drop(remove_on_drop);
         let Ok(Ok(stream)) = opened else { return Err(OpenStreamError::NoResponse) };
         Ok(AgentStream { push_permission, ..stream })
+    }
+
+    /// Reserves one of a node's streams for a client. The caller keeps the place until that stream has ended.
+    pub(crate) fn reserve_stream(&self, node: NodeId, holder: &Holder) -> Result<Place, Status> {
+        let mut shares = self.streams.shares.lock();
+        let limit = shares.entry(node).or_insert_with(|| SharedLimit::new(STREAM_SHARES));
+        limit.acquire(holder).map_err(|reason| {
+            let name = self.core.published.state().node_name(node);
+            Status::failed_precondition(format!("node {name} has too many open streams: {reason}"))
+        })
     }
 
     /// Passes a stream that an agent has opened to the caller of [`Sessions::open_stream`].

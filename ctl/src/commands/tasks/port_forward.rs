@@ -32,8 +32,8 @@ use crate::{
     output::{print_line, sanitize},
 };
 
-/// Largest number of open connections; further connections wait. This is half of an agent's streams, so that
-/// logs, commands and backups on the node keep working.
+/// Largest number of open connections; further connections wait. Each one takes a stream from the account's
+/// share on the node, which its logs and commands need too.
 const MAX_CONNECTIONS: usize = 32;
 /// Longest delay after a failure to accept a connection.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

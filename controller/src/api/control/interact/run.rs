@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     access::{Call, gate::Caller, refuse},
+    base::shared_limit::Holder,
     core::{Core, propose::parse_request_id},
     leader::{agent_errors, dispatcher::Dispatcher, offload},
 };
@@ -81,11 +82,12 @@ pub(super) async fn run(
     let service_id = created.map(|service| service.id);
     let (client, stream) = mpsc::channel(QUEUE_CAPACITY);
     let owner = Owner { core: core.clone(), caller, service, service_id, resumable, client };
+    let holder = call.to_holder();
     tokio::spawn(async move {
         if detach {
             owner.send_name().await;
         } else {
-            owner.attach(input, inbound).await;
+            owner.attach(&holder, input, inbound).await;
         }
     });
     Ok(Box::pin(ReceiverStream::new(stream)))
@@ -167,7 +169,7 @@ impl Owner {
 
     /// Attaches the client to the task. If the task does not start for this client, the run is removed,
     /// because no other client may start it.
-    async fn attach(self, input: bool, inbound: Streaming<ClientFrame>) {
+    async fn attach(self, holder: &Holder, input: bool, inbound: Streaming<ClientFrame>) {
         let mut leadership = self.core.leadership.clone();
         let placement = tokio::select! {
             placement = self.wait_for_node() => placement,
@@ -186,6 +188,10 @@ impl Owner {
         };
         let Some(sessions) = self.core.extension::<Dispatcher>().current_sessions() else {
             return self.abandon(Some(agent_errors::not_leader_error())).await;
+        };
+        let _place = match sessions.reserve_stream(target.node, holder) {
+            Ok(place) => place,
+            Err(status) => return self.abandon(Some(status)).await,
         };
         let attach = interaction::What::Attach(Attach { input, owner: true });
         let interaction = Interaction { target: task.clone(), what: Some(attach) };

@@ -18,7 +18,7 @@ use wharf_proto::{
     v1::{LogsRequest, RemovedLog, RemovedLogs},
 };
 
-/// Largest number of these logs that are read from one node at the same time. An agent allows 64 streams.
+/// Largest number of these logs that are read from one node at the same time.
 const MAX_STREAMS: usize = 16;
 /// Longest name in bytes for which the nodes are asked.
 const MAX_NAME_LENGTH: usize = 1024;

@@ -2,9 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::Instant;
+use tonic::Status;
+
 use super::Client;
 use crate::{
-    base::clock,
+    base::{
+        clock,
+        shared_limit::{Holder, Place},
+    },
     core::Core,
     leader::{agent_errors, dispatcher::Sessions},
 };
@@ -16,12 +22,19 @@ use wharf_proto::v1::{LogEntry, LogsRequest, StreamData, TaskLogs, open_stream::
 
 /// Delay before the log is requested again after an interruption.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Longest wait for a place among the node's streams. The wait must end, because a client that merges long
+/// logs reads none of them to its end before all have begun.
+const PLACE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between attempts during that time.
+const PLACE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Log of one task, or the part of it that `request` selects.
 pub(super) struct TaskLog {
     core: Arc<Core>,
     /// Connections of the agents.
     sessions: Arc<Sessions>,
+    /// Client whose share of the node's streams is used.
+    holder: Holder,
     task: TaskId,
     /// Name and node of a task that has no record any more.
     removed: Option<(String, NodeId)>,
@@ -39,8 +52,14 @@ enum StreamResult {
 }
 
 impl TaskLog {
-    pub(super) fn new(core: Arc<Core>, sessions: Arc<Sessions>, task: TaskId, request: LogsRequest) -> Self {
-        TaskLog { core, sessions, task, removed: None, request }
+    pub(super) fn new(
+        core: Arc<Core>,
+        sessions: Arc<Sessions>,
+        holder: Holder,
+        task: TaskId,
+        request: LogsRequest,
+    ) -> Self {
+        TaskLog { core, sessions, holder, task, removed: None, request }
     }
 
     /// Names the task and its node, because the state no longer has them.
@@ -99,6 +118,19 @@ impl TaskLog {
         self.core.published.state().task(self.task)?.node
     }
 
+    /// Waits for a place, because one command requests the logs of all tasks at once, and most of them end in
+    /// a moment.
+    async fn reserve_stream(&self, node: NodeId) -> Result<Place, Status> {
+        let deadline = Instant::now() + PLACE_TIMEOUT;
+        loop {
+            let reserved = self.sessions.reserve_stream(node, &self.holder);
+            if reserved.is_ok() || Instant::now() >= deadline {
+                return reserved;
+            }
+            tokio::time::sleep(PLACE_INTERVAL).await;
+        }
+    }
+
     /// Reads one stream from the agent. `last_sent` is the timestamp of the last line that was sent. Lines
     /// that are not newer are skipped.
     async fn read_stream(
@@ -115,6 +147,10 @@ impl TaskLog {
         let (name, node_name) = self.names(&state);
         request.target.clone_from(&name);
         let what = What::Logs(TaskLogs { task: self.task.to_string(), options: Some(request) });
+        let _place = match self.reserve_stream(node).await {
+            Ok(place) => place,
+            Err(status) => return StreamResult::Interrupted(status.message().to_owned()),
+        };
         let mut stream = match self.sessions.open_stream(node, what).await {
             Ok(stream) => stream,
             Err(error) => return StreamResult::Interrupted(error.to_string()),
