@@ -34,7 +34,7 @@ mod reachability;
 mod schedule;
 mod vault;
 
-pub(crate) use feature::{Feature, Features};
+pub(crate) use feature::{Feature, Features, spawn_outward};
 
 use std::{sync::Arc, time::Duration};
 

@@ -21,6 +21,7 @@
 //! Calls that belong to a feature, such as backups or rebalancing, are passed to its module.
 
 mod access;
+mod activation;
 mod containers;
 mod drain_plan;
 mod get;
@@ -160,6 +161,7 @@ implement_calls! {
         remove_controller(RemoveControllerRequest) -> WriteResponse = members::remove;
         set_controller_votes(SetControllerVotesRequest) -> WriteResponse = members::set_votes;
         reset_time(ResetTimeRequest) -> v1::ResetTimeResponse = time_reset::reset;
+        activate_cluster(ActivateClusterRequest) -> WriteResponse = activation::activate;
         transfer_leadership(TransferLeadershipRequest) -> WriteResponse = members::transfer_leadership;
         logs(LogsRequest) -> Self::LogsStream = logs::send_logs;
         rename_container(RenameContainerRequest) -> WriteResponse = containers::rename;

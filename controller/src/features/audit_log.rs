@@ -12,7 +12,7 @@ use tonic::service::Routes;
 
 use crate::{
     core::{Core, Extension},
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use api::AuditService;
 
@@ -24,7 +24,7 @@ impl Feature for Hooks {
     }
 
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, _: &Arc<Sessions>) {
-        loops.spawn(delivery::run(core.clone()));
+        spawn_outward(loops, core, delivery::run(core.clone()));
     }
 }
 

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use crate::{
     core::Core,
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 
 pub(super) struct Hooks;
 
 impl Feature for Hooks {
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
-        loops.spawn(steps::run(core.clone(), sessions.clone()));
+        spawn_outward(loops, core, steps::run(core.clone(), sessions.clone()));
     }
 }

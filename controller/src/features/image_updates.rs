@@ -22,7 +22,7 @@ use crate::{
     access::audit,
     core::{Core, propose::WriteError},
     features::{registry_lookup::choose_nodes, volume_jobs},
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use check::{AnswerCache, Check};
 use wharf_cluster::{
@@ -49,7 +49,7 @@ pub(super) struct Hooks;
 
 impl Feature for Hooks {
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
-        loops.spawn(run(core.clone(), sessions.clone()));
+        spawn_outward(loops, core, run(core.clone(), sessions.clone()));
     }
 }
 

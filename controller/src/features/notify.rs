@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use crate::{
     core::{Core, propose::WriteError},
     features::problems::PublishedProblems,
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use wharf_cluster::{
     access::Rights,
@@ -41,7 +41,7 @@ impl Feature for Hooks {
     }
 
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, _: &Arc<Sessions>) {
-        loops.spawn(run(core.clone()));
+        spawn_outward(loops, core, run(core.clone()));
     }
 }
 

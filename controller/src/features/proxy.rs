@@ -24,7 +24,7 @@ use tonic::service::Routes;
 
 use crate::{
     core::{Core, Extension},
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 
 pub(super) struct Hooks;
@@ -36,7 +36,7 @@ impl Feature for Hooks {
 
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
         loops.spawn(networks::extend_networks(core.clone(), sessions.clone()));
-        loops.spawn(addresses::keep_addresses(core.clone(), sessions.clone()));
+        spawn_outward(loops, core, addresses::keep_addresses(core.clone(), sessions.clone()));
         loops.spawn(renewal::keep_certificates(core.clone(), sessions.clone()));
     }
 }

@@ -39,7 +39,7 @@ use tonic::service::Routes;
 use crate::{
     access::audit,
     core::{Core, Extension, propose::WriteError},
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
     raft::ProposeError,
 };
 use wharf_client::{ErrorKind, is_transient};
@@ -69,8 +69,8 @@ impl Feature for Hooks {
     }
 
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, _: &Arc<Sessions>) {
-        loops.spawn(forges::statuses::run(core.clone()));
-        loops.spawn(run(core.clone()));
+        spawn_outward(loops, core, forges::statuses::run(core.clone()));
+        spawn_outward(loops, core, run(core.clone()));
     }
 
     /// Deletes the checkouts that a crash has left.

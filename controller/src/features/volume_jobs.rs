@@ -61,7 +61,7 @@ use futures::FutureExt;
 
 use crate::{
     core::Core,
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use restore::Origin;
 use running::RunningJob;
@@ -76,7 +76,7 @@ pub(super) struct Hooks;
 
 impl Feature for Hooks {
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
-        loops.spawn(schedule::run(core.clone(), sessions.clone()));
+        spawn_outward(loops, core, schedule::run(core.clone(), sessions.clone()));
     }
 }
 

@@ -2,14 +2,17 @@
 //!
 //! A feature is a module below `features/`, such as autoscaling, with its own state, loops and API.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tonic::service::Routes;
 
-use super::{Loops, decide::dispatcher::SessionKey, dispatcher::Sessions};
+use super::{LoopResult, Loops, decide::dispatcher::SessionKey, dispatcher::Sessions};
 use crate::core::Core;
 use wharf_cluster::model::RemovedNode;
 use wharf_proto::v1::agent_message::Message;
+
+/// Interval at which the loops of a silent cluster look whether it was activated.
+const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// List of all features.
 pub(crate) type Features = &'static [&'static dyn Feature];
@@ -31,7 +34,8 @@ pub(crate) trait Feature: Sync {
     }
 
     /// Starts the loops that run while this controller leads. A loop can be cancelled at any `await`, so the
-    /// progress that the next leader needs belongs in the replicated state.
+    /// progress that the next leader needs belongs in the replicated state. A loop that acts on anything
+    /// outside of the cluster must be started with [`spawn_outward`].
     fn spawn_loops(&self, _loops: &mut Loops, _core: &Arc<Core>, _sessions: &Arc<Sessions>) {}
 
     /// Consumes an agent's message and returns `None` if the message is meant for this feature. Returns any
@@ -45,4 +49,20 @@ pub(crate) trait Feature: Sync {
 
     /// Runs when an agent is refused because its node was removed.
     fn on_removed_node_refused(&self, _core: &Core, _node: &Arc<RemovedNode>) {}
+}
+
+/// Starts a loop that acts on the outside world. It waits while the cluster is silent after a restore. Only a
+/// restore makes a cluster silent, and that starts a new controller, so a running loop never has to stop.
+pub(crate) fn spawn_outward(
+    loops: &mut Loops,
+    core: &Arc<Core>,
+    work: impl Future<Output = LoopResult> + Send + 'static,
+) {
+    let core = core.clone();
+    loops.spawn(async move {
+        while core.published.state().is_silent() {
+            tokio::time::sleep(ACTIVATION_INTERVAL).await;
+        }
+        work.await
+    });
 }

@@ -71,6 +71,8 @@ pub enum Command {
     },
     /// Sets the cluster's time back, and with it all recorded times that are later. (Since feature level 7.)
     SetTimeBack { from: Timestamp, to: Timestamp },
+    /// Ends the silence of a restored cluster, because its original is gone. (Since feature level 8.)
+    ActivateCluster,
     /// Assigns an id to a controller that joins. A membership change then adds it to the Raft group.
     AddController {
         name: String,

@@ -35,6 +35,8 @@ pub enum Event {
     LevelRaised { level: Level },
     /// The cluster's time was set back.
     TimeSetBack { from: Timestamp, to: Timestamp },
+    /// A restored cluster may act on the outside world from now on.
+    ClusterActivated,
     /// A controller was added, or its address or right to vote changed.
     ControllerRecorded { controller: Controller },
     /// A controller was removed.

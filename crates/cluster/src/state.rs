@@ -9,6 +9,7 @@
 //! * `snapshot`: writes and restores the state; `invariants`: what holds after every command
 //! * `legacy`: formats and rules of older feature levels
 //! * `recovery`: repairs states; `time_reset`: sets the time back
+//! * `silent_cluster`: a restored cluster whose original may still run
 //! * `history`: events as text for users; `requests`: stored responses, which make requests idempotent
 //! * `load`, `device_needs`, `dependents`: indexes
 //! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
@@ -58,6 +59,7 @@ mod rejection;
 mod requests;
 pub(crate) mod route_labels;
 pub(crate) mod services;
+mod silent_cluster;
 mod single_attempts;
 mod slot_claims;
 mod snapshot;
@@ -88,6 +90,7 @@ pub use recovery::RecoveryController;
 pub use rejection::{Absence, Rejection};
 pub use requests::{Outcome, Reply};
 pub use route_labels::{list_declaring_services, read_declarations};
+pub use silent_cluster::ACTIVATE_COMMAND;
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
 pub use volumes::events::describe_pause;

@@ -40,6 +40,7 @@ define_kinds! {
     NoLeader: "no-leader", Controller;
     QuorumLost: "quorum-lost", Controller;
     ClusterTimeWrong: "cluster-time-wrong", Controller;
+    ClusterSilent: "cluster-silent", Controller;
     ControllerUnreachable: "controller-unreachable", Controller;
     ControllerTroubled: "controller-troubled", Controller;
     NodeLost: "node-lost", Node;

@@ -10,7 +10,7 @@
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers
-//! * `state_backups`: the backups of the cluster's own state
+//! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent update as a suspect
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
@@ -37,6 +37,7 @@ mod registries;
 mod removed_nodes;
 mod routes;
 mod services;
+mod silent_cluster;
 mod splits;
 mod standbys;
 mod state_backups;
@@ -73,6 +74,7 @@ pub use routes::{
     Traffic, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,
 };
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
+pub use silent_cluster::describe_silent_cluster;
 pub use splits::{describe_split_network, describe_split_ports};
 pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;

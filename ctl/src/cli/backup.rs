@@ -88,7 +88,7 @@ Examples:
   wharf get nodes")]
 pub struct Restore {
     /// Backup file
-    #[arg(value_name = "FILE", required_unless_present = "repository", conflicts_with_all = ["repository", "password_file", "backup"])]
+    #[arg(value_name = "FILE", required_unless_present_any = ["repository", "original_is_gone"], conflicts_with_all = ["repository", "password_file", "backup"])]
     pub file: Option<PathBuf>,
     /// Get the backup from the repository of the lost cluster, with restic on this machine
     #[arg(long, value_name = "LOCATION", requires = "password_file")]
@@ -99,6 +99,9 @@ pub struct Restore {
     /// ID of the backup in the repository [default: the newest]
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
+    /// Let a restored cluster act on the outside world, because its original is gone
+    #[arg(long, conflicts_with_all = ["file", "repository", "password_file", "backup"])]
+    pub original_is_gone: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,

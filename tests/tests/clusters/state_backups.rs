@@ -94,12 +94,16 @@ fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     cluster.write_file("password", "another long password");
     cluster.expect_refusal(&format!("restore {options} --yes"), "wrong password");
     cluster.write_file("password", PASSWORD);
-    cluster.run_line(&format!("restore {options} --yes"));
+    let restored = cluster.run_line(&format!("restore {options} --yes"));
+    assert!(restored.contains("wharf restore --original-is-gone"), "{restored}");
     cluster.run_line("node rm a1 --force --yes");
     cluster.join_agent(0);
     let read_nodes = || cluster.run_line("get nodes");
     wait_until("the new node is ready", 90, read_nodes, |nodes| nodes.contains("ready"));
     cluster.run_line("volume restore shop_data --backup latest --node a1 --yes");
+    cluster.expect_refusal("volume backup shop_data", "--original-is-gone");
+    cluster.expect_refusal("backup --now", "--original-is-gone");
+    cluster.run_line("restore --original-is-gone --yes");
     cluster.run_line("volume backup shop_data");
     cluster.run_line("backup --now");
 

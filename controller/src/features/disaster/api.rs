@@ -28,7 +28,7 @@ use crate::{
     },
     replica::View,
 };
-use wharf_cluster::state::State;
+use wharf_cluster::{level::Level, state::State};
 use wharf_identity::{Authority, Identity, Role};
 use wharf_proto::v1::{BackupChunk, RestoreRequest, RestoreResponse, restore_request::Part};
 
@@ -116,7 +116,7 @@ pub(crate) async fn restore(
     // The stager writes the backup to the data directory, from which the controller restores it at its next
     // start.
     let (stager, backup) = receive(core, stream, begin.size).await?;
-    let response = issue_certificate(&backup.state, &core.timings, &begin.csr_pem, &admin.id)?;
+    let response = issue_certificate(&backup.state, core, &begin.csr_pem, &admin.id)?;
     tracing::warn!(%remote, %admin, cluster = response.cluster_id, "replacing this cluster by one from a backup");
     let task_core = core.clone();
     let result = tokio::spawn(async move {
@@ -165,20 +165,17 @@ async fn receive(
 }
 
 /// Creates the client's certificate for the restored cluster.
-fn issue_certificate(
-    state: &State,
-    timings: &Timings,
-    csr: &str,
-    admin: &str,
-) -> Result<RestoreResponse, Status> {
+fn issue_certificate(state: &State, core: &Core, csr: &str, admin: &str) -> Result<RestoreResponse, Status> {
     let authority: Authority = crate::core::authority::load_authority(state)?;
     let identity = Identity::new(authority.cluster(), Role::Admin, admin)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let timings = Timings { certificate_lifetime: ADMIN_LIFETIME, ..*timings };
+    let timings = Timings { certificate_lifetime: ADMIN_LIFETIME, ..core.timings };
     Ok(RestoreResponse {
         // `&[]`: an admin's certificate contains no host names.
         cert_pem: sign_certificate(&authority, &timings, csr, &identity, &[])?,
         ca_pem: authority.certificate_pem().to_owned(),
         cluster_id: authority.cluster().to_owned(),
+        // The restore raises the cluster to this level.
+        is_silent: core.max_feature_level >= Level::SILENT_RESTORES,
     })
 }

@@ -321,7 +321,9 @@ fn add_all_routes(queue: &mut Queue, routes: &RouteIndex) {
 fn examine_controllers(facts: &Facts) -> Vec<Problem> {
     let mut problems = find_controller_problems(&facts.controllers);
     problems.extend(find_timing_problems(facts.timing, facts.now));
-    if let Some(repository) = facts.state.cluster_repository() {
+    if facts.state.is_silent() {
+        problems.push(wharf_problems::describe_silent_cluster());
+    } else if let Some(repository) = facts.state.cluster_repository() {
         problems.extend(wharf_problems::find_state_backup_problem(repository, facts.now));
     }
     problems
@@ -332,7 +334,7 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     if state.active_backup_policy(volume).is_none() {
         return Examination::default();
     }
-    let overdue = find_overdue_time(volume);
+    let overdue = find_overdue_time(volume).filter(|_| !state.is_silent());
     let view = crate::access::views::convert_backups(state, volume);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     // If the volume's node is down or drained, name that node as the cause.

@@ -156,6 +156,7 @@ impl Queue {
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {
                 self.add(Part::Certificates);
             }
+            Event::ClusterActivated => self.needs_all = true,
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),
             Event::TargetRecorded { target } => self.add(Part::Target(target.spec.name.clone())),

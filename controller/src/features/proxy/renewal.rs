@@ -92,7 +92,10 @@ pub(crate) async fn keep_certificates(core: Arc<Core>, sessions: Arc<Sessions>) 
             continue;
         }
         let wanted = list_wanted(&state, &routing, now);
-        acme.start(&core, &client, &state, &routing, &wanted);
+        // A silent cluster still signs with its own CA, but leaves the ACME account to its original.
+        if !state.is_silent() {
+            acme.start(&core, &client, &state, &routing, &wanted);
+        }
         let removals = list_obsolete(&state, &wanted, now).take(MAX_BATCH);
         let mut commands: Vec<Command> = removals
             .map(|stored| Command::RemoveSiteCertificate {

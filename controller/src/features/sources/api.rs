@@ -115,6 +115,8 @@ impl SourceApi for SourceService {
     async fn deploy_source(&self, request: Request<SourceRequest>) -> ApiResult<WriteResponse> {
         let call = self.begin(&request, &request.get_ref().name)?;
         let request = request.into_inner();
+        let checked = call.published.state().check_active("deploy from Git");
+        checked.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         // Poll first, because the user may have pushed just now and wants that commit.
         let source = call.published.state().find_source_of(&request.name).map(|source| source.name.clone());
         if let Some(source) = source {

@@ -71,6 +71,10 @@ pub(crate) fn request_poll(core: &Core, name: &str) -> Result<(), Status> {
 
 /// Waits up to `limit` for the result of a poll that begins after this call.
 pub(super) async fn poll_now(core: &Core, name: &str, limit: Duration) {
+    // A silent cluster polls nothing.
+    if core.published.state().is_silent() {
+        return;
+    }
     let signals = find_signals(core, name);
     let asked = Instant::now();
     let mut recorded = signals.recorded.subscribe();

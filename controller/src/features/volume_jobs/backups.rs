@@ -67,6 +67,7 @@ pub(super) async fn create_by_hand(
     volumes: &[JobVolume],
     request: &VolumeJobRequest,
 ) -> Result<()> {
+    job.core.published.state().check_active("make backups")?;
     for volume in volumes {
         let checked = check_not_paused(&job.core.published.state(), volume);
         // Paused backups are an error only without `resume`. With it, the present data is accepted, which

@@ -37,6 +37,7 @@ impl<'a> DriverSnapshots<'a> {
         let volumes: Vec<&JobVolume> = volumes.iter().filter(|volume| volume.is_csi).collect();
         let state = job.core.published.state();
         for volume in &volumes {
+            state.check_active("call CSI drivers")?;
             let (driver, record) = find_record(&state, volume)?;
             let failed = |reason: Obstacle| anyhow!("volume {} {reason}", volume.name);
             // A dry run on a copy of the record.
@@ -151,6 +152,7 @@ pub(super) fn list_snapshots(job: &Job, volume: &JobVolume) -> Result<Vec<SavedC
 
 /// Deletes a snapshot, and waits until the driver has done it. The leader goes on with that if the job ends.
 pub(super) async fn remove_snapshot(job: &Job, volume: &JobVolume, name: &str) -> Result<()> {
+    job.core.published.state().check_active("call CSI drivers")?;
     set_state(job, volume, name, CsiCopyState::Kept, CsiCopyState::Removing).await?;
     wait_for_record(job, volume, |csi| (!csi.copies.contains_key(name)).then_some(Ok(()))).await
 }
@@ -158,6 +160,7 @@ pub(super) async fn remove_snapshot(job: &Job, volume: &JobVolume, name: &str) -
 /// Has the driver create a volume from a snapshot. `previous` is the name that the current data will get as a
 /// snapshot. Returns the name of the copy for [`replace`].
 pub(super) async fn load(job: &Job, volume: &JobVolume, snapshot: &str, previous: &str) -> Result<String> {
+    job.core.published.state().check_active("call CSI drivers")?;
     job.send_note(format!("asking the driver for a new volume from snapshot {snapshot} of {}", volume.name));
     let now = job.core.proposer.now();
     let start = |state: &State, csi: &mut CsiVolume| {

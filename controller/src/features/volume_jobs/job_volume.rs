@@ -236,6 +236,9 @@ impl JobVolume {
         let state = core.published.state();
         // Check again, because the job may have waited for a long time since the request was checked.
         self.check_policy(&state, rights)?;
+        if access != Access::Read {
+            state.check_active("change or lock repositories")?;
+        }
         let read = |(purpose, name): (&String, &String)| {
             Ok((purpose.clone(), core.vault.read_secret(&state, name)?.into()))
         };

@@ -92,6 +92,7 @@ async fn set_repository(
     request: RequestId,
     mut repository: ClusterRepository,
 ) -> Result<()> {
+    job.core.published.state().check_active("make backups")?;
     job.lock_resources([Resource::StateBackups].into()).await;
     // The schedule begins now. The node of the previous settings is tried first.
     repository.history = BackupHistory { handled_until: job.core.proposer.now(), ..BackupHistory::default() };
@@ -114,6 +115,7 @@ async fn remove_repository(job: &Job, call: &Call, request: RequestId) -> Result
 /// Makes a backup, and records its result. `due` is its time in the schedule, or `None` if a user has started
 /// it.
 async fn create(job: &Job, due: Option<Timestamp>) -> Result<()> {
+    job.core.published.state().check_active("make backups")?;
     job.lock_resources([Resource::StateBackups].into()).await;
     // `Access::Write` requires that the repository exists. It has had its first backup, so creating it again
     // would hide the loss of its content.

@@ -173,6 +173,13 @@ pub(crate) fn raise_level(to: Level) -> Handler<'static> {
     })
 }
 
+/// Ends the silence of a restored cluster.
+pub(crate) fn activate() -> Handler<'static> {
+    let audit = |_: &State| AuditEntry::new("cluster.activate", "");
+    Rules::for_admins(Level::SILENT_RESTORES, audit)
+        .with_events(|state| if state.is_silent() { vec![Event::ClusterActivated] } else { Vec::new() })
+}
+
 /// Sets the id of the key that encrypts secrets.
 pub(crate) fn set_vault(id: &str) -> Handler<'_> {
     Rules::for_controllers(Level::THIRD).with_effects(move |state| {

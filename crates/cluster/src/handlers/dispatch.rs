@@ -29,6 +29,7 @@ impl Command {
                 cluster::set_controller_votes(*controller, *votes)
             }
             Command::SetTimeBack { from, to } => super::time_reset::set_back(*from, *to),
+            Command::ActivateCluster => cluster::activate(),
             Command::RaiseLevel { to } => cluster::raise_level(*to),
             Command::SetVault { id } => cluster::set_vault(id),
 

@@ -225,6 +225,12 @@ impl Level {
     pub const RECORD_OWNERS: Level = Level::EIGHTH;
 }
 
+/// Features of level 8 for restored clusters, and for the replicas of a registry.
+impl Level {
+    /// A restored cluster does not act on the outside world until an admin activates it.
+    pub const SILENT_RESTORES: Level = Level::EIGHTH;
+}
+
 /// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.

@@ -16,6 +16,9 @@ use crate::{
 pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let job = context.service;
     job::finish_rollout(context, changes);
+    if context.state.has_runs_of_original(context.service) {
+        return;
+    }
     let running = Vec::from_iter(job.executions.iter().filter(|run| run.state == ExecutionState::Running));
     for run in &running {
         let (state, message) = match execution::reconcile(context, run, changes) {

@@ -27,6 +27,9 @@ struct Due<'a> {
 /// Reconciles a job with a schedule. Changes of its template apply to later executions.
 pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     job::finish_rollout(context, changes);
+    if context.state.has_runs_of_original(context.service) {
+        return;
+    }
     let due = find_due_times(context, changes);
     match context.service.running_execution() {
         // The end of an execution causes another reconciliation, which starts the next one.
@@ -43,7 +46,7 @@ pub(super) fn reconcile(context: &Context<'_>, changes: &mut ReconciliationBuild
 /// Returns the due times that have come, and requests a reconciliation at the next one.
 fn find_due_times<'a>(context: &Context<'a>, changes: &mut ReconciliationBuilder) -> Option<Due<'a>> {
     let service = context.service;
-    let schedule = service.spec.active_schedule()?;
+    let schedule = service.spec.active_schedule().filter(|_| !context.state.is_silent())?;
     // This does not fail, because the leader that accepted the schedule has checked it.
     let timetable = Timetable::parse(schedule).ok()?;
     if let Some(next) = timetable.find_next(context.now) {

@@ -1,7 +1,7 @@
 //! Applies the events about the cluster itself: its creation, tokens, feature level and controllers.
 
 use super::{
-    State,
+    ReconcileQueue, State,
     domain::{Domain, advance_next_id},
     history::Content,
     redaction::redact_text,
@@ -43,6 +43,11 @@ impl Domain for Cluster {
             Event::ControllerRemoved { controller } => {
                 state.controllers.remove(controller);
             }
+            Event::ClusterActivated => {
+                if let Some(info) = &mut state.cluster {
+                    info.is_silent = false;
+                }
+            }
             Event::VaultSet { id } => {
                 if let Some(info) = &mut state.cluster {
                     info.vault = id.to_string();
@@ -77,12 +82,20 @@ impl Domain for Cluster {
                 let name = state.controller(*controller).map_or_else(String::new, |known| known.name.clone());
                 Content::new("controller", name, "removed", "")
             }
+            Event::ClusterActivated => {
+                Content::new("cluster", "restore", "completed", "the original is gone")
+            }
             Event::VaultSet { .. } => Content::new("cluster", "vault", "sealed", "secrets can be kept"),
             Event::SubnetPoolSet { pool } => {
                 Content::new("cluster", "subnet pool", "changed", &pool.to_string())
             }
             _ => return None,
         })
+    }
+
+    fn wake(&self, queue: &mut ReconcileQueue, _: &State, event: &Event) {
+        // A silent cluster has requested no reconciliations for the schedules of its jobs.
+        queue.all |= matches!(event, Event::ClusterActivated);
     }
 }
 

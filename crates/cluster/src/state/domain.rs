@@ -106,6 +106,7 @@ impl Event {
             | Event::TokenRotated { .. }
             | Event::LevelRaised { .. }
             | Event::TimeSetBack { .. }
+            | Event::ClusterActivated
             | Event::ControllerRecorded { .. }
             | Event::ControllerRemoved { .. }
             | Event::SubnetPoolSet { .. }

@@ -60,6 +60,12 @@ impl State {
                 {
                     cluster.restores.push(joined);
                 }
+                // The controllers of a lower level could not apply the command that ends the silence.
+                if self.level >= Level::SILENT_RESTORES
+                    && let Some(cluster) = &mut self.cluster
+                {
+                    cluster.is_silent = true;
+                }
                 let created =
                     Controller { id, name: name.clone(), address: address.clone(), joined, votes: true };
                 (created, "restored", "from a backup, with a new controller")

@@ -21,7 +21,7 @@ use wharf_cluster::{
         TaskState,
     },
     orchestrator::{ReconcileQueue, Scope, reconcile},
-    state::State,
+    state::{RecoveryController, State},
 };
 
 const JOB: &str = "shop/job";
@@ -77,6 +77,46 @@ fn a_job_runs_at_its_times_and_not_when_it_is_created_or_changed() {
         assert_eq!((Some(task.created), task.template_version), (execution.due, 2));
     }
     world.recreate_replica();
+}
+
+fn init_cluster(world: &mut World) {
+    let [id, ca_cert, ca_key] = ["c", "certificate", "key"].map(str::to_owned);
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: BTreeMap::new() }).unwrap();
+}
+
+#[test]
+fn a_restored_cluster_follows_no_schedule_until_it_is_activated() {
+    let mut world = start_with(every_minute("job:1", Overlap::Skip));
+    init_cluster(&mut world);
+    world.restore_backup(world.state.clone());
+    world.run_for(3 * MINUTE);
+    assert_eq!(list_states(&world), []);
+    start_now(&mut world).unwrap();
+    assert_eq!(list_states(&world), [Complete], "a user can still start it");
+
+    world.request(Command::ActivateCluster).unwrap();
+    world.run_for(MINUTE);
+    let last = world.service(JOB).executions.last().unwrap();
+    assert!(last.due.is_some() && last.state == Complete, "{last:?}");
+}
+
+#[test]
+fn a_recovery_is_no_restore() {
+    let mut world = World::at_newest_level(1);
+    init_cluster(&mut world);
+    let mut state = world.state.clone();
+    let controller = wharf_cluster::ids::ControllerId(900);
+    let command =
+        Command::SetControllerAddress { controller, name: "c".to_owned(), address: "c:7400".to_owned() };
+    let _ = state.execute(&wharf_cluster::command::Envelope {
+        at: world.now,
+        request: None,
+        command,
+        audit: None,
+    });
+    let survivor = RecoveryController::Survivor(state.controllers().next().unwrap().id);
+    state.recover_with(&survivor, world.now).unwrap();
+    assert!(!state.is_silent());
 }
 
 #[test]

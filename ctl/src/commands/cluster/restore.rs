@@ -5,7 +5,7 @@ use super::backup_repository::download::download_backup;
 use crate::commands::confirm;
 use crate::{
     cli::Restore,
-    client::{Api, Client, list_request},
+    client::{Api, Client, explain_unknown_call, list_request, request_id},
     contexts::Contexts,
     failure::{Failure, Result, format_error},
     output::{print_line, time},
@@ -19,11 +19,12 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use wharf_cluster::state::ACTIVATE_COMMAND;
 use wharf_codec::backup::{Backup, Header};
 use wharf_identity::{Credentials, CredentialsCell, Dialer, KeyAndRequest};
 use wharf_proto::v1::{
-    Kind, RestoreBegin, RestoreRequest, RestoreResponse, control_api_client::ControlApiClient,
-    restore_request::Part,
+    ActivateClusterRequest, Kind, RestoreBegin, RestoreRequest, RestoreResponse,
+    control_api_client::ControlApiClient, restore_request::Part,
 };
 
 /// Maximum number of bytes of the backup in one message.
@@ -42,6 +43,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// If the backup is invalid, the cluster rejects it, or the restored cluster does not respond.
 pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Duration>) -> Result<()> {
+    if args.original_is_gone {
+        return activate(client, args.yes).await;
+    }
     let (file, header, size) = open_backup(&args).await?;
     let file = Arc::new(file);
     // Check that the cluster is reachable before sending the file.
@@ -77,7 +81,33 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
     print_line(&format!(
         "context {} now refers to the restored cluster; next, check the nodes with wharf get nodes (see docs/disaster.md)",
         client.context
+    ))?;
+    if !response.is_silent {
+        eprintln!(
+            "warning: at its feature level, the cluster uses the channels, schedules, DNS records and repositories of \
+             its original at once; stop it if the original still runs"
+        );
+        return Ok(());
+    }
+    print_line(&format!(
+        "the cluster is silent: services run, but notifications, scheduled jobs, backups and all else that acts on \
+         the outside world wait\nif the original is gone for good, and this is no drill, run: {ACTIVATE_COMMAND}"
     ))
+}
+
+/// Ends the silence of a restored cluster.
+async fn activate(client: &Client, yes: bool) -> Result<()> {
+    let question = format!(
+        "Let the cluster of context {} take over the channels, schedules, DNS records and repositories of its original?",
+        client.context
+    );
+    confirm(&question, yes).await?;
+    let request = ActivateClusterRequest { request_id: request_id() };
+    let explain = |status| explain_unknown_call(status, "is never silent");
+    client
+        .write(request, async |mut api, request| api.activate_cluster(request).await.map_err(explain))
+        .await?;
+    print_line("the cluster is no longer silent")
 }
 
 /// Returns the verified backup from a file or a repository, with its header and its size.

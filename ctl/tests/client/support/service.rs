@@ -358,6 +358,10 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }
 
+    async fn activate_cluster(&self, _: Request<v1::ActivateClusterRequest>) -> Reply<v1::WriteResponse> {
+        Err(Status::unimplemented("controllers of feature level 7 do not have this call"))
+    }
+
     async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> Reply<v1::ResetTimeResponse> {
         Err(Status::unimplemented("controllers of feature level 6 do not have this call"))
     }

@@ -25,6 +25,7 @@ const NOT_RUN: &[(Kind, &str)] = &[
     (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
     (Kind::RegistryUnreplicated, "`lost_registry` causes it, and `test-machines` runs its remedy"),
     (Kind::DnsFailing, "it needs the name server of `site_certificates`, which runs its remedy"),
+    (Kind::ClusterSilent, "it needs a restore; `state_backups` causes it, and runs its remedy"),
     (Kind::StateBackupFailing, "`state_backups` causes it, and runs its remedy"),
     (
         Kind::StandbyBehind,

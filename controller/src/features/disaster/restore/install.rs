@@ -24,7 +24,7 @@ use crate::{
 };
 use wharf_cluster::{
     command::{Command, Envelope},
-    state::RecoveryController,
+    state::{ACTIVATE_COMMAND, RecoveryController},
 };
 use wharf_codec::encode_snapshot;
 use wharf_identity::{Authority, ClientContext, Credentials, VaultKey};
@@ -91,6 +91,13 @@ pub(super) fn install(
         index = backup.header.index,
         "restored the cluster from a backup; changes after that time are lost"
     );
+    if state.is_silent() {
+        tracing::warn!("the cluster is silent; if its original is gone, run: {ACTIVATE_COMMAND}");
+    } else {
+        tracing::warn!(
+            "because of --max-level, the cluster is not silent: its original must not run any more"
+        );
+    }
     Ok(credentials)
 }
 

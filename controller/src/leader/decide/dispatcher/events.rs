@@ -78,6 +78,7 @@ impl DispatcherState {
             // The observers above handle these events.
             Event::AccessStored { .. }
             | Event::ImageMountChanged { .. }
+            | Event::ClusterActivated
             | Event::AccessRemoved { .. }
             | Event::ProxyRecordStored { .. }
             | Event::SiteCertificateRemoved { .. }

@@ -55,7 +55,9 @@ fn rank_nodes<'a>(state: &State, address: Ipv4Addr, nodes: impl Iterator<Item = 
             NodeState::Unknown => has_floating_address(state, node),
             NodeState::Down => false,
         };
-        is_present && !node.must_release_tasks() && runs_proxy(state, node)
+        // In a silent cluster, the holder keeps the address. Another node could take it from the original.
+        let may_hold = !state.is_silent() || has_floating_address(state, node);
+        is_present && may_hold && !node.must_release_tasks() && runs_proxy(state, node)
     };
     let mut healthy: Vec<&Node> = nodes.filter(is_healthy).collect();
     healthy.sort_by_cached_key(|node| {
@@ -75,6 +77,7 @@ impl DispatcherState {
             Event::ProxyRecordStored { record: ProxyRecord::Settings(_) }
             | Event::NodeLabelled { .. }
             | Event::NodeRemoved { .. }
+            | Event::ClusterActivated
             | Event::LevelRaised { .. } => true,
             Event::NodeDescribed { node, .. }
             | Event::NodeStateChanged { node, .. }
