@@ -2,11 +2,14 @@
 //! registries for the cache, the members of the cluster with the images that they push, and the rights of
 //! users.
 
+mod rules;
+
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
 use crate::{
+    access::gate::Caller,
     base::clock,
     core::Core,
     features::{login::find_token_account, registry_replicas::handle_report},
@@ -31,75 +34,105 @@ pub struct RegistryService {
     pub(crate) core: Arc<Core>,
 }
 
-#[tonic::async_trait]
-impl RegistryApi for RegistryService {
-    async fn get_images_in_use(
-        &self,
-        _: Request<GetImagesInUseRequest>,
-    ) -> Result<Response<ImagesInUse>, Status> {
-        let state = self.core.read_latest().await?.state;
-        let images = state.images_in_use().into_iter().map(str::to_owned).collect();
-        // A preview is a temporary stack for a Git branch. Registries delete the images of expired previews.
-        let expired_previews = list_expired_previews(&state)
-            .map(|(source, stack)| ExpiredPreview { source: source.to_owned(), stack: stack.to_owned() })
-            .collect();
-        Ok(Response::new(ImagesInUse { images, expired_previews }))
-    }
+/// Request that has passed its rule, without its message.
+struct Admitted<'a> {
+    core: &'a Core,
+    /// State of a linearizable read, against which the rule was checked.
+    state: Arc<State>,
+    /// Id in the sender's certificate.
+    sender: String,
+}
 
-    async fn get_registries(&self, _: Request<GetRegistriesRequest>) -> Result<Response<Registries>, Status> {
+impl RegistryService {
+    /// Checks a request against the rule of its message.
+    async fn admit<M: rules::Message>(&self, request: Request<M>) -> Result<(Admitted<'_>, M), Status> {
+        let identity = Caller::from_extensions(&request)?.identity().map(|identity| identity.id.clone());
+        let sender = identity.ok_or_else(|| Status::unauthenticated("a registry needs its certificate"))?;
+        let message = request.into_inner();
         let state = self.core.read_latest().await?.state;
-        // Only a registry that caches images of other registries needs their passwords.
-        let hosts: Vec<&str> = if state.cache_registry().is_some() {
-            state.registries().map(|registry| &*registry.host).collect()
-        } else {
-            Vec::new()
-        };
-        let mut settings = create_registry_settings(&state, hosts);
-        self.core.vault.decrypt_logins(&state, &mut settings.logins);
-        Ok(Response::new(settings))
+        rules::check(&state, &sender, message.concern())?;
+        Ok((Admitted { core: &self.core, state, sender }, message))
     }
+}
 
-    async fn get_members(&self, _: Request<GetMembersRequest>) -> Result<Response<Members>, Status> {
-        let state = self.core.read_latest().await?.state;
-        let sessions = self.core.extension::<Dispatcher>().current_sessions();
-        let mut pushes = sessions.map(|sessions| sessions.list_pushes()).unwrap_or_default();
-        let nodes = state.nodes().map(|node| MemberNode {
-            id: node.id.to_string(),
-            pushes: pushes.remove(&node.id).unwrap_or_default(),
-        });
-        let controllers = state.controllers().map(|controller| controller.id.to_string());
-        let list_revoked = |role| state.revoked_ids(role).map(str::to_owned).collect();
-        Ok(Response::new(Members {
-            controllers: controllers.collect(),
-            nodes: nodes.collect(),
-            revoked_admins: list_revoked(HolderRole::Admin),
-            revoked_registries: list_revoked(HolderRole::Registry),
-            controller_addresses: state.controllers().map(|controller| controller.address.clone()).collect(),
-        }))
-    }
+/// Implements all calls by the functions of the same names. Each call goes through `admit`, so a message
+/// without a rule does not compile.
+macro_rules! implement_calls {
+    ($($name:ident($request:ty) -> $response:ty;)*) => {
+        #[tonic::async_trait]
+        impl RegistryApi for RegistryService {
+            $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
+                let (call, message) = self.admit(request).await?;
+                $name(&call, message).await.map(Response::new)
+            })*
+        }
+    };
+}
 
-    async fn report_replica(
-        &self,
-        request: Request<ReportReplicaRequest>,
-    ) -> Result<Response<ReportReplicaResponse>, Status> {
-        let host = request.get_ref().host.clone();
-        let report = ReplicaReport::try_from(request.into_inner())?;
-        let roles = handle_report(&self.core, host, &report).await?;
-        Ok(Response::new(ReportReplicaResponse { roles: roles.map(Into::into) }))
-    }
+implement_calls! {
+    get_images_in_use(GetImagesInUseRequest) -> ImagesInUse;
+    get_registries(GetRegistriesRequest) -> Registries;
+    get_members(GetMembersRequest) -> Members;
+    report_replica(ReportReplicaRequest) -> ReportReplicaResponse;
+    check_user(CheckUserRequest) -> RegistryRights;
+}
 
-    async fn check_user(
-        &self,
-        request: Request<CheckUserRequest>,
-    ) -> Result<Response<RegistryRights>, Status> {
-        let CheckUserRequest { user, repository } = request.into_inner();
-        let user = user.ok_or_else(|| Status::invalid_argument("user: is missing"))?;
-        let state = self.core.read_latest().await?.state;
-        let rights = find_rights(&state, &user, &repository, clock::now());
-        Ok(Response::new(
-            rights.unwrap_or_else(|Refusal(refusal)| RegistryRights { refusal, ..RegistryRights::default() }),
-        ))
-    }
+async fn get_images_in_use(call: &Admitted<'_>, _: GetImagesInUseRequest) -> Result<ImagesInUse, Status> {
+    let images = call.state.images_in_use().into_iter().map(str::to_owned).collect();
+    // A preview is a temporary stack for a Git branch. Registries delete the images of expired previews.
+    let expired_previews = list_expired_previews(&call.state)
+        .map(|(source, stack)| ExpiredPreview { source: source.to_owned(), stack: stack.to_owned() })
+        .collect();
+    Ok(ImagesInUse { images, expired_previews })
+}
+
+async fn get_registries(call: &Admitted<'_>, _: GetRegistriesRequest) -> Result<Registries, Status> {
+    let state = &call.state;
+    // Only a registry that caches images of other registries needs their passwords.
+    let hosts: Vec<&str> = if state.cache_registry().is_some() {
+        state.registries().map(|registry| &*registry.host).collect()
+    } else {
+        Vec::new()
+    };
+    let mut settings = create_registry_settings(state, hosts);
+    call.core.vault.decrypt_logins(state, &mut settings.logins);
+    Ok(settings)
+}
+
+async fn get_members(call: &Admitted<'_>, _: GetMembersRequest) -> Result<Members, Status> {
+    let state = &call.state;
+    let sessions = call.core.extension::<Dispatcher>().current_sessions();
+    let mut pushes = sessions.map(|sessions| sessions.list_pushes()).unwrap_or_default();
+    let nodes = state.nodes().map(|node| MemberNode {
+        id: node.id.to_string(),
+        pushes: pushes.remove(&node.id).unwrap_or_default(),
+    });
+    let controllers = state.controllers().map(|controller| controller.id.to_string());
+    let list_revoked = |role| state.revoked_ids(role).map(str::to_owned).collect();
+    Ok(Members {
+        controllers: controllers.collect(),
+        nodes: nodes.collect(),
+        revoked_admins: list_revoked(HolderRole::Admin),
+        revoked_registries: list_revoked(HolderRole::Registry),
+        controller_addresses: state.controllers().map(|controller| controller.address.clone()).collect(),
+    })
+}
+
+async fn report_replica(
+    call: &Admitted<'_>,
+    request: ReportReplicaRequest,
+) -> Result<ReportReplicaResponse, Status> {
+    let host = request.host.clone();
+    let report = ReplicaReport { identity: call.sender.clone(), ..ReplicaReport::try_from(request)? };
+    let roles = handle_report(call.core, &call.state, host, &report).await?;
+    Ok(ReportReplicaResponse { roles: roles.map(Into::into) })
+}
+
+async fn check_user(call: &Admitted<'_>, request: CheckUserRequest) -> Result<RegistryRights, Status> {
+    let CheckUserRequest { user, repository } = request;
+    let user = user.ok_or_else(|| Status::invalid_argument("user: is missing"))?;
+    let rights = find_rights(&call.state, &user, &repository, clock::now());
+    Ok(rights.unwrap_or_else(|Refusal(refusal)| RegistryRights { refusal, ..RegistryRights::default() }))
 }
 
 /// Returns what a user may do in a repository. `Err` means that the user has no access at all. `Ok` with a

@@ -18,7 +18,8 @@ use wharf_cluster::{
     command::Command,
     level::Level,
     model::RegistryRoles,
-    registry_roles::{Decision, ReplicaReport, ReplicaReports},
+    registry_roles::{Decision, RegistryFacts, ReplicaReport, ReplicaReports},
+    state::State,
 };
 
 /// Reports of one term, by registry.
@@ -35,17 +36,17 @@ impl Extension<Sessions> for RegistryReports {
 }
 
 /// Records the report of a replica, and returns the roles. Returns `None` if the registry cannot have roles.
-/// The answer acts as a lease for the primary, so it must come from a linearizable read or a commit.
+/// The answer acts as a lease for the primary, so `state` must come from a linearizable read.
 pub(crate) async fn handle_report(
     core: &Core,
+    state: &State,
     host: String,
     report: &ReplicaReport,
 ) -> Result<Option<RegistryRoles>, Status> {
-    let state = core.read_latest().await?.state;
     let Some(registry) = state.registry(&host) else { return Ok(None) };
     // The roles tell nodes where to pull from. So only the cluster's own registries can get roles, or a
     // replica could redirect the pulls from a foreign registry.
-    if registry.roles.is_none() && !is_own_registry(&state, &host) {
+    if registry.roles.is_none() && !is_own_registry(state, &host) {
         return Ok(None);
     }
     // Roles exist from feature level 7 on.
@@ -55,21 +56,39 @@ pub(crate) async fn handle_report(
     let sessions = find_sessions(core)?;
     let current = registry.roles.as_ref();
     let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();
-    let decision =
-        reports.lock().entry(host.clone()).or_default().decide(&host, current, report, started.elapsed());
-    match decision {
-        Decision::Keep => Ok(current.cloned()),
-        Decision::Wait => Err(Status::failed_precondition("the standbys have not reported yet")),
-        Decision::Change(roles) => {
-            let expected = current.map(|roles| roles.version);
-            core.proposer
-                .propose(
-                    /* request */ None,
-                    Command::SetRegistryRoles { host, expected, roles: roles.clone() },
-                )
-                .await?;
-            Ok(Some(roles))
-        }
+    let facts = RegistryFacts::read(state, &host);
+    let decision = reports.lock().entry(host.clone()).or_default().decide(facts, report, started.elapsed());
+    let wait = || Status::failed_precondition("the other replicas have not reported yet; see wharf status");
+    let (roles, response) = match decision {
+        Decision::Keep => return Ok(current.cloned()),
+        Decision::Wait => return Err(wait()),
+        Decision::Adopt(roles) => (roles, Err(wait())),
+        Decision::Change(roles) => (roles.clone(), Ok(Some(roles))),
+    };
+    let expected = current.map(|roles| roles.version);
+    core.proposer.propose(/* request */ None, Command::SetRegistryRoles { host, expected, roles }).await?;
+    response
+}
+
+/// Reasons why running replicas of a registry do not serve.
+#[derive(Default)]
+pub(crate) struct IdleReplicas {
+    /// Address of a primary that waits for its standbys.
+    pub(crate) waiting_primary: Option<String>,
+    /// Addresses of the replicas that may have images which the primary lacks.
+    pub(crate) diverged: Vec<String>,
+}
+
+/// Returns the replicas of the registry `host` that need a person.
+pub(crate) fn find_idle_replicas(sessions: &Sessions, state: &State, host: &str) -> IdleReplicas {
+    let RegistryReports { started, reports } = sessions.extension::<RegistryReports>();
+    let reports = reports.lock();
+    let roles = state.registry(host).and_then(|registry| registry.roles.as_ref());
+    let Some((roles, reports)) = roles.zip(reports.get(host)) else { return IdleReplicas::default() };
+    let now = started.elapsed();
+    IdleReplicas {
+        waiting_primary: reports.is_primary_waiting(roles, now).then(|| roles.primary.address.clone()),
+        diverged: reports.list_diverged(roles, now),
     }
 }
 

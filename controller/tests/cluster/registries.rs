@@ -8,23 +8,27 @@ use crate::{
 };
 use wharf_identity::{CredentialsCell, IdentityDirectory, JoinDetails, Role, connect, join};
 use wharf_proto::v1::{
-    Build, ClientFrame, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, Interaction,
+    self, Build, ClientFrame, GetImagesInUseRequest, GetMembersRequest, GetRegistriesRequest, Interaction,
     LogInRequest, MemberNode, RegistryLogin, RemoveNodeRequest, SetRegistryRequest, client_frame,
     interaction, registry_api_client::RegistryApiClient,
 };
 
 /// Lets a registry join the cluster. Returns its client for the controller at `address`.
 async fn join_registry(cluster: &Cluster, address: &String) -> RegistryApiClient<Channel> {
+    join_registry_as(cluster, address, "hub").await
+}
+
+async fn join_registry_as(cluster: &Cluster, address: &String, name: &str) -> RegistryApiClient<Channel> {
     let details = JoinDetails {
         role: Role::Registry,
-        name: "hub".to_owned(),
+        name: name.to_owned(),
         advertise_address: "127.0.0.1:5000".to_owned(),
         names: Vec::new(),
         description: None,
         level: 0,
     };
     let token = cluster.token("registry").await.parse().unwrap();
-    let directory = IdentityDirectory::new(cluster.directory().join("registry"));
+    let directory = IdentityDirectory::new(cluster.directory().join(format!("registry-{name}")));
     let joined = join(std::slice::from_ref(address), &token, details, &directory).await.unwrap();
     RegistryApiClient::new(connect(address, &CredentialsCell::new(joined.credentials)).await.unwrap())
 }
@@ -116,4 +120,84 @@ async fn a_registry_learns_which_images_to_keep_and_how_to_log_in_elsewhere() {
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lying_replica_gets_no_role_and_nothing_after_its_revocation() {
+    const HOST: &str = "r.lan:5000";
+    let cluster = Cluster::start(2).await;
+    let follower = cluster.address(cluster.follower().await);
+    let honest = join_registry_as(&cluster, &follower, "honest").await;
+    let mut liar = join_registry_as(&cluster, &follower, "liar").await;
+    let admin = cluster.any_client().await;
+    let replica = |address: &str, store: &str| v1::RegistryReplica {
+        address: address.to_owned(),
+        store: store.to_owned(),
+    };
+    let report = |replica| v1::ReportReplicaRequest {
+        host: HOST.to_owned(),
+        replica: Some(replica),
+        is_empty: true,
+        ..v1::ReportReplicaRequest::default()
+    };
+    let primary = replica(HOST, "first");
+    // The feature level rises a moment after the start of the cluster.
+    wait_for("the address of the primary is protected", || async {
+        let host = HOST.to_owned();
+        let set = SetRegistryRequest {
+            request_id: new_request_id(),
+            host,
+            cache: Some(true),
+            ..SetRegistryRequest::default()
+        };
+        admin.clone().set_registry(set).await.ok()?;
+        honest.clone().report_replica(report(primary.clone())).await.ok()?;
+        let request = v1::GetRequest { kind: v1::Kind::Registry.into(), ..v1::GetRequest::default() };
+        let listed = admin.clone().get(request).await.ok()?;
+        format!("{listed:?}").contains("honest").then_some(())
+    })
+    .await;
+
+    for store in ["first", "another"] {
+        let refusal = liar.report_replica(report(replica(HOST, store))).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+    }
+    let own = replica("liar.lan:5000", "second");
+    for (epoch, claimed) in [(1, own.clone()), (u64::MAX, replica("elsewhere.lan:5000", "third"))] {
+        let standbys = vec![own.clone()];
+        let roles = v1::RegistryRoles {
+            epoch,
+            is_replicated: true,
+            primary: Some(claimed),
+            standbys,
+            ..Default::default()
+        };
+        let lie = v1::ReportReplicaRequest {
+            roles: Some(roles),
+            in_sync: vec![own.clone()],
+            ..report(own.clone())
+        };
+        let roles = liar.report_replica(lie).await.unwrap().into_inner().roles.unwrap();
+        assert_eq!((roles.primary, roles.epoch, roles.in_sync), (Some(primary.clone()), 0, Vec::new()));
+    }
+    let user = Some(v1::check_user_request::User::Account("nobody".to_owned()));
+    let question = v1::CheckUserRequest { user, repository: String::new() };
+    assert!(!liar.check_user(question.clone()).await.unwrap().into_inner().is_admin);
+
+    let channel = connect(&follower, &cluster.admin_credentials()).await.unwrap();
+    let revoke = v1::RevokeCertificateRequest {
+        request_id: new_request_id(),
+        role: "registry".to_owned(),
+        id: "liar".to_owned(),
+        force: true,
+    };
+    v1::certificate_api_client::CertificateApiClient::new(channel).revoke_certificate(revoke).await.unwrap();
+    let is_refused = || async { liar.clone().get_members(GetMembersRequest {}).await.err().map(drop) };
+    wait_for("the revoked registry is refused", is_refused).await;
+    assert!(liar.get_registries(GetRegistriesRequest {}).await.is_err());
+    assert!(liar.get_images_in_use(GetImagesInUseRequest {}).await.is_err());
+    assert!(liar.check_user(question).await.is_err());
+    assert!(liar.report_replica(report(own)).await.is_err());
+    let settings = honest.clone().get_registries(GetRegistriesRequest {}).await.unwrap().into_inner();
+    assert_eq!(settings.revoked, ["liar"], "nodes get the same list");
 }

@@ -160,7 +160,7 @@ pub use proxy::{
 };
 pub use published_port::{PortBinding, PublishedPort};
 pub use registry::{
-    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles,
+    DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, RoleGuards,
     explicit_registry, image_registry, qualify_image_name,
 };
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};

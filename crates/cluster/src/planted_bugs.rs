@@ -57,13 +57,15 @@ pub enum Bug {
     VictimsNotSpared,
     /// The standby of a volume still renews the lease of the writer while it takes over.
     StandbyKeepsConfirming,
+    /// The primary of a registry continues its lineage after a start, although its disk may be an old copy.
+    RegistryLineageKept,
     /// A leader takes a commit that is applied already for one that it has to prepare.
     DeploymentRepeated,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 27] = [
+    pub const ALL: [Bug; 28] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -90,6 +92,7 @@ impl Bug {
         Bug::ArrivalUnmarked,
         Bug::VictimsNotSpared,
         Bug::StandbyKeepsConfirming,
+        Bug::RegistryLineageKept,
         Bug::DeploymentRepeated,
     ];
 }

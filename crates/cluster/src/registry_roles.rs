@@ -8,15 +8,19 @@
 //! * **No old tag is served.** The primary serves only with a lease, which it gets from the leader or from
 //!   all these standbys together. A new primary was one of these standbys, and waits longer than a lease
 //!   after it has learned of its role. So the lease of the old primary has expired when the new one serves.
+//! * **No store is overwritten by one that does not descend from it**, also if a disk returns as an older
+//!   copy, or the cluster is restored (`lineage`).
 //!
 //! Times are measured from any fixed moment on the caller's clock.
 
 mod leader;
+mod lineage;
 mod primary;
 
 use std::time::Duration;
 
-pub use leader::{Decision, ReplicaReport, ReplicaReports};
+pub use leader::{Decision, RegistryFacts, ReplicaReport, ReplicaReports};
+pub use lineage::count_writes_before;
 pub use primary::Primary;
 
 /// Time for which the primary may serve after the leader or the standbys have confirmed its role.

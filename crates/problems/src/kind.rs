@@ -55,6 +55,7 @@ define_kinds! {
     NodeRemoved: "node-removed", RemovedNode;
     RegistryUnreachable: "registry-unreachable", Registry;
     RegistryUnreplicated: "registry-unreplicated", Registry;
+    RegistryDiverged: "registry-diverged", Registry;
     SourceFailing: "source-failing", Source;
     CommitFailed: "commit-failed", Source;
     CommitDelayed: "commit-delayed", Source;
@@ -155,7 +156,9 @@ impl Kind {
             Kind::RouteErrors => Duration::from_secs(25),
             Kind::BackupOverdue | Kind::SourceFailing | Kind::TargetFailing => Duration::from_secs(30),
             // A restart or an upgrade of the registry takes seconds.
-            Kind::RegistryUnreachable | Kind::RegistryUnreplicated => Duration::from_secs(30),
+            Kind::RegistryUnreachable | Kind::RegistryUnreplicated | Kind::RegistryDiverged => {
+                Duration::from_secs(30)
+            }
             // A new leader first makes the backup that was missed.
             Kind::StateBackupFailing => Duration::from_secs(30),
             // This is longer than the minute after which a slow start is listed, so that the slow start
@@ -176,6 +179,7 @@ impl Kind {
                 | Kind::NodeRemoved
                 | Kind::RegistryUnreachable
                 | Kind::RegistryUnreplicated
+                | Kind::RegistryDiverged
         )
     }
 }

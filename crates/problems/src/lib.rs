@@ -68,7 +68,10 @@ pub use machines::{
 };
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
-pub use registries::{describe_unreachable_registry, examine_registry_standbys};
+pub use registries::{
+    describe_diverged_replicas, describe_unreachable_registry, describe_waiting_primary,
+    examine_registry_standbys,
+};
 pub use removed_nodes::describe_removed_node;
 pub use routes::{
     Traffic, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,

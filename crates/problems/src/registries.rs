@@ -35,6 +35,46 @@ pub fn describe_unreachable_registry(host: &str, error: &str, planned: Option<Wo
     Problem { planned: planned.map(Work::name).unwrap_or_default().to_owned(), ..problem }
 }
 
+/// Returns the problem of a registry whose primary has started, and does not serve without its standbys.
+#[must_use]
+pub fn describe_waiting_primary(host: &str, primary: &str) -> Problem {
+    let title = format!("The registry {host} waits for a standby");
+    let reason = format!(
+        "Its primary at {primary} has started, and only a complete standby can tell whether its disk has all \
+         images. Builds and pushes fail until then"
+    );
+    let remedies = vec![
+        advise("On the machines of its standbys, check:", "systemctl status wharf-registry"),
+        advise(
+            "To go on with the images that the primary has:",
+            format!("wharf registry replace {host} --with {primary}"),
+        ),
+    ];
+    create_problem(Kind::RegistryUnreachable, host, Severity::Critical, title, &reason, remedies)
+}
+
+/// Returns a problem if replicas stay unused, because they may have images that the primary lacks.
+#[must_use]
+pub fn describe_diverged_replicas(host: &str, addresses: &[String]) -> Option<Problem> {
+    let first = addresses.first()?;
+    let title = format!("The registry {host} may lack pushed images");
+    let reason = format!(
+        "The primary does not descend from the store at {}, which is kept and not used",
+        addresses.join(", ")
+    );
+    let remedies = vec![
+        advise(
+            "To serve that store instead, stop wharf-registry on the other replicas, and run:",
+            format!("wharf registry replace {host} --with {first}"),
+        ),
+        advise(
+            "To make it a standby, move the directory `store` out of its data directory, and run there:",
+            "systemctl restart wharf-registry",
+        ),
+    ];
+    Some(create_problem(Kind::RegistryDiverged, host, Severity::Warning, title, &reason, remedies))
+}
+
 /// Returns a problem if a registry should have an in-sync standby, but has none. A standby is expected:
 ///
 /// * if the registry has had one before, and the cluster has more than one controller;

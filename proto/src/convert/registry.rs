@@ -102,6 +102,7 @@ impl TryFrom<v1::RegistryRoles> for RegistryRoles {
             primary: parse_replica("primary", roles.primary.unwrap_or_default())?,
             standbys: parse_replicas("standbys", roles.standbys)?,
             in_sync: parse_replicas("in_sync", roles.in_sync)?,
+            guards: Box::default(),
         })
     }
 }
@@ -112,6 +113,8 @@ impl TryFrom<v1::ReportReplicaRequest> for ReplicaReport {
     fn try_from(request: v1::ReportReplicaRequest) -> Result<Self, Invalid> {
         Ok(ReplicaReport {
             replica: parse_replica("replica", request.replica.unwrap_or_default())?,
+            // The receiver takes this from the certificate.
+            identity: String::new(),
             roles: request.roles.map(TryInto::try_into).transpose()?,
             writes: request.writes,
             is_empty: request.is_empty,

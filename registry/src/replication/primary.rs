@@ -18,10 +18,9 @@ use anyhow::{Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use wharf_cluster::model::RegistryReplica;
-use wharf_cluster::registry_roles::Primary;
+use wharf_cluster::registry_roles::{Primary, count_writes_before};
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, Request, encode_part};
-use super::record::count_writes_before;
 use super::{Replication, Role};
 
 /// Longest wait for a lease. It covers the election of a leader, and the delay of a new primary.

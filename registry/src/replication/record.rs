@@ -66,13 +66,6 @@ impl Record {
     }
 }
 
-/// Returns the number after which the writes of an epoch (the period of one primary) are counted. Each epoch
-/// has its own range of 2^32 numbers, so the writes of a new primary have higher numbers than any
-/// unacknowledged writes of the former primary.
-pub(super) fn count_writes_before(epoch: u64) -> u64 {
-    epoch.saturating_mul(1 << 32)
-}
-
 /// Returns whether a store is the copy of another store, so that only its primary may change it.
 pub(crate) fn is_standby(storage: &Storage, cluster: &Cluster) -> bool {
     // Loading fails for a store in a bucket, which has no such file and is never a standby.

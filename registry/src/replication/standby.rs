@@ -14,11 +14,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Method;
+use wharf_cluster::registry_roles::count_writes_before;
 use wharf_image::RegistryOptions;
 use wharf_image::registry::RegistryClient;
 
 use super::protocol::{Changes, Cursor, PAGE_OBJECTS, Query, REPLICATION_PATH, Request, decode_part};
-use super::record::count_writes_before;
 use super::{FollowedPrimary, Replication};
 use crate::cluster::client_identity;
 use crate::storage::{Original, Part};

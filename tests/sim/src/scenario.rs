@@ -141,6 +141,7 @@ pub mod automation;
 pub mod distance;
 #[cfg(test)]
 mod lost_nodes;
+pub mod registries;
 pub mod sources;
 pub mod standbys;
 #[cfg(test)]

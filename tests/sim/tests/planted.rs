@@ -10,6 +10,7 @@ use wharf_sim::{
     run::{choose_options, run_seed_with_options},
     scenario::{
         automation::{Automation, run_automation_scenario},
+        registries::run_registry_scenario,
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         sources::run_source_scenario,
         standbys::run_standby_scenario,
@@ -53,6 +54,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         }
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
+        Bug::RegistryLineageKept => &[Check::DataLost],
         Bug::VictimsNotSpared => &[Check::PreemptedInVain],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
@@ -126,6 +128,7 @@ macro_rules! test_bugs {
             tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused, Bug::WritersOverlap]);
             tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
             tested.push(Bug::StandbyKeepsConfirming);
+            tested.push(Bug::RegistryLineageKept);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -184,6 +187,13 @@ fn two_writers_of_a_volume_are_found() {
 fn a_standby_that_confirms_during_its_takeover_is_found() {
     assert_provoked(Bug::StandbyKeepsConfirming, || {
         (1..MAX_SEEDS).find_map(|seed| run_standby_scenario(seed).err())
+    });
+}
+
+#[test]
+fn a_registry_that_overwrites_a_newer_standby_is_found() {
+    assert_provoked(Bug::RegistryLineageKept, || {
+        (1..MAX_SEEDS).find_map(|seed| run_registry_scenario(seed).err())
     });
 }
 

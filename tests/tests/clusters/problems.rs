@@ -288,6 +288,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,
+        Kind::RegistryDiverged,
     ];
     let is_untested = |kind: &&Kind| {
         !others.contains(kind) && !seen.iter().any(|id| id.starts_with(&format!("{}:", kind.name())))

@@ -35,6 +35,7 @@ pub(crate) fn convert_registry(registry: &model::Registry) -> v1::Registry {
         user: registry.login.as_ref().map(|login| login.user.clone()).unwrap_or_default(),
         updated: registry.updated.0,
         cache: registry.cache,
+        replica_identities: roles.guards.identities.clone(),
         primary: roles.primary.address,
         standbys: roles.in_sync.iter().map(|standby| standby.address.clone()).collect(),
         standbys_behind: roles

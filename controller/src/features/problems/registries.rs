@@ -7,9 +7,16 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::{core::Core, features::registry_lookup::check_registry, leader::dispatcher::Sessions};
+use crate::{
+    core::Core,
+    features::{registry_lookup::check_registry, registry_replicas::find_idle_replicas},
+    leader::dispatcher::Sessions,
+};
 use wharf_cluster::{access::is_own_registry, state::State};
-use wharf_problems::{Work, describe_unreachable_registry, examine_registry_standbys};
+use wharf_problems::{
+    Work, describe_diverged_replicas, describe_unreachable_registry, describe_waiting_primary,
+    examine_registry_standbys,
+};
 use wharf_proto::v1::Problem;
 
 /// Time between two checks.
@@ -23,7 +30,11 @@ pub(super) async fn watch(core: Arc<Core>, sessions: Arc<Sessions>, outages: Reg
     loop {
         let mut problems = Vec::new();
         for host in list_own_registries(&core.published.state()) {
-            if let Err(error) = check_registry(&core, &sessions, &host).await {
+            let idle = find_idle_replicas(&sessions, &core.published.state(), &host);
+            problems.extend(describe_diverged_replicas(&host, &idle.diverged));
+            if let Some(primary) = idle.waiting_primary {
+                problems.push(describe_waiting_primary(&host, &primary));
+            } else if let Err(error) = check_registry(&core, &sessions, &host).await {
                 let planned = is_shutting_down(&core.published.state(), &host).then_some(Work::Shutdown);
                 problems.push(describe_unreachable_registry(&host, &error.to_string(), planned));
             } else {

@@ -61,7 +61,8 @@ pub(crate) fn set<'a>(
 /// the present roles must have, or `None` if there must be none.
 pub(crate) fn set_roles<'a>(host: &'a str, expected: Option<u64>, roles: &'a RegistryRoles) -> Handler<'a> {
     let audit = move |_: &State| AuditEntry::new("registry.set", host);
-    Rules::for_admins(Level::SEVENTH, audit).with_effects(move |state| {
+    let level = if *roles == roles.without_guards() { Level::SEVENTH } else { Level::REGISTRY_GUARDS };
+    Rules::for_admins(level, audit).with_effects(move |state| {
         let registry = state.registry(host).ok_or_else(|| Rejection::missing("registry", host))?;
         if registry.roles.as_ref().map(|roles| roles.version) != expected {
             return Err(Rejection::Conflict(format!(

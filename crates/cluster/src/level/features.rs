@@ -229,6 +229,8 @@ impl Level {
 impl Level {
     /// A restored cluster does not act on the outside world until an admin activates it.
     pub const SILENT_RESTORES: Level = Level::EIGHTH;
+    /// The roles of a registry record the identities of its replicas, and from which stores they descend.
+    pub const REGISTRY_GUARDS: Level = Level::EIGHTH;
 }
 
 /// Features of level 8.

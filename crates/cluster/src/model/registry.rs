@@ -3,7 +3,11 @@
 use super::{Blob, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 pub use wharf_units::explicit_registry;
 
 /// Registry of images whose names contain no registry, unless the cluster has another default.
@@ -69,9 +73,32 @@ pub struct RegistryRoles {
     pub standbys: BTreeSet<RegistryReplica>,
     /// Standbys that have every acknowledged write.
     pub in_sync: BTreeSet<RegistryReplica>,
+    /// Part that only controllers know. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub guards: Box<RoleGuards>,
+}
+
+/// Facts against which the leader checks the reports of replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoleGuards {
+    /// For each address, the id in the certificate that may report about it.
+    pub identities: BTreeMap<String, String>,
+    /// Earlier lineages, the oldest first, each with its last write that the present lineage contains.
+    pub ancestors: Vec<(String, u64)>,
+    /// Standbys that have not shown the primary's last write since their start. Their disks may be old copies.
+    pub unverified: BTreeSet<RegistryReplica>,
+    /// True from a restore or recovery of the cluster until the replicas have reported: they may know later
+    /// roles.
+    pub may_be_outdated: bool,
 }
 
 impl RegistryRoles {
+    /// Returns the roles as replicas know them.
+    #[must_use]
+    pub fn without_guards(&self) -> Self {
+        RegistryRoles { guards: Box::default(), ..self.clone() }
+    }
+
     /// Returns the primary, and then the standbys.
     pub fn replicas(&self) -> impl Iterator<Item = &RegistryReplica> {
         [&self.primary].into_iter().chain(&self.standbys)

@@ -3,24 +3,28 @@
 //!
 //! Each replica reports every second, and `decide` answers with the roles. Depending on the sender, it may:
 //!
-//! * for any replica: adopt the sender's roles if they are newer than the state's, as after a restore of the
-//!   cluster
+//! * for any replica, but only after a restore of the cluster: adopt the sender's roles if they are later than
+//!   the state's
 //! * for another replica than the primary: add it as a standby, or promote it if the primary is lost
-//! * for a starting primary: promote a standby that has more writes, because the primary's disk may be an old
-//!   copy
+//! * for a starting primary: wait for the standbys, and promote one that has more writes, because the primary's
+//!   disk may be an old copy
 //! * for a running primary: record which standbys are in sync, or hand over to the replica that has the
 //!   registry's own address
 //!
-//! A standby is *in sync* if it has every acknowledged write. A *lineage* is a history in which no
-//! acknowledged write was lost. The *epoch* counts the changes of the primary, and the *version* counts all
-//! changes of the roles.
+//! A standby is *in sync* if it has every acknowledged write. The *epoch* counts the changes of the primary, and
+//! the *version* counts all changes of the roles. `lineage` explains forks and diverged stores.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use crate::model::{RegistryReplica, RegistryRoles};
+use super::lineage::{MAX_EPOCH_STEP, count_contained_writes, fork, has_diverged, is_copy, start_lineage};
+use crate::{
+    level::Level,
+    model::{RegistryReplica, RegistryRoles},
+    state::State,
+};
 
 /// Time without a report after which a replica counts as lost.
 const SILENCE: Duration = Duration::from_secs(8);
@@ -30,12 +34,47 @@ const MAX_GAP: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(20);
 /// Largest number of standbys. Each write waits for all of them.
 const MAX_STANDBYS: usize = 8;
+/// Largest number of versions by which a report can advance the roles.
+const MAX_VERSION_STEP: u64 = 1_000_000;
+/// Number of remembered identities above which those of former replicas are forgotten.
+const MAX_IDENTITIES: usize = 64;
+
+/// Facts of the replicated state about one registry.
+#[derive(Clone, Copy, Debug)]
+pub struct RegistryFacts<'a> {
+    /// The registry's own address, as in image names.
+    pub host: &'a str,
+    /// Its roles, if it has any.
+    pub roles: Option<&'a RegistryRoles>,
+    /// True if replicas may know later roles than the state.
+    pub may_adopt: bool,
+    /// True if the feature level allows roles with guards.
+    pub has_guards: bool,
+}
+
+impl<'a> RegistryFacts<'a> {
+    /// Reads the facts about the registry `host`.
+    #[must_use]
+    pub fn read(state: &'a State, host: &'a str) -> Self {
+        let roles = state.registry(host).and_then(|registry| registry.roles.as_ref());
+        let has_guards = state.level() >= Level::REGISTRY_GUARDS;
+        let may_be_outdated = match roles.filter(|roles| roles.is_replicated) {
+            Some(roles) => roles.guards.may_be_outdated,
+            // The backup may be older than the first standby, so it is unknown which replicas have to report.
+            None => state.is_silent(),
+        };
+        // Without guards, the state does not show a recovery.
+        RegistryFacts { host, roles, may_adopt: may_be_outdated || !has_guards, has_guards }
+    }
+}
 
 /// State of a replica, which it reports every second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaReport {
     /// Replica that sends the report.
     pub replica: RegistryReplica,
+    /// Id in the certificate of the sender.
+    pub identity: String,
     /// Last roles that have included the sender.
     pub roles: Option<RegistryRoles>,
     /// Number of the last write in its store. Later epochs have higher numbers.
@@ -57,6 +96,8 @@ pub enum Decision {
     Keep,
     /// Commit these roles, and respond with them.
     Change(RegistryRoles),
+    /// Commit these roles, which the sender has reported, and give no role yet: others may know later ones.
+    Adopt(RegistryRoles),
     /// Give no role before the other replicas have reported.
     Wait,
 }
@@ -69,6 +110,8 @@ struct Received {
     at: Duration,
     /// Time since which the replica has reported without a gap of `MAX_GAP`.
     since: Duration,
+    /// Time since which the replica has reported that it is starting.
+    starting_since: Option<Duration>,
 }
 
 /// Latest reports of the replicas of one registry in a leader's term, by address.
@@ -76,50 +119,56 @@ struct Received {
 pub struct ReplicaReports(BTreeMap<String, Received>);
 
 impl ReplicaReports {
-    /// Records a report, and decides about the roles of a registry. `host` is the registry's own address, as
-    /// in image names. `roles` are its roles in the replicated state.
-    pub fn decide(
-        &mut self,
-        host: &str,
-        roles: Option<&RegistryRoles>,
-        report: &ReplicaReport,
-        now: Duration,
-    ) -> Decision {
+    /// Records a report, and decides about the roles of a registry. The caller has checked that the sender
+    /// may report about its address.
+    pub fn decide(&mut self, facts: RegistryFacts<'_>, report: &ReplicaReport, now: Duration) -> Decision {
+        let decision = self.choose_roles(facts, report, now);
+        if facts.has_guards {
+            record_identity(decision, facts.roles, report)
+        } else {
+            remove_guards(decision, facts.roles)
+        }
+    }
+
+    fn choose_roles(&mut self, facts: RegistryFacts<'_>, report: &ReplicaReport, now: Duration) -> Decision {
+        let RegistryFacts { host, roles, may_adopt, .. } = facts;
         let sender_heard_since = self.record_report(roles, report, now);
         // A new or stalled leader has missed reports. So a replica only counts as lost if the leader has
         // heard the sender for all of `SILENCE`, and has not heard that replica.
         let is_lost =
             |replica: &RegistryReplica| now >= sender_heard_since + SILENCE && self.find(replica).is_none();
 
-        if let Some(known) = &report.roles
-            && roles.is_none_or(|roles| is_newer(known, roles))
-        {
-            // The cluster was restored from a backup, so it adopts the sender's roles. No standby counts as
-            // in sync until the primary proposes it again.
-            let version = known.version.max(roles.map_or(0, |roles| roles.version));
-            return change(RegistryRoles { version, in_sync: BTreeSet::new(), ..known.clone() });
+        if may_adopt && let Some(adopted) = adopt_roles(roles, report) {
+            return Decision::Adopt(adopted);
         }
         let has_registry_address = report.replica.address == host;
         match roles {
             // The first primary is the replica that has the registry's own address.
-            None if has_registry_address => change(start_lineage(&report.replica, 0, 0)),
+            None if has_registry_address => change(start_lineage(report, None, 0, now)),
             None => Decision::Keep,
             // A registry that never had a standby is back with a new disk. No standby could take over, so the
             // sender becomes the primary of a new lineage.
             Some(roles)
                 if !roles.is_replicated && roles.primary != report.replica && has_registry_address =>
             {
-                change(start_lineage(&report.replica, 0, roles.version))
+                change(start_lineage(report, Some(roles), 0, now))
             }
+            // A change of outdated roles would raise their version, and so hide the later roles.
+            Some(roles) if roles.primary != report.replica && roles.guards.may_be_outdated => Decision::Wait,
             Some(roles) if roles.primary != report.replica => {
-                if is_lost(&roles.primary) && self.is_best_successor(roles, report) {
-                    promote(roles, &report.replica)
+                let is_listed = roles.standbys.contains(&report.replica);
+                if is_listed && report.is_starting {
+                    restart_standby(roles, report)
+                } else if is_lost(&roles.primary) && self.is_best_successor(roles, report) {
+                    self.promote(roles, report, now)
                 } else {
                     add_standby(roles, report)
                 }
             }
-            Some(roles) if report.is_starting => self.decide_at_start(roles, report, is_lost),
-            Some(roles) => self.decide_for_primary(host, roles, report, is_lost),
+            Some(roles) if report.is_starting || roles.guards.may_be_outdated => {
+                self.decide_at_start(roles, report, is_lost, now)
+            }
+            Some(roles) => self.decide_for_primary(host, roles, report, is_lost, now),
         }
     }
 
@@ -134,19 +183,25 @@ impl ReplicaReports {
         self.0.retain(|_, received| now < received.at + SILENCE);
         let continued = self.0.get(&report.replica.address).filter(|received| now < received.at + MAX_GAP);
         let since = continued.map_or(now, |received| received.since);
+        let starting_since =
+            report.is_starting.then(|| continued.and_then(|received| received.starting_since).unwrap_or(now));
         // A primary that cannot store its new role keeps reporting an old epoch, and never serves. Its
         // reports are dropped, so that it counts as lost.
         let epoch = report.roles.as_ref().map_or(0, |known| known.epoch);
-        let is_stale_primary =
-            roles.is_some_and(|roles| roles.primary == report.replica && epoch < roles.epoch);
+        let is_stale_primary = roles.is_some_and(|roles| {
+            roles.primary == report.replica && epoch < roles.epoch && !roles.guards.may_be_outdated
+        });
         if report.is_starting || !is_stale_primary {
-            self.0
-                .insert(report.replica.address.clone(), Received { report: report.clone(), at: now, since });
+            self.0.insert(
+                report.replica.address.clone(),
+                Received { report: report.clone(), at: now, since, starting_since },
+            );
         }
         since
     }
 
-    /// Returns the roles in which the replica at `address` is the primary, although it may lack images.
+    /// Returns the roles in which the replica at `address` is the primary, although it may lack images. A
+    /// primary that waits for its standbys goes on without them.
     ///
     /// # Errors
     /// If this replica does not report, if the primary may still be running, or if a standby that is in sync
@@ -160,9 +215,15 @@ impl ReplicaReports {
         let find = |address: &str| self.0.get(address).filter(|received| now < received.at + SILENCE);
         let successor =
             find(address).ok_or_else(|| format!("no replica at {address} reports to the leader"))?;
-        let replica = &successor.report.replica;
-        if *replica == roles.primary {
-            return Ok(roles.clone());
+        let version = roles.version.saturating_add(1);
+        if successor.report.replica == roles.primary {
+            if !self.is_primary_waiting(roles, now) {
+                return Ok(roles.clone());
+            }
+            if now < successor.since + SILENCE {
+                return Err("its standbys may still be running".to_owned());
+            }
+            return Ok(RegistryRoles { version, in_sync: BTreeSet::new(), ..roles.clone() });
         }
         let is_running =
             find(&roles.primary.address).is_some_and(|found| found.report.replica == roles.primary);
@@ -175,7 +236,30 @@ impl ReplicaReports {
                 complete.address
             ));
         }
-        Ok(start_lineage(replica, roles.epoch.saturating_add(1), roles.version.saturating_add(1)))
+        let epoch = roles.epoch.saturating_add(1);
+        Ok(RegistryRoles { version, ..start_lineage(&successor.report, Some(roles), epoch, now) })
+    }
+
+    /// Returns whether the primary has started, and does not serve before a standby that is in sync confirms
+    /// its disk.
+    #[must_use]
+    pub fn is_primary_waiting(&self, roles: &RegistryRoles, now: Duration) -> bool {
+        let is_starting = |report: &ReplicaReport| report.replica == roles.primary && report.is_starting;
+        !roles.in_sync.is_empty() && self.list_current(now).any(is_starting)
+    }
+
+    /// Returns the addresses of the running replicas that stay unused, because they may have images that the
+    /// primary lacks.
+    #[must_use]
+    pub fn list_diverged(&self, roles: &RegistryRoles, now: Duration) -> Vec<String> {
+        let is_unused = |report: &&ReplicaReport| {
+            roles.replicas().all(|listed| *listed != report.replica) && has_diverged(report, roles)
+        };
+        self.list_current(now).filter(is_unused).map(|report| report.replica.address.clone()).collect()
+    }
+
+    fn list_current(&self, now: Duration) -> impl Iterator<Item = &ReplicaReport> {
+        self.0.values().filter(move |received| now < received.at + SILENCE).map(|received| &received.report)
     }
 
     /// Returns the latest report of a replica, unless another store has replaced it at its address.
@@ -186,31 +270,77 @@ impl ReplicaReports {
             .filter(|report| report.replica == *replica)
     }
 
-    /// Decides about a primary whose process has just started. It may have returned with an old copy of its
-    /// disk, so it only keeps its role if no standby is ahead of it.
+    /// Decides about a primary whose process has just started, or whose roles come from a backup. Its disk
+    /// may be outdated, so it only keeps its role if no standby is ahead of it.
     fn decide_at_start(
         &self,
         roles: &RegistryRoles,
         report: &ReplicaReport,
         is_lost: impl Fn(&RegistryReplica) -> bool,
+        now: Duration,
     ) -> Decision {
-        // An empty primary is also behind a standby in sync that has content, whatever their write counters
-        // say.
-        let is_ahead = |other: &&ReplicaReport| {
-            other.writes > report.writes
-                || (report.is_empty && !other.is_empty && roles.in_sync.contains(&other.replica))
+        // A report from before this start may lack the last writes of the previous process.
+        let started = self.0.get(&report.replica.address).and_then(|received| received.starting_since);
+        let is_heard = |standby: &RegistryReplica| {
+            let received =
+                self.0.get(&standby.address).filter(|received| received.report.replica == *standby);
+            received.is_some_and(|received| started.is_none_or(|started| received.at >= started))
         };
-        let copies = self.0.values().map(|received| &received.report).filter(|other| is_copy(other, roles));
-        if let Some(ahead) = copies.filter(is_ahead).max_by_key(|other| other.writes) {
-            return promote(roles, &ahead.replica);
-        }
-        // A standby that has neither reported nor been declared lost may be ahead.
-        if roles.standbys.iter().any(|standby| self.find(standby).is_none() && !is_lost(standby)) {
+        // A standby that has neither reported nor been declared lost may be ahead. And only a standby that is
+        // in sync can tell whether writes are missing, so one of them has to return.
+        if roles.standbys.iter().any(|standby| !is_heard(standby) && !is_lost(standby))
+            || !(roles.in_sync.is_empty() || roles.in_sync.iter().any(is_heard))
+        {
             return Decision::Wait;
         }
-        // The roles stay the same, but get a new version. That voids the `in_sync` proposals of the primary's
-        // previous process, which may still be on their way.
-        change(roles.clone())
+        // Writes are not counted before the first standby joins. So a primary that is empty, or has a disk from
+        // that time, is behind each standby in sync that has content.
+        let is_uncounted = report.is_empty || report.roles.as_ref().is_none_or(|known| !known.is_replicated);
+        let is_ahead = |other: &&ReplicaReport| {
+            other.writes > count_contained_writes(report, roles)
+                || (is_uncounted && !other.is_empty && roles.in_sync.contains(&other.replica))
+        };
+        let standbys = roles.standbys.iter().filter_map(|standby| self.find(standby));
+        let ahead = standbys.filter(|other| is_copy(other, roles)).filter(is_ahead);
+        match ahead.max_by_key(|other| other.writes) {
+            Some(ahead) if report.is_starting => self.promote(roles, ahead, now),
+            // A running primary may have written more since it has sent this report.
+            Some(_) => Decision::Wait,
+            None => {
+                // The new version voids the `in_sync` proposals of the primary's previous process, which may
+                // still be on their way.
+                let mut next = roles.clone();
+                if roles.is_replicated {
+                    fork(&mut next, report, |standby| self.is_contained(roles, standby, report), now);
+                }
+                change(next)
+            }
+        }
+    }
+
+    /// Returns whether a standby reports, and has nothing that the store of `primary` lacks.
+    fn is_contained(
+        &self,
+        roles: &RegistryRoles,
+        standby: &RegistryReplica,
+        primary: &ReplicaReport,
+    ) -> bool {
+        self.find(standby).is_some_and(|other| {
+            other.is_empty
+                || (is_copy(other, roles) && other.writes <= count_contained_writes(primary, roles))
+        })
+    }
+
+    /// Makes a standby the primary of the next epoch. It forks unless it certainly has all acknowledged writes.
+    fn promote(&self, roles: &RegistryRoles, standby: &ReplicaReport, now: Duration) -> Decision {
+        let replica = &standby.replica;
+        let mut next =
+            RegistryRoles { primary: replica.clone(), epoch: roles.epoch.saturating_add(1), ..roles.clone() };
+        next.standbys.remove(replica);
+        if !next.in_sync.remove(replica) || roles.guards.unverified.contains(replica) {
+            fork(&mut next, standby, |other| self.is_contained(roles, other, standby), now);
+        }
+        change(next)
     }
 
     /// Decides about a report of the running primary. Records which standbys are in sync and drops lost
@@ -221,13 +351,17 @@ impl ReplicaReports {
         roles: &RegistryRoles,
         report: &ReplicaReport,
         is_lost: impl Fn(&RegistryReplica) -> bool,
+        now: Duration,
     ) -> Decision {
         // A proposal only counts if the primary has made it with the current roles.
-        if report.roles.as_ref() != Some(roles) {
+        if report.roles.as_ref() != Some(&roles.without_guards()) {
             return Decision::Keep;
         }
         let mut next = RegistryRoles { in_sync: &report.in_sync & &roles.standbys, ..roles.clone() };
         next.standbys.retain(|standby| next.in_sync.contains(standby) || !is_lost(standby));
+        next.guards
+            .unverified
+            .retain(|standby| self.find(standby).is_none_or(|other| other.writes < report.writes));
         if next != *roles {
             return change(next);
         }
@@ -240,7 +374,7 @@ impl ReplicaReports {
                 // The old primary has every write, so it becomes a standby that is in sync.
                 next.standbys.insert(report.replica.clone());
                 next.in_sync.insert(report.replica.clone());
-                promote(&next, &standby.replica)
+                self.promote(&next, standby, now)
             }
             _ => Decision::Keep,
         }
@@ -249,54 +383,97 @@ impl ReplicaReports {
     /// Returns whether the sender is in sync, and no other standby in sync has more writes. Being in sync is
     /// not enough, because a standby may have returned with an old copy of its disk.
     fn is_best_successor(&self, roles: &RegistryRoles, report: &ReplicaReport) -> bool {
-        let mut candidates = roles.in_sync.iter().filter_map(|standby| self.find(standby));
+        // Compared with an unverified disk, even a standby that is behind can have acknowledged writes.
+        let is_verified = !roles.guards.unverified.contains(&report.replica);
+        let rivals = if is_verified { &roles.in_sync } else { &roles.standbys };
+        let mut candidates = rivals.iter().filter_map(|standby| self.find(standby));
         roles.in_sync.contains(&report.replica)
             && candidates.all(|other| (other.writes, !other.is_empty) <= (report.writes, !report.is_empty))
     }
 }
 
-/// Returns whether the sender's store belongs to the current lineage.
-fn is_copy(report: &ReplicaReport, roles: &RegistryRoles) -> bool {
-    report.roles.as_ref().is_some_and(|known| known.lineage == roles.lineage)
-}
-
-/// Returns whether `roles` are later than `other`. Roles that have had a standby are later than roles that
-/// never had one.
-fn is_newer(roles: &RegistryRoles, other: &RegistryRoles) -> bool {
-    (roles.is_replicated, roles.epoch, roles.version) > (other.is_replicated, other.epoch, other.version)
-}
-
-/// Adds the sender as a standby. A store of another lineage may have the only copy of an image and must not
-/// be overwritten, so it only joins if it is empty.
-fn add_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
-    let may_join = (report.is_empty || is_copy(report, roles)) && roles.standbys.len() < MAX_STANDBYS;
-    let mut next = RegistryRoles { is_replicated: true, ..roles.clone() };
-    if may_join && next.standbys.insert(report.replica.clone()) { change(next) } else { Decision::Keep }
-}
-
-/// Returns the roles of a new lineage, without standbys.
-fn start_lineage(primary: &RegistryReplica, epoch: u64, version: u64) -> RegistryRoles {
-    let lineage = format!("{}/{epoch}", primary.store);
-    RegistryRoles {
-        lineage,
-        epoch,
-        version,
-        is_replicated: epoch > 0,
-        primary: primary.clone(),
-        ..RegistryRoles::default()
+/// Returns the sender's roles if they include it, and are later than the state's by a plausible step. No
+/// standby counts as in sync until the primary proposes it again.
+fn adopt_roles(roles: Option<&RegistryRoles>, report: &ReplicaReport) -> Option<RegistryRoles> {
+    let known = report.roles.as_ref()?;
+    // Roles that have had a standby are later than roles that never had one.
+    let rank = |roles: &RegistryRoles| (roles.is_replicated, roles.epoch, roles.version);
+    let (_, epoch, version) = roles.map(rank).unwrap_or_default();
+    let is_plausible = known.epoch <= epoch.saturating_add(MAX_EPOCH_STEP)
+        && known.version <= version.saturating_add(MAX_VERSION_STEP)
+        && known.replicas().any(|replica| *replica == report.replica);
+    if !is_plausible || roles.is_some_and(|roles| rank(known) <= rank(roles)) {
+        return None;
     }
+    let mut guards = roles.map(|roles| roles.guards.clone()).unwrap_or_default();
+    guards.may_be_outdated = known.is_replicated;
+    if roles.is_some_and(|roles| roles.lineage != known.lineage) {
+        guards.ancestors.clear();
+    }
+    Some(RegistryRoles { in_sync: BTreeSet::new(), guards, ..known.clone() })
 }
 
-/// Makes a standby the primary of the next epoch.
-fn promote(roles: &RegistryRoles, standby: &RegistryReplica) -> Decision {
-    let mut next =
-        RegistryRoles { primary: standby.clone(), epoch: roles.epoch.saturating_add(1), ..roles.clone() };
-    next.standbys.remove(standby);
-    next.in_sync.remove(standby);
+/// Adds the sender as a standby, unless its store has diverged and so must not be overwritten.
+fn add_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
+    let may_join = !has_diverged(report, roles) && roles.standbys.len() < MAX_STANDBYS;
+    let mut next = RegistryRoles { is_replicated: true, ..roles.clone() };
+    if !may_join || !next.standbys.insert(report.replica.clone()) {
+        return Decision::Keep;
+    }
+    next.guards.unverified.insert(report.replica.clone());
     change(next)
 }
 
+/// Decides about a listed standby whose process has just started, possibly with another copy of its disk.
+fn restart_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
+    let mut next = roles.clone();
+    if has_diverged(report, roles) {
+        next.standbys.remove(&report.replica);
+        next.in_sync.remove(&report.replica);
+    } else if !next.guards.unverified.insert(report.replica.clone()) {
+        return Decision::Keep;
+    }
+    change(next)
+}
+
+/// Ties the address of a replica that has a role to the identity of its sender.
+fn record_identity(decision: Decision, current: Option<&RegistryRoles>, report: &ReplicaReport) -> Decision {
+    let roles = match (&decision, current) {
+        (Decision::Change(roles), _) | (Decision::Keep, Some(roles)) => roles,
+        _ => return decision,
+    };
+    let is_listed = roles.replicas().any(|replica| *replica == report.replica);
+    if !is_listed || roles.guards.identities.get(&report.replica.address) == Some(&report.identity) {
+        return decision;
+    }
+    let mut next = roles.clone();
+    if next.guards.identities.len() >= MAX_IDENTITIES {
+        next.guards
+            .identities
+            .retain(|address, _| roles.replicas().any(|replica| replica.address == *address));
+    }
+    next.guards.identities.insert(report.replica.address.clone(), report.identity.clone());
+    if decision == Decision::Keep { change(next) } else { Decision::Change(next) }
+}
+
+/// Converts a decision for a feature level without guards. That level cannot record a fork, so the lineage
+/// goes on.
+fn remove_guards(decision: Decision, current: Option<&RegistryRoles>) -> Decision {
+    match decision {
+        Decision::Adopt(roles) => Decision::Adopt(roles.without_guards()),
+        Decision::Change(mut roles) => {
+            if let Some(current) = current.filter(|_| !roles.guards.ancestors.is_empty()) {
+                roles.lineage.clone_from(&current.lineage);
+            }
+            Decision::Change(roles.without_guards())
+        }
+        Decision::Keep | Decision::Wait => decision,
+    }
+}
+
 /// Returns the decision to commit `roles` with the next version.
-fn change(roles: RegistryRoles) -> Decision {
-    Decision::Change(RegistryRoles { version: roles.version.saturating_add(1), ..roles })
+fn change(mut roles: RegistryRoles) -> Decision {
+    roles.version = roles.version.saturating_add(1);
+    roles.guards.unverified = &roles.guards.unverified & &roles.standbys;
+    Decision::Change(roles)
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use wharf_cluster::{
     model::{RegistryReplica, RegistryRoles},
-    registry_roles::{Decision, LEASE, Primary, ReplicaReport, ReplicaReports},
+    registry_roles::{Decision, LEASE, Primary, RegistryFacts, ReplicaReport, ReplicaReports},
 };
 
 fn at(seconds: u64) -> Duration {
@@ -25,6 +25,7 @@ fn create_roles() -> RegistryRoles {
         primary: replica("a"),
         standbys: [replica("b"), replica("c")].into(),
         in_sync: [replica("b")].into(),
+        guards: Box::default(),
     }
 }
 
@@ -49,13 +50,25 @@ impl Leader {
         Leader { received: ReplicaReports::default(), roles: create_roles() }
     }
 
+    /// Returns the leader of a cluster that was restored from a backup with the usual roles.
+    fn restore() -> Self {
+        let mut leader = Leader::new();
+        leader.roles.in_sync.clear();
+        leader.roles.guards.may_be_outdated = true;
+        leader
+    }
+
+    fn decide(&mut self, report: &ReplicaReport, second: u64) -> Decision {
+        let may_adopt = self.roles.guards.may_be_outdated;
+        let facts = RegistryFacts { host: "a", roles: Some(&self.roles), may_adopt, has_guards: true };
+        self.received.decide(facts, report, at(second))
+    }
+
     /// Receives the reports in each of these seconds, and returns the primary.
     fn run(&mut self, seconds: Range<u64>, reports: &[&ReplicaReport]) -> RegistryReplica {
         for second in seconds {
             for report in reports {
-                if let Decision::Change(roles) =
-                    self.received.decide("a", Some(&self.roles), report, at(second))
-                {
+                if let Decision::Change(roles) | Decision::Adopt(roles) = self.decide(report, second) {
                     self.roles = roles;
                 }
             }
@@ -87,7 +100,7 @@ fn a_primary_with_an_old_disk_gives_way() {
     for (writes, primary) in [(6, "b"), (7, "a")] {
         let mut leader = Leader::new();
         let started = ReplicaReport { is_starting: true, writes, ..report("a") };
-        assert_eq!(leader.received.decide("a", Some(&leader.roles), &started, at(0)), Decision::Wait);
+        assert_eq!(leader.decide(&started, 0), Decision::Wait);
         let behind = ReplicaReport { writes: 5, ..report("c") };
         assert_eq!(leader.run(1..2, &[&report("b"), &behind, &started]), replica(primary));
         let delayed = ReplicaReport { in_sync: [replica("c")].into(), ..report("a") };
@@ -100,7 +113,49 @@ fn a_primary_with_an_old_disk_gives_way() {
 fn a_restored_cluster_learns_of_a_later_failover() {
     let later = RegistryRoles { epoch: 1, primary: replica("d"), ..create_roles() };
     let successor = ReplicaReport { roles: Some(later), ..report("d") };
-    assert_eq!(Leader::new().run(0..20, &[&report("a"), &successor]), replica("d"));
+    assert_eq!(Leader::restore().run(0..20, &[&report("a"), &successor]), replica("d"));
+    assert_eq!(Leader::new().run(0..20, &[&report("a"), &successor]), replica("a"), "it was never restored");
+    let largest = RegistryRoles { epoch: u64::MAX, primary: replica("d"), ..create_roles() };
+    let liar = ReplicaReport { roles: Some(largest), ..report("d") };
+    assert_eq!(Leader::restore().run(0..20, &[&report("a"), &liar]), replica("a"));
+}
+
+#[test]
+fn a_late_replica_of_a_restored_cluster_neither_erases_pushes_nor_loses_its_own() {
+    let mut leader = Leader::restore();
+    assert_eq!(leader.decide(&report("a"), 0), Decision::Wait);
+    leader.run(1..20, &[&report("a")]);
+    let later =
+        RegistryRoles { epoch: 1, primary: replica("b"), standbys: [replica("c")].into(), ..create_roles() };
+    let late = ReplicaReport { roles: Some(later), writes: (1 << 32) + 1, ..report("b") };
+    assert_eq!(leader.run(20..40, &[&report("a"), &late, &report("c")]), replica("a"));
+    assert_eq!(leader.roles.standbys, [replica("c")].into(), "only c has nothing that the primary lacks");
+    assert_eq!(leader.received.list_diverged(&leader.roles, at(40)), ["b"]);
+}
+
+#[test]
+fn a_starting_primary_waits_for_a_complete_standby_unless_a_person_decides() {
+    let started = ReplicaReport { is_starting: true, writes: 3, ..report("a") };
+    let mut leader = Leader::new();
+    leader.run(0..60, &[&started]);
+    assert_eq!(leader.decide(&started, 60), Decision::Wait);
+    assert!(leader.received.is_primary_waiting(&leader.roles, at(60)));
+    leader.roles = leader.received.force_takeover(&leader.roles, "a", at(60)).unwrap();
+    leader.run(61..62, &[&started]);
+    // By now the primary has higher write numbers than the standby, but not its writes.
+    let running = ReplicaReport { roles: Some(leader.roles.without_guards()), writes: 20, ..report("a") };
+    assert_eq!(leader.run(62..80, &[&running, &report("b")]), replica("a"));
+    assert_eq!(leader.received.list_diverged(&leader.roles, at(80)), ["b"]);
+}
+
+#[test]
+fn a_standby_that_takes_over_with_an_old_disk_does_not_overwrite_the_former_primary() {
+    let mut leader = Leader::new();
+    let old = ReplicaReport { writes: 3, ..report("b") };
+    leader.run(0..1, &[&ReplicaReport { is_starting: true, ..old.clone() }]);
+    assert_eq!(leader.run(1..10, &[&old]), replica("b"));
+    leader.run(10..11, &[&report("a")]);
+    assert_eq!(leader.received.list_diverged(&leader.roles, at(11)), ["a"]);
 }
 
 #[test]

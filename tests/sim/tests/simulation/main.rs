@@ -2,6 +2,7 @@
 
 mod features;
 mod keys;
+mod registries;
 mod seeds;
 mod standbys;
 

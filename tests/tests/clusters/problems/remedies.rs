@@ -24,6 +24,7 @@ const NOT_RUN: &[(Kind, &str)] = &[
     (Kind::NodeRemoved, "`removed_nodes` causes it, and stops the agent without systemd"),
     (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
     (Kind::RegistryUnreplicated, "`lost_registry` causes it, and `test-machines` runs its remedy"),
+    (Kind::RegistryDiverged, "`lost_registry` causes it, and both remedies need systemd"),
     (Kind::DnsFailing, "it needs the name server of `site_certificates`, which runs its remedy"),
     (Kind::ClusterSilent, "it needs a restore; `state_backups` causes it, and runs its remedy"),
     (Kind::StateBackupFailing, "`state_backups` causes it, and runs its remedy"),
