@@ -38,6 +38,7 @@ mod in_use;
 mod manifest;
 mod metrics;
 mod name;
+mod options;
 mod pattern;
 mod program;
 mod replication;

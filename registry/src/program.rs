@@ -16,6 +16,7 @@ use rustls::ServerConfig;
 use tokio::signal::unix::{SignalKind, signal};
 use wharf_identity::Protocols;
 
+use crate::options::store_immutable_tags;
 use crate::replication::Replication;
 use crate::{AnonymousAccess, CacheSettings, Cluster, Limits, Location, Server, Settings};
 use args::{Args, Command, ServeArgs};
@@ -71,7 +72,7 @@ async fn serve(args: ServeArgs) -> Result<()> {
     let mut server = Server::start(build_settings(&args, tls, cluster.clone())).await?;
     // `wharf-registry gc` and other replicas can collect garbage in the same store. These two records tell
     // them which tags are immutable, and which cluster they have to ask for the images in use.
-    collector::store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
+    store_immutable_tags(&server.storage(), &args.immutable_tags).await?;
     collector::store_cluster(&server.storage(), &args.store.location(), cluster.as_ref()).await?;
     let replication = start_replication(&mut server, &args, cluster.as_ref()).await?;
     if let Some(interval) = collector::choose_interval(&args, cluster.as_ref()) {
@@ -113,7 +114,9 @@ async fn start_replication(
         }
     };
     let address = membership::find_address(args)?;
-    let replication = Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone());
+    let options = collector::list_store_options(args, &address);
+    let replication =
+        Replication::open(server.storage(), cluster.clone(), address, args.standby_for.clone(), options);
     let replication = Arc::new(replication.await?);
     replication.report_at_start().await;
     server.set_replication(Arc::clone(&replication));

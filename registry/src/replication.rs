@@ -26,6 +26,7 @@ use wharf_cluster::model::{RegistryReplica, RegistryRoles};
 use wharf_cluster::registry_roles::Primary;
 
 use crate::access::ACCOUNT_RECORDS;
+use crate::options::StoreOptions;
 use crate::{Cluster, Storage};
 pub(crate) use protocol::REPLICATION_PATH;
 use record::Record;
@@ -46,6 +47,10 @@ pub(crate) struct Replication {
     /// State of this replica that is kept on the disk.
     record: tokio::sync::Mutex<Record>,
     role: Mutex<Role>,
+    /// Options of this process.
+    own_options: StoreOptions,
+    /// Options in force, with the epoch in which this replica has last become the primary.
+    options: Mutex<Option<(u64, StoreOptions)>>,
     /// Primary that this replica copies; `None` unless it is a standby.
     followed: watch::Sender<Option<FollowedPrimary>>,
     /// Notified after writes, progress of standbys, and responses of the leader.
@@ -80,6 +85,7 @@ impl Replication {
         cluster: Cluster,
         address: String,
         standby_for: Option<String>,
+        own_options: StoreOptions,
     ) -> Result<Self> {
         let record = Record::load(&storage, &cluster)?;
         let is_replicated = record.roles.as_ref().is_some_and(|roles| roles.is_replicated);
@@ -108,6 +114,8 @@ impl Replication {
             started: Instant::now(),
             record: record.into(),
             role: Mutex::new(role),
+            own_options,
+            options: Mutex::default(),
             followed: watch::Sender::new(None),
             changed: Notify::new(),
             last_transfer: Arc::default(),
@@ -117,6 +125,21 @@ impl Replication {
     /// Reports to the leader, and copies the primary whenever this replica is a standby. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(self.report_at_intervals(), self.follow_primaries());
+    }
+
+    /// Returns the options in force, which include those of former primaries.
+    pub(crate) fn options(&self) -> StoreOptions {
+        self.options.lock().as_ref().map_or(&self.own_options, |(_, options)| options).clone()
+    }
+
+    /// Takes over the options in the store. This happens once, before this replica serves in an epoch.
+    async fn inherit_options(&self, epoch: u64) -> Result<()> {
+        let is_current = self.options.lock().as_ref().is_some_and(|(known, _)| *known == epoch);
+        if !is_current {
+            let options = self.own_options.inherit(&self.storage, &self.replica.address).await?;
+            *self.options.lock() = Some((epoch, options));
+        }
+        Ok(())
     }
 
     /// Returns the time since the start of this process. All times of replication are measured in this way.

@@ -37,6 +37,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use parking_lot::RwLock;
 use wharf_image::formats::digest::Digest;
 
 use crate::name::RepoName;
@@ -187,6 +188,8 @@ pub type ByteStream<'a> = BoxStream<'a, Result<Bytes, StorageError>>;
 pub struct Storage {
     objects: Objects,
     limits: Limits,
+    /// Patterns in force. They begin as those of `limits`, and a new primary can inherit others.
+    immutable_tags: RwLock<Vec<Pattern>>,
     /// In a directory: unfinished uploads to whose file the next chunk can be appended.
     partial_uploads: PartialUploads,
     /// In a bucket: unfinished uploads whose chunks are being concatenated in the background.
@@ -223,10 +226,8 @@ impl Storage {
     }
 
     /// Changes the patterns of immutable tags.
-    #[must_use]
-    pub fn with_immutable_tags(mut self, patterns: Vec<Pattern>) -> Self {
-        self.limits.immutable_tags = patterns;
-        self
+    pub(crate) fn set_immutable_tags(&self, patterns: Vec<Pattern>) {
+        *self.immutable_tags.write() = patterns;
     }
 
     async fn open_with_lock(
@@ -246,6 +247,7 @@ impl Storage {
         layout::check_version(&objects).await?;
         Ok(Storage {
             objects,
+            immutable_tags: RwLock::new(limits.immutable_tags.clone()),
             limits,
             partial_uploads: PartialUploads::default(),
             joins: Joins::default(),

@@ -12,20 +12,21 @@ use bytes::Bytes;
 
 use super::args::{GcArgs, RetentionArgs, ServeArgs, StoreArgs};
 use super::membership;
+use crate::options::{Given, StoreOptions, load_immutable_tags};
 use crate::replication::{Replication, is_standby};
 use crate::{
-    Cluster, ClusterImages, GarbageOptions, GarbageStats, Limits, Location, Pattern, RepoName, Storage,
+    Cluster, ClusterImages, GarbageOptions, GarbageStats, Limits, Location, RepoName, RetentionRule, Storage,
     StorageError, fetch_images_in_use, find_recently_used, forget_unused,
 };
 
-/// Kind and name of the record that contains the patterns of immutable tags.
-const SETTINGS: &str = "settings";
-const IMMUTABLE_TAGS: &str = "immutable-tags";
 /// Kind of the records that contain the IDs of the clusters whose registries serve the store.
 const CLUSTERS: &str = "clusters";
 /// Default interval for members of a cluster. Other registries collect garbage only if the user sets an
 /// interval.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+/// Defaults of `--gc-grace` and `--cache-ttl`. A replica with these values inherits those of its predecessor.
+const DEFAULT_GRACE: Duration = Duration::from_secs(24 * 60 * 60);
+const DEFAULT_CACHE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Maximum delay of the first collection. Without it, a registry that restarts often would never collect
 /// garbage.
 const MAX_FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
@@ -33,8 +34,7 @@ const MAX_FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
 /// Runs `wharf-registry gc`.
 pub(crate) async fn run(args: GcArgs) -> Result<()> {
     let storage = Storage::open_shared(&args.store.location(), Limits::default()).await?;
-    let immutable_tags = load_immutable_tags(&storage).await?;
-    let storage = storage.with_immutable_tags(immutable_tags);
+    storage.set_immutable_tags(load_immutable_tags(&storage).await?);
     let cluster = membership::load(&args.store.data_dir)?;
     if cluster.as_ref().is_some_and(|cluster| is_standby(&storage, cluster)) {
         bail!("this store is a standby: collect garbage on the primary, which wharf registry ls shows");
@@ -44,17 +44,6 @@ pub(crate) async fn run(args: GcArgs) -> Result<()> {
     let verb = if args.dry_run { "would delete" } else { "deleted" };
     println!("{verb}: {found}");
     Ok(())
-}
-
-/// Stores the patterns of the serving registry, so that `wharf-registry gc` also keeps its immutable tags.
-pub(crate) async fn store_immutable_tags(storage: &Storage, patterns: &[Pattern]) -> Result<()> {
-    let content = serde_json::to_vec(patterns).context("cannot encode the patterns of immutable tags")?;
-    Ok(storage.put_record(SETTINGS, IMMUTABLE_TAGS, content.into()).await?)
-}
-
-async fn load_immutable_tags(storage: &Storage) -> Result<Vec<Pattern>> {
-    let Some(content) = storage.record(SETTINGS, IMMUTABLE_TAGS).await? else { return Ok(Vec::new()) };
-    serde_json::from_slice(&content).context("cannot read the patterns of immutable tags in the store")
 }
 
 /// Stores the ID of the cluster that the serving registry is a member of. `check_clusters` then refuses
@@ -118,6 +107,35 @@ pub(crate) fn choose_interval(args: &ServeArgs, cluster: Option<&Cluster>) -> Op
     if interval.is_zero() { None } else { Some(interval) }
 }
 
+/// Returns the options of the replica at `address` that its successors inherit.
+pub(crate) fn list_store_options(args: &ServeArgs, address: &str) -> StoreOptions {
+    let by = || address.to_owned();
+    let give_time = |value: Duration| Given { value, by: by() };
+    let rules: Vec<String> = args.retention.retention.iter().map(ToString::to_string).collect();
+    StoreOptions {
+        immutable_tags: (!args.immutable_tags.is_empty())
+            .then(|| Given { value: args.immutable_tags.clone(), by: by() }),
+        retention: (!rules.is_empty()).then(|| Given { value: rules, by: by() }),
+        gc_interval: args.gc_interval.map(|time| give_time(*time)),
+        gc_grace: (*args.gc_grace != DEFAULT_GRACE).then(|| give_time(*args.gc_grace)),
+        cache_ttl: (*args.retention.cache_ttl != DEFAULT_CACHE_TTL)
+            .then(|| give_time(*args.retention.cache_ttl)),
+    }
+}
+
+/// Returns `own` with the rules and times of `options` in place of its own.
+fn apply_options(own: &RetentionArgs, options: &StoreOptions) -> Result<RetentionArgs> {
+    let mut args = own.clone();
+    if let Some(rules) = &options.retention {
+        args.retention =
+            rules.value.iter().map(|rule| rule.parse::<RetentionRule>()).collect::<Result<_, _>>()?;
+    }
+    if let Some(ttl) = &options.cache_ttl {
+        args.cache_ttl = ttl.value.into();
+    }
+    Ok(args)
+}
+
 /// Collects garbage at intervals. Never returns.
 pub(crate) async fn run_at_intervals(
     storage: Arc<Storage>,
@@ -134,7 +152,18 @@ pub(crate) async fn run_at_intervals(
         while replication.as_ref().is_some_and(|replication| !replication.may_serve()) {
             tokio::time::sleep(interval.min(MAX_FIRST_DELAY)).await;
         }
-        match collect(&storage, cluster.as_ref(), &retention, grace, dry_run).await {
+        let options = replication.as_ref().map(|replication| replication.options()).unwrap_or_default();
+        let inherited_interval = options.gc_interval.as_ref().map_or(interval, |given| given.value);
+        if inherited_interval.is_zero() {
+            tokio::time::sleep(interval).await;
+            continue;
+        }
+        let grace = options.gc_grace.as_ref().map_or(grace, |given| given.value);
+        let collected = match apply_options(&retention, &options) {
+            Ok(retention) => collect(&storage, cluster.as_ref(), &retention, grace, dry_run).await,
+            Err(error) => Err(error),
+        };
+        match collected {
             Ok(stats) => tracing::info!(%stats, "collected garbage"),
             // Only one replica at a time can collect garbage in a shared store.
             Err(error)
@@ -144,7 +173,7 @@ pub(crate) async fn run_at_intervals(
             }
             Err(error) => tracing::warn!("cannot collect garbage; trying again later: {error:#}"),
         }
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(inherited_interval).await;
     }
 }
 

@@ -83,6 +83,7 @@ impl Replication {
              stop wharf-registry, move the directory `store` out of its data directory, and start it again"
         );
         if roles.primary == self.replica {
+            self.inherit_options(roles.epoch).await?;
             self.act_as_primary(roles, sent_at);
         }
         Ok(())

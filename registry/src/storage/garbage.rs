@@ -166,6 +166,7 @@ impl Storage {
         // after an upgrade, grace periods start no earlier than the time of this mark.
         let upgraded = self.objects.head(&layout::upgrade_mark()).await?;
         let upgraded = upgraded.map(|mark| mark.last_modified.into());
+        let immutable_tags = self.immutable_tags.read().clone();
         let mut ignored = HashSet::new();
         let mut walk = RepoWalk::new(/* after */ None);
         while let Some(repo) = walk.next(self).await? {
@@ -177,7 +178,7 @@ impl Storage {
                 grace: options.grace.saturating_add(options.grace.min(USE_INTERVAL)),
                 upgraded,
                 keep: options.find_rules(&repo),
-                immutable_tags: &self.limits.immutable_tags,
+                immutable_tags: &immutable_tags,
                 in_use: options.find_references_in_use(&repo),
                 expired: options.find_expired_tags(&repo),
             };

@@ -104,7 +104,7 @@ impl Storage {
 
     /// Returns whether a tag cannot be moved or deleted.
     pub(super) fn is_immutable(&self, tag: &Tag) -> bool {
-        self.limits.immutable_tags.iter().any(|pattern| pattern.matches(tag.as_str()))
+        self.immutable_tags.read().iter().any(|pattern| pattern.matches(tag.as_str()))
     }
 
     /// Fails if setting a tag to `target` would change an existing immutable tag. `None` stands for deleting

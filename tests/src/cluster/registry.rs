@@ -25,7 +25,15 @@ impl Cluster {
     /// Starts a standby of the cluster's registry. It continues with the data of its name, if there is any.
     #[must_use]
     pub fn start_standby_registry(&self, host: &Host, name: &str) -> Process {
-        self.run_registry(host, name, &self.token("registry"), &["--standby-for", &self.registry_address()])
+        self.start_standby_registry_with(host, name, &[])
+    }
+
+    /// Like [`Cluster::start_standby_registry`], with further options.
+    #[must_use]
+    pub fn start_standby_registry_with(&self, host: &Host, name: &str, options: &[&str]) -> Process {
+        let primary = self.registry_address();
+        let options = [&["--standby-for", primary.as_str()][..], options].concat();
+        self.run_registry(host, name, &self.token("registry"), &options)
     }
 
     /// Cuts the power of the registry's machine, which then answers no packet.

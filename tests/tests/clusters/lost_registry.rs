@@ -133,7 +133,8 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     }
     let hosts = [cluster.add_host("second", 21), cluster.add_host("third", 22)];
     let [second, third] = hosts.each_ref().map(|host| format!("{}:5000", host.address));
-    let mut second_process = cluster.start_standby_registry(&hosts[0], "second");
+    let mut second_process =
+        cluster.start_standby_registry_with(&hosts[0], "second", &["--immutable-tags", "release"]);
     wait_for_roles(&cluster, &name, &[&second]);
     let server = GitServer::start(&cluster);
     let repository = server.create("shop");
@@ -217,6 +218,9 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     );
     let images = cluster.run_line("image ls");
     assert!(images.contains("built") && !images.contains("deleted"), "{images}");
+    // The first machine has inherited the option of the former primary.
+    cluster.run_line(&format!("image tag {old} {name}/base:release"));
+    cluster.expect_refusal(&format!("image tag {new} {name}/base:release"), "immutable");
 
     // Only an admin can make an empty disk the primary, and even then it overwrites no copy.
     second_process.kill();
@@ -232,4 +236,8 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     let returned = cluster.start_standby_registry(&hosts[0], "second");
     wait_until("the copy is kept", 60, || returned.output(), |log| log.contains("is not overwritten"));
     assert!(Path::new(&cluster.path("second/store/repos/built/_tags/1")).exists());
+    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
+    wait_until("the unused copy is a problem", 120, read_status, |status| {
+        status.contains("registry-diverged")
+    });
 }
