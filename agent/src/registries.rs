@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message;
 use wharf_files::{Durability, if_exists, write_atomically};
-use wharf_image::registry::RegistryClient;
+use wharf_image::registry::{RegistryClient, RevokedServers};
 use wharf_image::{Credentials, RegistrySettings};
 use wharf_proto::v1::{self, RegistryLogin};
 
@@ -129,6 +129,8 @@ fn merge_settings(options: &RegistrySettings, state: &State) -> RegistrySettings
     let non_empty = |host: &String| Some(host.clone()).filter(|host| !host.is_empty());
     merged.default = merged.default.or_else(|| non_empty(&state.cluster_settings.default));
     merged.cache = merged.cache.or_else(|| non_empty(&state.cluster_settings.cache));
+    let ids = state.cluster_settings.revoked.clone();
+    merged.revoked = Some(RevokedServers { ids, read_id: wharf_identity::read_registry_id });
     merged
 }
 
@@ -167,6 +169,7 @@ mod tests {
             reaches: vec![reach("docker.io"), reach("r.lan")],
             logins: vec![login("r.lan")],
             cache: "cache.lan".to_owned(),
+            revoked: Vec::new(),
         });
         let merged = merge_settings(&options, &registries.state.lock());
         assert_eq!((&*merged.mirrors["docker.io"][0], &*merged.mirrors["r.lan"][0]), ("own.lan", "m.lan"));

@@ -110,10 +110,12 @@ impl Access {
         storage: &Arc<Storage>,
         anonymous: AnonymousAccess,
         controllers: Option<Dialer>,
+        data_dir: &std::path::Path,
     ) -> Self {
         Access {
             anonymous,
-            members: Members::new(controllers.clone()),
+            // The members are only valid for this identity, so they are deleted with its directory.
+            members: Members::new(controllers.clone(), data_dir.join("identity/members.json")),
             users: Users::new(controllers),
             accounts: Accounts::new(Arc::clone(storage)),
             passwords: PasswordChecker::new(),

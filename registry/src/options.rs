@@ -1,8 +1,8 @@
 //! Options that decide what a store keeps, such as `--immutable-tags`. They are recorded in the store, which
 //! standbys copy, so they survive a failover.
 //!
-//! A primary uses its own option if it has one. Otherwise it inherits the recorded one, unless it has recorded
-//! that itself: then the option was removed from its command line.
+//! A primary uses its own option if it has one. Otherwise it inherits the recorded one, unless it has
+//! recorded that itself: then the option was removed from its command line.
 
 use std::time::Duration;
 

@@ -102,6 +102,7 @@ impl Server {
                 &storage,
                 settings.anonymous,
                 settings.cache.cluster.as_ref().map(|cluster| cluster.dialer.clone()),
+                &settings.data_dir,
             ),
             cache: ImageCache::new(
                 Arc::clone(&storage),

@@ -25,7 +25,7 @@ use wharf_cluster::{
 };
 use wharf_image::{
     Credentials, ImageName, RegistryOptions, RegistrySettings,
-    registry::{ClientIdentity, RegistryClient},
+    registry::{ClientIdentity, RegistryClient, RevokedServers},
 };
 use wharf_proto::v1::{
     ImageTags, ImageVariant, ImageVariants, NodeImagesReply, NodeImagesRequest, ProbeImage,
@@ -147,6 +147,7 @@ fn read_settings(core: &Core, state: &State) -> RegistrySettings {
         mirrors: mirrored.map(|registry| (registry.host.clone(), registry.mirrors.clone())).collect(),
         cache: state.cache_registry().map(str::to_owned),
         logins: logins.collect(),
+        revoked: Some(RevokedServers { ids: cluster.revoked, read_id: wharf_identity::read_registry_id }),
         ..RegistrySettings::default()
     }
 }

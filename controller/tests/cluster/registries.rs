@@ -184,7 +184,8 @@ async fn a_lying_replica_gets_no_role_and_nothing_after_its_revocation() {
     let question = v1::CheckUserRequest { user, repository: String::new() };
     assert!(!liar.check_user(question.clone()).await.unwrap().into_inner().is_admin);
 
-    let channel = connect(&follower, &cluster.admin_credentials()).await.unwrap();
+    let credentials = CredentialsCell::new(cluster.context().credentials().unwrap());
+    let channel = connect(&follower, &credentials).await.unwrap();
     let revoke = v1::RevokeCertificateRequest {
         request_id: new_request_id(),
         role: "registry".to_owned(),

@@ -48,6 +48,13 @@ impl Leaf {
     }
 }
 
+/// Returns the id in a certificate in DER form, if it is a registry's. The signature is not verified.
+#[must_use]
+pub fn read_registry_id(der: &[u8]) -> Option<String> {
+    let identity = Leaf::from_der(der).ok()?.identity;
+    (identity.role == crate::Role::Registry).then_some(identity.id)
+}
+
 /// Parses one certificate. Fails if more data follows.
 pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     if der.len() > MAX_CERTIFICATE_SIZE {

@@ -43,7 +43,7 @@ mod vault;
 
 pub use access_token::{AccessTextError, AccessToken, OneTimeCode, generate_account_id};
 pub use authority::{Authority, AuthorityError, CA_LIFETIME, CERTIFICATE_LIFETIME, hash_request_key};
-pub use certificate::{CertificateError, Leaf};
+pub use certificate::{CertificateError, Leaf, read_registry_id};
 pub use cluster_url::{ClusterUrl, InvalidClusterUrl};
 pub use context::ClientContext;
 pub use credentials::{Credentials, CredentialsCell, CredentialsError};

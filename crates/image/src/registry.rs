@@ -36,7 +36,7 @@ pub use crate::registry::mirrors::PullSource;
 pub use crate::registry::node_rights::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};
 pub use crate::registry::settings::RegistrySettings;
 pub use crate::registry::stream::BlobStream;
-pub use crate::registry::tls::ClientIdentity;
+pub use crate::registry::tls::{ClientIdentity, RevokedServers};
 pub use crate::registry::tunnels::{Detour, Tunnels};
 pub use crate::registry::upload::BlobSource;
 

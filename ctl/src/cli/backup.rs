@@ -88,7 +88,11 @@ Examples:
   wharf get nodes")]
 pub struct Restore {
     /// Backup file
-    #[arg(value_name = "FILE", required_unless_present_any = ["repository", "original_is_gone"], conflicts_with_all = ["repository", "password_file", "backup"])]
+    #[arg(
+        value_name = "FILE",
+        required_unless_present_any = ["repository", "original_is_gone"],
+        conflicts_with_all = ["repository", "password_file", "backup"]
+    )]
     pub file: Option<PathBuf>,
     /// Get the backup from the repository of the lost cluster, with restic on this machine
     #[arg(long, value_name = "LOCATION", requires = "password_file")]

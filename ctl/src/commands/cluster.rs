@@ -13,6 +13,7 @@ pub(super) mod node_loss;
 pub(super) mod notify;
 pub(super) mod proxy;
 pub(super) mod rebalance;
+pub(super) mod registry_identity;
 pub(super) mod restore;
 pub(super) mod token;
 mod traefik_file;

@@ -3,18 +3,21 @@
 //! A certificate stays valid after its machine was removed, so the registry polls the controllers for the
 //! current members and the revoked certificates. The response also lists the images that each node is pushing
 //! now, because a node may change no other repository (ADR 22). While no controller responds, the last known
-//! members keep their access.
+//! members keep their access. They are stored in the data directory, so that this also holds after a restart.
 //!
 //! The cluster serves Docker's API at its *Docker endpoint*. The images that users have there are kept in
 //! this registry, in the *shared* repositories below `docker/`.
 
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use wharf_files::{Durability, write_atomically};
 use wharf_identity::{Dialer, Role};
 use wharf_image::{Digest, ImageName, build_shared_name, build_shared_name_from_id, is_shared_repository};
 use wharf_proto::v1::{self, StoreAccess};
@@ -113,7 +116,7 @@ fn find_repository_of_ids() -> Option<String> {
 enum Membership {
     /// The registry has just started, and its first request to the controllers has not ended yet.
     NotAsked,
-    /// No controller has responded since the registry was started. The certificates of all members are
+    /// No controller has responded since the registry has joined. The certificates of all members are
     /// accepted, but nodes have no push rights.
     Unreachable,
     /// The controllers have an older version, which does not list the members.
@@ -168,6 +171,34 @@ impl From<v1::Members> for Membership {
     }
 }
 
+/// Members as the data directory stores them, without their pushes.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct StoredMembers {
+    controllers: Vec<String>,
+    nodes: Vec<String>,
+    revoked_admins: Vec<String>,
+    revoked_registries: Vec<String>,
+}
+
+impl From<&v1::Members> for StoredMembers {
+    fn from(members: &v1::Members) -> Self {
+        StoredMembers {
+            controllers: members.controllers.clone(),
+            nodes: members.nodes.iter().map(|node| node.id.clone()).collect(),
+            revoked_admins: members.revoked_admins.clone(),
+            revoked_registries: members.revoked_registries.clone(),
+        }
+    }
+}
+
+impl From<StoredMembers> for Membership {
+    fn from(StoredMembers { controllers, nodes, revoked_admins, revoked_registries }: StoredMembers) -> Self {
+        let nodes = nodes.into_iter().map(|id| v1::MemberNode { id, pushes: Vec::new() }).collect();
+        let controller_addresses = Vec::new();
+        v1::Members { controllers, nodes, revoked_admins, revoked_registries, controller_addresses }.into()
+    }
+}
+
 /// Attempts to get the members.
 #[derive(Default)]
 struct Attempts {
@@ -183,11 +214,21 @@ pub(crate) struct Members {
     dialer: Option<Dialer>,
     known: RwLock<Membership>,
     attempts: Mutex<Attempts>,
+    /// File with the last known members.
+    file: PathBuf,
+    /// Content that this process has last written to `file`.
+    stored: Mutex<Option<StoredMembers>>,
 }
 
 impl Members {
-    pub(super) fn new(dialer: Option<Dialer>) -> Self {
-        Members { dialer, known: RwLock::new(Membership::NotAsked), attempts: Mutex::default() }
+    pub(super) fn new(dialer: Option<Dialer>, file: PathBuf) -> Self {
+        Members {
+            dialer,
+            known: RwLock::new(Membership::NotAsked),
+            attempts: Mutex::default(),
+            file,
+            stored: Mutex::default(),
+        }
     }
 
     /// Keeps the members up to date. Never returns.
@@ -263,7 +304,10 @@ impl Members {
         }
         let started = Instant::now();
         let result = match timeout(UPDATE_TIMEOUT, fetch_members(dialer)).await {
-            Ok(Ok(members)) => Ok(Membership::from(members)),
+            Ok(Ok(members)) => {
+                self.store(StoredMembers::from(&members)).await;
+                Ok(Membership::from(members))
+            }
             Ok(Err(ControllerError::Unsupported { .. })) => Ok(Membership::Unsupported),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no controller responded within {} s", UPDATE_TIMEOUT.as_secs())),
@@ -287,11 +331,33 @@ impl Members {
                 }
                 let mut known = self.known.write();
                 if matches!(*known, Membership::NotAsked) {
-                    *known = Membership::Unreachable;
+                    *known = self.load().map_or(Membership::Unreachable, Membership::from);
                 }
             }
         }
         retry_at.is_none()
+    }
+
+    /// Writes the members to the file if they have changed. After a failure, the next update tries again.
+    async fn store(&self, members: StoredMembers) {
+        let mut stored = self.stored.lock().await;
+        if stored.as_ref() == Some(&members) {
+            return;
+        }
+        let file = self.file.clone();
+        let write = move || -> anyhow::Result<StoredMembers> {
+            write_atomically(&file, &serde_json::to_vec(&members)?, 0o600, Durability::Full)?;
+            Ok(members)
+        };
+        match tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(members) => *stored = Some(members),
+            Err(error) => tracing::warn!(path = %self.file.display(), "cannot store the members: {error:#}"),
+        }
+    }
+
+    /// Returns the members that an earlier process has stored.
+    fn load(&self) -> Option<StoredMembers> {
+        serde_json::from_slice(&std::fs::read(&self.file).ok()?).ok()
     }
 
     fn replace(&self, new: Membership) {
@@ -313,6 +379,18 @@ mod tests {
 
     fn rights(request: PushRequest) -> PushRights {
         PushRights::from_requests(&[request])
+    }
+
+    #[tokio::test]
+    async fn the_next_process_knows_the_removed_and_the_revoked() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = || Members::new(None, directory.path().join("members"));
+        let nodes = vec![v1::MemberNode { id: "7".to_owned(), pushes: Vec::new() }];
+        let members = v1::Members { nodes, revoked_admins: vec!["ann".to_owned()], ..v1::Members::default() };
+        start().store(StoredMembers::from(&members)).await;
+        let known = Membership::from(start().load().unwrap());
+        let identities = [(Role::Agent, "7"), (Role::Agent, "8"), (Role::Admin, "ann"), (Role::Admin, "bob")];
+        assert_eq!(identities.map(|(role, id)| known.find(role, id).is_some()), [true, false, false, true]);
     }
 
     #[test]

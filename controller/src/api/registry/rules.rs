@@ -13,7 +13,8 @@ use wharf_proto::v1::{
 pub(super) enum Concern<'a> {
     /// It changes nothing, and reads what each registry needs to serve its clients.
     Clients,
-    /// It changes nothing in the cluster, but the registry deletes the images that the response does not name.
+    /// It changes nothing in the cluster, but the registry deletes the images that the response does not
+    /// name.
     Garbage,
     /// It describes the replica of the registry `host` at `address`, which must be the sender.
     OwnReplica { host: &'a str, address: &'a str },

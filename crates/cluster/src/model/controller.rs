@@ -57,7 +57,8 @@ pub struct ClusterInfo {
     /// Times at which the state was restored from a backup, the oldest first. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub restores: Vec<Timestamp>,
-    /// True from a restore until an admin confirms that the original cluster is gone. (Since feature level 8.)
+    /// True from a restore until an admin confirms that the original cluster is gone. (Since feature level
+    /// 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_silent: bool,
     /// Labels of other tools that make services follow new images. (Since feature level 6.)

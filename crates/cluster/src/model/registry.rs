@@ -85,7 +85,8 @@ pub struct RoleGuards {
     pub identities: BTreeMap<String, String>,
     /// Earlier lineages, the oldest first, each with its last write that the present lineage contains.
     pub ancestors: Vec<(String, u64)>,
-    /// Standbys that have not shown the primary's last write since their start. Their disks may be old copies.
+    /// Standbys that have not shown the primary's last write since their start. Their disks may be old
+    /// copies.
     pub unverified: BTreeSet<RegistryReplica>,
     /// True from a restore or recovery of the cluster until the replicas have reported: they may know later
     /// roles.

@@ -3,16 +3,16 @@
 //!
 //! Each replica reports every second, and `decide` answers with the roles. Depending on the sender, it may:
 //!
-//! * for any replica, but only after a restore of the cluster: adopt the sender's roles if they are later than
-//!   the state's
+//! * for any replica, but only after a restore of the cluster: adopt the sender's roles if they are later
+//!   than the state's
 //! * for another replica than the primary: add it as a standby, or promote it if the primary is lost
-//! * for a starting primary: wait for the standbys, and promote one that has more writes, because the primary's
-//!   disk may be an old copy
+//! * for a starting primary: wait for the standbys, and promote one that has more writes, because the
+//!   primary's disk may be an old copy
 //! * for a running primary: record which standbys are in sync, or hand over to the replica that has the
 //!   registry's own address
 //!
-//! A standby is *in sync* if it has every acknowledged write. The *epoch* counts the changes of the primary, and
-//! the *version* counts all changes of the roles. `lineage` explains forks and diverged stores.
+//! A standby is *in sync* if it has every acknowledged write. The *epoch* counts the changes of the primary,
+//! and the *version* counts all changes of the roles. `lineage` explains forks and diverged stores.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -293,8 +293,8 @@ impl ReplicaReports {
         {
             return Decision::Wait;
         }
-        // Writes are not counted before the first standby joins. So a primary that is empty, or has a disk from
-        // that time, is behind each standby in sync that has content.
+        // Writes are not counted before the first standby joins. So a primary that is empty, or has a disk
+        // from that time, is behind each standby in sync that has content.
         let is_uncounted = report.is_empty || report.roles.as_ref().is_none_or(|known| !known.is_replicated);
         let is_ahead = |other: &&ReplicaReport| {
             other.writes > count_contained_writes(report, roles)
@@ -331,7 +331,8 @@ impl ReplicaReports {
         })
     }
 
-    /// Makes a standby the primary of the next epoch. It forks unless it certainly has all acknowledged writes.
+    /// Makes a standby the primary of the next epoch. It forks unless it certainly has all acknowledged
+    /// writes.
     fn promote(&self, roles: &RegistryRoles, standby: &ReplicaReport, now: Duration) -> Decision {
         let replica = &standby.replica;
         let mut next =

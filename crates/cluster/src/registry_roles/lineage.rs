@@ -80,7 +80,7 @@ pub(super) fn fork(
     now: Duration,
 ) {
     roles.standbys.retain(&stays);
-    roles.in_sync.retain(&stays);
+    roles.in_sync.retain(stays);
     roles.guards.may_be_outdated = false;
     // Tests activate this bug to prove that the simulation detects it.
     if planted_bugs::is_active(Bug::RegistryLineageKept) {

@@ -89,6 +89,9 @@ fn a_restored_cluster_follows_no_schedule_until_it_is_activated() {
     let mut world = start_with(every_minute("job:1", Overlap::Skip));
     init_cluster(&mut world);
     world.restore_backup(world.state.clone());
+    for node in [world.node(0), world.node(1)] {
+        world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();
+    }
     world.run_for(3 * MINUTE);
     assert_eq!(list_states(&world), []);
     start_now(&mut world).unwrap();

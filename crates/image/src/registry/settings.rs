@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::distribution::docker_config;
 use crate::formats::reference::{ImageName, ImageNameError};
 use crate::registry::http::is_loopback;
-use crate::registry::{Credentials, RegistryClient};
+use crate::registry::{Credentials, RegistryClient, RevokedServers};
 
 /// Settings for registries (`HOST` or `HOST:PORT`).
 #[derive(Debug, Clone, Default)]
@@ -25,11 +25,14 @@ pub struct RegistrySettings {
     pub docker_config: Option<PathBuf>,
     /// Registry for unqualified image names; Docker Hub if absent.
     pub default: Option<String>,
+    /// Servers that are refused, although the CA of the client certificate has signed theirs.
+    pub revoked: Option<RevokedServers>,
 }
 
 impl RegistryClient {
     /// Replaces the settings.
     pub fn update_settings(&self, settings: RegistrySettings) {
+        self.http.certificate.set_revoked(settings.revoked.clone());
         *self.http.settings.write() = settings;
     }
 

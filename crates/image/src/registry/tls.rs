@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use parking_lot::RwLock;
-use rustls::client::{ResolvesClientCert, verify_server_name};
+use rustls::client::{ResolvesClientCert, Resumption, verify_server_name};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -31,9 +31,19 @@ impl fmt::Debug for ClientIdentity {
     }
 }
 
-/// Client certificate, which can be replaced while clients use it. Empty at first.
+/// Servers whose certificates the cluster has revoked.
+#[derive(Clone, Debug)]
+pub struct RevokedServers {
+    /// Their ids.
+    pub ids: Vec<String>,
+    /// Returns the id in a certificate in DER form.
+    pub read_id: fn(&[u8]) -> Option<String>,
+}
+
+/// Client certificate, and the servers that its CAs have revoked. Both can be replaced while clients use
+/// them, and are empty at first.
 #[derive(Debug, Default)]
-pub(super) struct ClientCertificate(RwLock<Option<IssuedKey>>);
+pub(super) struct ClientCertificate(RwLock<Option<IssuedKey>>, RwLock<Option<RevokedServers>>);
 
 /// Client certificate in the form that TLS needs.
 #[derive(Debug)]
@@ -53,6 +63,16 @@ impl ClientCertificate {
         let parsed = parse_identity(identity)?;
         self.0.write().get_or_insert(parsed);
         Ok(())
+    }
+
+    pub(super) fn set_revoked(&self, revoked: Option<RevokedServers>) {
+        *self.1.write() = revoked;
+    }
+
+    fn is_revoked(&self, certificate: &[u8]) -> bool {
+        let revoked = self.1.read();
+        let Some(RevokedServers { ids, read_id }) = revoked.as_ref() else { return false };
+        !ids.is_empty() && read_id(certificate).is_some_and(|id| ids.contains(&id))
     }
 
     /// Replaces the certificate.
@@ -101,7 +121,10 @@ pub(super) fn build_client_config(
     let builder = configure_client_trusting(ServerVerifier { roots, certificate: certificate.clone() })?;
     // The default is empty, so the resolver then has no certificate to send.
     let sent = if sends_certificate { certificate } else { Arc::default() };
-    Ok(builder.with_client_cert_resolver(Arc::new(CertificateResolver(sent))))
+    let mut config = builder.with_client_cert_resolver(Arc::new(CertificateResolver(sent)));
+    // A resumed session is not verified, so a revoked server could go on with it.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Verifies a registry's certificate. It first tries the cluster's CAs, which come with the current client
@@ -125,6 +148,9 @@ impl ServerTrust for ServerVerifier {
             verify_chain(certificate, roots, intermediates, now)?;
             verify_server_name(certificate, name)
         };
+        // The second certificate can count in place of the first one, see below.
+        let is_revoked = self.certificate.is_revoked(leaf)
+            || intermediates.first().is_some_and(|second| self.certificate.is_revoked(second));
         let leaf = ParsedCertificate::try_from(leaf)?;
         let client_identity = self.certificate.0.read();
         let Some(client_identity) = client_identity.as_ref() else { return verify(&leaf, &self.roots) };
@@ -138,6 +164,7 @@ impl ServerTrust for ServerVerifier {
             cluster_result = verify(&second, &client_identity.authorities);
         }
         match cluster_result {
+            Ok(()) if is_revoked => Err(Error::InvalidCertificate(CertificateError::Revoked)),
             Ok(()) => Ok(()),
             // The cluster has not issued this certificate, so the fixed roots decide, and their error is
             // reported.

@@ -1,6 +1,6 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
-use super::{dns_withdrawal::Withdrawal, drain::Drain};
+use super::{dns_withdrawal::Withdrawal, drain::Drain, registry_identity::warn_if_registry_stays};
 use crate::commands::{confirm, queries::get};
 use crate::{
     cli::NodeCommand,
@@ -73,6 +73,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         NodeCommand::Rm { node, force, yes } => {
             report_volumes(client, &node).await?;
             warn_if_last_trusted(client, &node).await?;
+            warn_if_registry_stays(client, &node).await;
             confirm(&format!("Remove node {node}?"), yes).await?;
             remove(client, &node, force).await
         }
@@ -282,6 +283,9 @@ async fn set_availability(client: &Client, node: &str, availability: &str) -> Re
 
 async fn set_labels(client: &Client, node: &str, labels: &[String]) -> Result<()> {
     let (set, remove) = parse_labels(labels)?;
+    if set.get(TRUST_LABEL).is_some_and(|value| value != "true") {
+        warn_if_registry_stays(client, node).await;
+    }
     let request = SetNodeLabelsRequest { request_id: request_id(), node: node.to_owned(), set, remove };
     client.write(request, async |mut api, request| api.set_node_labels(request).await).await?;
     print_line(&format!("node {node} labelled"))

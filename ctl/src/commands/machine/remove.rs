@@ -26,7 +26,7 @@ use crate::{
     cli::{NodeCommand, RemoveMachine},
     client::{Client, into_nodes, into_tasks, into_volumes, list_request, request_id},
     commands::{
-        cluster::{drain::Drain, node},
+        cluster::{drain::Drain, node, registry_identity::revoke_registry},
         confirm,
     },
     failure::{Failure, Result},
@@ -56,7 +56,10 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     }
     let node = members.find_node(facts);
     let controller = members.find_controller(facts);
-    for (role, is_member) in [(AGENT, node.is_some()), (CONTROLLER, controller.is_some())] {
+    let has_registry = facts.find_id(REGISTRY).is_some();
+    for (role, is_member) in
+        [(AGENT, node.is_some()), (CONTROLLER, controller.is_some()), (REGISTRY, has_registry)]
+    {
         if !is_member {
             continue;
         }
@@ -76,7 +79,6 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     if let Some(controller) = controller {
         print_controller_plan(controller, &members)?;
     }
-    let has_registry = facts.find_id(REGISTRY).is_some();
     let registry_address = node
         .and_then(|node| node.description.as_ref())
         .map(|found| format!("{}:{}", found.address, REGISTRY_PORT.number))
@@ -132,6 +134,9 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         close_firewalls(host.as_ref(), &remaining_members).await;
         if is_replicated && !args.force && !has_other_replica(client, &registry_address).await? {
             return Err(Failure::failed("no other machine has all images any more; see wharf registry ls"));
+        }
+        if let Some(id) = facts.find_id(REGISTRY) {
+            revoke_registry(client, id, &registry_address).await?;
         }
         // This prints a line for each kind of data that it keeps.
         shell.call(&["clean_up", &members.cluster]).await

@@ -1,5 +1,6 @@
 //! The replicas of a registry, with the real decisions of the leader and of the primary. Machines crash, and
-//! return with older or empty disks. The leader changes, the cluster is restored, and an admin forces takeovers.
+//! return with older or empty disks. The leader changes, the cluster is restored, and an admin forces
+//! takeovers.
 //!
 //! The invariant: no replica deletes a confirmed push. So a push is only lost with the disks that had it.
 

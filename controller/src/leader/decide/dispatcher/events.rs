@@ -72,6 +72,10 @@ impl DispatcherState {
             Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => {
                 self.update_all_outboxes(|outbox| outbox.registry_settings = true);
             }
+            // The settings name the revoked registries.
+            Event::HolderRecorded { holder } if holder.revoked.is_some() => {
+                self.update_all_outboxes(|outbox| outbox.registry_settings = true);
+            }
             Event::ControllerRecorded { .. } | Event::ControllerRemoved { .. } => {
                 self.update_controllers(state);
             }

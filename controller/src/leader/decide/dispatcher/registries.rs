@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use wharf_cluster::{
     ids::TaskId,
-    model::{DOCKER_HUB, DesiredState, Task, image_registry},
+    model::{DOCKER_HUB, DesiredState, HolderRole, Task, image_registry},
     state::State,
 };
 use wharf_proto::{
@@ -67,6 +67,7 @@ pub fn create_registry_settings<'a>(
             .collect(),
         logins: find_logins(state, hosts),
         cache: state.cache_registry().unwrap_or_default().to_owned(),
+        revoked: state.revoked_ids(HolderRole::Registry).map(str::to_owned).collect(),
     }
 }
 

@@ -1,0 +1,72 @@
+//! The identity of a registry on a machine that leaves the cluster, or loses its trust. It is independent of
+//! the node's identity, and may push all images.
+
+use crate::{
+    client::{Client, into_nodes, list_request, request_id},
+    failure::Result,
+    output::{print_line, sanitize},
+    registries::Registries,
+};
+use wharf_proto::v1::{GetRequest, Kind, RevokeCertificateRequest};
+
+/// Returns the address and the id of each replica that has a role.
+fn list_replicas(registries: &Registries) -> Vec<(&str, &str)> {
+    let mut replicas = Vec::new();
+    for registry in registries.list() {
+        for address in
+            [&registry.primary].into_iter().chain(&registry.standbys).chain(&registry.standbys_behind)
+        {
+            replicas
+                .extend(registry.replica_identities.get(address).map(|id| (address.as_str(), id.as_str())));
+        }
+    }
+    replicas
+}
+
+fn is_on_machine(replica: &str, machine: &str) -> bool {
+    replica.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == machine)
+}
+
+/// Warns if the machine of a node has a registry, which keeps its rights.
+pub(super) async fn warn_if_registry_stays(client: &Client, node: &str) {
+    // Errors are ignored, because the command's own request reports an unknown node or a lost connection.
+    let request = GetRequest { names: vec![node.to_owned()], ..list_request(Kind::Node) };
+    let nodes = into_nodes(client.get(&request).await.unwrap_or_default());
+    let Some(description) = nodes.first().and_then(|node| node.description.as_ref()) else { return };
+    let registries = Registries::fetch(client).await.unwrap_or_default();
+    for (address, id) in registries.list().flat_map(|registry| &registry.replica_identities) {
+        if is_on_machine(address, &description.address) {
+            let warning = format!(
+                "warning: the registry at {address} stays a member, and may change all images; to end that, run: \
+                 wharf certificate revoke registry {id}"
+            );
+            eprintln!("{}", sanitize(&warning));
+        }
+    }
+}
+
+/// Revokes the identity `id` of the registry at `address`, unless another replica needs it. Ids are host
+/// names, so machines can share one. `address` is empty if it is unknown.
+///
+/// # Errors
+/// If a request fails.
+pub(crate) async fn revoke_registry(client: &Client, id: &str, address: &str) -> Result<()> {
+    let registries = Registries::fetch(client).await?;
+    let replicas = list_replicas(&registries);
+    if let Some((other, _)) = replicas.iter().find(|replica| replica.1 == id && replica.0 != address) {
+        let warning = format!(
+            "warning: registry {id} is not revoked, because the replica at {other} has this identity; when that has \
+             left, run: wharf certificate revoke registry {id}"
+        );
+        eprintln!("{}", sanitize(&warning));
+        return Ok(());
+    }
+    let request = RevokeCertificateRequest {
+        request_id: request_id(),
+        role: "registry".to_owned(),
+        id: id.to_owned(),
+        force: true,
+    };
+    client.call_certificates(async |mut api| api.revoke_certificate(request.clone()).await).await?;
+    print_line(&sanitize(&format!("registry {id} revoked")))
+}
