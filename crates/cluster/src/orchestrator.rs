@@ -15,6 +15,7 @@
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
+//! * `first_writes`: starts replicas on one node first, if they can write to a relative path
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
@@ -29,6 +30,7 @@ mod canary;
 mod context;
 mod execution;
 mod fallback;
+mod first_writes;
 mod global;
 mod handover;
 mod job;

@@ -9,7 +9,7 @@
 use super::{
     backoff,
     context::{Context, SlotTasks},
-    handover, lost_tasks, node_trouble,
+    first_writes, handover, lost_tasks, node_trouble,
     reconciliation::{ReconciliationBuilder, Start},
     stop_order,
 };
@@ -170,6 +170,9 @@ pub(super) fn run_waiting_tasks(
     for task in slot.wanted().filter(|task| task.desired == DesiredState::Ready) {
         if let Some(until) = task.hold_until.filter(|until| *until > context.now) {
             changes.reconcile_at(context.service.id, until);
+            continue;
+        }
+        if first_writes::delay_start(context, task, changes) {
             continue;
         }
         // Only one task of a slot is let run. A task without a node may never get one, so it leaves the turn

@@ -176,6 +176,24 @@ fn a_directory_binds_its_tasks_only_from_the_first_write_on() {
 }
 
 #[test]
+fn replicas_that_write_when_they_start_have_one_copy() {
+    let mut shop = Shop::new(3);
+    shop.project = [("web", declare_writer(3, &["./a"]))].into();
+    shop.world.request(Command::ApplyStack { spec: shop.create_spec(), expected_version: None }).unwrap();
+    shop.world.run_for(5_000);
+    let early = shop.list_tasks("web");
+    assert_eq!(early.len(), 1, "{early:?}");
+    shop.write(&early[0], "./a");
+    shop.settle();
+    assert_eq!((shop.list_tasks("web").len(), shop.list_nodes("web")), (3, [early[0].node.unwrap()].into()));
+    let tasks = shop.world.tasks("shop/web");
+    assert!(
+        tasks.iter().all(|task| task.node == early[0].node || task.status.started.is_none()),
+        "{tasks:?}"
+    );
+}
+
+#[test]
 fn services_that_share_directories_begin_on_one_node() {
     let mut shop = Shop::new(4);
     let reader = Declared { mounts: [("./a/in", false)].into(), ..declare_writer(2, &[]) };
