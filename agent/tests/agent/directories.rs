@@ -107,20 +107,27 @@ fn a_deletion_on_one_side_and_a_change_on_the_other_are_a_conflict() {
 }
 
 #[test]
-fn a_project_replaces_uploaded_files_that_no_container_has_changed() {
+fn a_project_takes_over_only_the_uploaded_files_that_it_has_itself() {
     let node = Node::new();
-    for path in ["a", "b", "inner/c", "app.db", "app.db-wal"] {
+    for path in ["a", "b", "other", "inner/c", "app.db", "app.db-wal"] {
         node.write(path, "uploaded");
     }
     record_upload(&node.locate("")).unwrap();
     node.write("b", "mine");
-    node.merge(&collect_files(&[("a", "new"), ("b", "new"), ("app.db", "new")]), "first");
-    node.merge(&collect_files(&[("a", "newer"), ("b", "new"), ("app.db", "new")]), "first");
+    for text in ["uploaded", "newer"] {
+        node.merge(
+            &collect_files(&[("a", text), ("b", "new"), ("other", "new"), ("app.db", "new")]),
+            "first",
+        );
+    }
+    assert_eq!(node.read("content", &["a", "b"]), collect_files(&[("a", "newer"), ("b", "mine")]));
+    let kept = ["other", "inner/c", "app.db"];
+    assert_eq!(node.read("content", &kept), collect_files(&kept.map(|path| (path, "uploaded"))));
+    assert_eq!(node.read("conflicts/content", &["other"]), collect_files(&[("other", "new")]));
     assert_eq!(
-        node.read("content", &["a", "b", "inner/c", "app.db"]),
-        collect_files(&[("a", "newer"), ("b", "mine"), ("inner/c", "uploaded"), ("app.db", "uploaded")])
+        BTreeSet::from_iter(node.copy.list_conflicts()),
+        ["app.db", "b", "other"].map(String::from).into()
     );
-    assert_eq!(BTreeSet::from_iter(node.copy.list_conflicts()), ["app.db", "b"].map(String::from).into());
 }
 
 #[test]

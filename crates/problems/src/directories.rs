@@ -88,7 +88,7 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     let format_file_path = |inner: &String| wharf_proto::project::join_paths(path, inner);
     let files = Vec::from_iter(volume.conflicts.iter().map(format_file_path)).join(", ");
     let reason = format!(
-        "Both the project and a container have changed {files}. The containers keep their version, and that of the project is in \
+        "Both the project and a container or an upload have changed {files}. The containers keep their version, and that of the project is in \
          the directory {CONFLICTS_NAME} of volume {name}. A file that the project has removed stays until you delete it."
     );
     let run = format!("wharf run --rm -v {name}:/v -w /v busybox");

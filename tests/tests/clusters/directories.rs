@@ -314,14 +314,18 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
     large.apply(&[]);
     assert_eq!(run_in(cluster, "large/app.1", "echo /app/*"), "/app/app.db /app/log /app/main.py\n");
 
-    // The uploaded files become few enough to travel. The files that the project lacks stay.
+    // The uploaded files become few enough to travel. No rollback could restore them, so they stay.
     fs::remove_file(large.directory.join("videos/first")).unwrap();
     large.write("videos/index", "2");
-    assert_contains(&large.apply(&[]), &["./videos (index) is merged", "A rollback cannot undo that"]);
+    assert_contains(&large.apply(&[]), &["./videos (index) is merged", "uploaded once or that containers"]);
     assert_eq!(
         run_in(cluster, "large/app.1", "cat /videos/index; wc -c </videos/first"),
-        format!("2{size}\n")
+        format!("1{size}\n")
     );
+    let read_status = || String::from_utf8(cluster.run(&["status", "large"]).stdout).unwrap();
+    wait_until("the conflict is listed", 60, read_status, |text| {
+        text.contains("file-conflict:large_dir.videos")
+    });
 
     // A new stack begins with the database.
     assert_contains(&large.apply_as("second"), &["reach it, except those of app.db"]);

@@ -17,6 +17,9 @@
 //! unchanged   written by a container    the file stays
 //! ```
 //!
+//! An uploaded file may have no other copy, so no rollback could bring it back. Unless the project has the
+//! same content, it is treated like a written file.
+//!
 //! A file that a running task mounts, or that a program has open for writing, is *in use*. It is overwritten
 //! in place and is not deleted, because later writes would otherwise go to a deleted file.
 //!
@@ -248,6 +251,12 @@ impl Merge<'_> {
         }
     }
 
+    /// Returns whether no data is lost if the entry at a path is replaced by `content`.
+    fn is_replaceable(&self, path: &str, file: &FileHandle, content: &Content) -> io::Result<bool> {
+        let is_uploaded = self.base.get(path).is_some_and(|old| old.lineage.is_empty());
+        Ok(self.is_untouched(path, file)? && (!is_uploaded || has_content(file, content)?))
+    }
+
     /// Returns whether a running task could go on writing to a file after it has lost its name.
     fn is_in_use(&self, path: &str, file: &FileHandle) -> bool {
         let is_mounted = self.delivery.mounted_paths.iter().any(|mounted| mounted == path);
@@ -330,7 +339,7 @@ impl Merge<'_> {
                 self.install(path, entry, ROOT_OWNER)
             }
             // No container has written the entry, so it is replaced and keeps its owner.
-            DiskEntry::Entry(file) if !is_protected && self.is_untouched(path, &file)? => {
+            DiskEntry::Entry(file) if !is_protected && self.is_replaceable(path, &file, &content)? => {
                 if file.metadata().is_dir() {
                     self.unlink(path, &file)?;
                 }
@@ -370,7 +379,7 @@ impl Merge<'_> {
                 file
             }
             // A file or link that no container has written makes way for the directory.
-            DiskEntry::Entry(file) if self.is_untouched(path, &file)? => {
+            DiskEntry::Entry(file) if self.is_replaceable(path, &file, &Content::Directory)? => {
                 self.unlink(path, &file)?;
                 self.root.create_directory(path)?;
                 self.root.open(path)?

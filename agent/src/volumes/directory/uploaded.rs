@@ -2,7 +2,8 @@
 //! volume.
 //!
 //! The Compose project may later deliver files with the same paths. The merge replaces a file only if it
-//! still matches the record, which shows that no container has changed it.
+//! still matches the record, which shows that no container has changed it, and the project's first version
+//! has the same content.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, Metadata};

@@ -151,20 +151,11 @@ impl<'a> Staging<'a> {
             return;
         }
         let text = format!(
-            "{} is merged into volume {volume}. It replaces the files of the same names that no container has changed, and all \
-             others stay",
+            "{} is merged into volume {volume}. Files that were uploaded once or that containers have written stay, and \
+             wharf status lists those that differ from the project",
             describe_source_files(source, tree)
         );
-        // If the source is mounted already, it has had no files so far. A rollback to that template cannot
-        // restore the files that are replaced now, so the note becomes a warning.
-        if self.is_mounted(source) {
-            let advice = format!(
-                "A rollback cannot undo that; to keep them, first run: wharf volume snapshot {volume}"
-            );
-            self.staged.warn(&offer.service, format!("{text}. {advice}"));
-        } else {
-            self.staged.add_note(offer, text);
-        }
+        self.staged.add_note(offer, text);
     }
 
     /// Compares each mount with the volumes that have data, but that the new spec no longer mounts.
