@@ -9,7 +9,11 @@
 //! A bind mount with an absolute path is a directory of the node. It diverges if services that should share
 //! it run on different nodes.
 
-use wharf_cluster::{access::quote, feasibility::SplitPath, model::ImageMount};
+use wharf_cluster::{
+    access::quote,
+    feasibility::SplitPath,
+    model::{ImageMount, ServiceName},
+};
 use wharf_proto::{
     project::{CONFLICTS_NAME, CONTENT_NAME},
     v1::{Problem, Volume},
@@ -134,6 +138,22 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     };
     let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
     Problem { stack: key.service.stack.to_string(), service, ..problem }
+}
+
+/// Returns the problem of a rollback of `restored`, after which `reader` mounts a relative path without the
+/// data in its volume.
+#[must_use]
+pub fn describe_hidden_volume(restored: &ServiceName, reader: &ServiceName, volume: &str) -> Problem {
+    let service = restored.to_string();
+    let title = format!("{reader} does not see the data in volume {volume}");
+    let reason = format!(
+        "Since the rollback of {service}, it has only the project's files at that path. What containers have written there \
+         stays in the volume."
+    );
+    let remedy =
+        advise("To mount the volume, apply the files of the version that should run:", "wharf apply");
+    let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
+    Problem { stack: restored.stack.to_string(), service, ..problem }
 }
 
 /// Marks the problem of a waiting service as planned work, for which no alert is sent. The service waits

@@ -56,8 +56,8 @@ pub use clocks::{Timing, find_clock_problem, find_timing_problems};
 pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
 pub use directories::{
-    describe_split_path, describe_superseded_data, explain_busy_volume, explain_parted_volumes,
-    find_conflict_problem, find_split_problem,
+    describe_hidden_volume, describe_split_path, describe_superseded_data, explain_busy_volume,
+    explain_parted_volumes, find_conflict_problem, find_split_problem,
 };
 pub use disks::{Disk, find_disk_problem};
 pub use dns_records::{find_excess_names, find_record_problem};

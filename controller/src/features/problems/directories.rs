@@ -10,12 +10,14 @@ use std::time::Duration;
 use super::examiner::Examination;
 use crate::access::views::convert_volume;
 use wharf_cluster::{
+    directories::list_hidden_volumes,
     ids::Timestamp,
     model::{Binding, Service, Task, Volume},
     state::State,
 };
 use wharf_problems::{
-    describe_split_path, describe_superseded_data, find_conflict_problem, find_split_problem,
+    describe_hidden_volume, describe_split_path, describe_superseded_data, find_conflict_problem,
+    find_split_problem,
 };
 
 /// Time between two examinations of such a problem. It is polled, because a change of another object can end
@@ -71,10 +73,22 @@ impl Examination {
     }
 
     /// Adds a problem if the service mounts an absolute path to which another service of its stack writes on
-    /// a different node.
+    /// a different node, or if its rollback hides the data of a relative path.
     pub(super) fn with_shared_paths(mut self, state: &State, service: &Service, now: Timestamp) -> Self {
         if let Some(split) = state.find_split_path(service) {
             self.problems.push(describe_split_path(&split, &state.node_name(split.node)));
+            self.repeat_soon(now);
+            // Both problems have the same id.
+            return self;
+        }
+        let hidden = list_hidden_volumes(state, service);
+        let written =
+            hidden.iter().find(|(volume, _)| state.nodes_with_volume_data(&volume.name).next().is_some());
+        if let Some((volume, reader)) = written {
+            self.problems.push(describe_hidden_volume(&service.name, &reader.name, &volume.name));
+        }
+        // The first write may still come.
+        if !hidden.is_empty() {
             self.repeat_soon(now);
         }
         self

@@ -11,7 +11,7 @@
 
 use super::{Arrangement, PathVolume, find_inner_path, has_data};
 use crate::{
-    model::{ContainerSpec, DirectoryMount, Mount, MountKind, Service},
+    model::{ContainerSpec, DirectoryMount, Mount, MountKind, RolloutState, Service, Volume},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +72,49 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
         targets.extend(added.iter().map(|inner| inner.target.clone()));
     }
     older.mounts.extend(added);
+}
+
+/// Returns the volumes that the rollback of `service` has hidden from a service of its stack, each with that
+/// service. It mounts only the project's files of the volume's path, because of one of these:
+///
+/// * The failed update has added the volume, and the automatic rollback has kept the older template.
+/// * The rollback has made the path writable again, and has not changed the other services.
+#[must_use]
+pub fn list_hidden_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a Volume, &'a Service)> {
+    use RolloutState::{RollbackPaused, RolledBack, RollingBack};
+    let rollout = service.rollout.as_ref();
+    let rollback =
+        rollout.filter(|rollout| matches!(rollout.state, RollingBack | RollbackPaused | RolledBack));
+    let Some(undone) = rollback.and_then(|rollback| service.templates.get(&rollback.from)) else {
+        return Vec::new();
+    };
+    let before = list_volume_names(&undone.spec.container);
+    let after = list_volume_names(&service.spec.template.container);
+    let mut hidden = Vec::new();
+    for volume in before.symmetric_difference(&after).filter_map(|name| state.volume(name)) {
+        let Some(directory) = volume.spec.directory.as_deref() else { continue };
+        let overlaps = |mount: &Mount| {
+            let MountKind::Project { source, .. } = &mount.kind else { return false };
+            find_inner_path(source, &directory.path).is_some()
+                || find_inner_path(&directory.path, source).is_some()
+        };
+        for reader in state.services_of(&service.name.stack).filter(|reader| !reader.removing) {
+            let container = &reader.spec.template.container;
+            // If the volume has left the service, an apply has seen it and has decided for the others.
+            let is_affected = reader.id == service.id || after.contains(&*volume.name);
+            if is_affected
+                && container.mounts.iter().any(overlaps)
+                && !list_volume_names(container).contains(&*volume.name)
+            {
+                hidden.push((&**volume, &**reader));
+            }
+        }
+    }
+    hidden
+}
+
+fn list_volume_names(container: &ContainerSpec) -> BTreeSet<&str> {
+    container.directory_mounts().map(|mount| mount.volume.as_str()).collect()
 }
 
 /// Returns the directory volumes of a stack that have data, or that other services mount.

@@ -60,7 +60,7 @@ pub fn describe_compose_differences(state: &State, spec: &StackSpec) -> Vec<(Str
         }
     }
     if state.stack(&spec.name).is_none() {
-        notes.push((spec.name.to_string(), OF_ALL_SERVICES.to_owned()));
+        notes.push((spec.name.clone(), OF_ALL_SERVICES.to_owned()));
     }
     notes
 }

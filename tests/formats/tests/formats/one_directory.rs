@@ -420,3 +420,19 @@ fn a_failed_migration_leaves_the_running_tasks_their_files() {
         run_example(declare(&[("web", "./a", "")]), steps);
     }
 }
+
+#[test]
+fn a_rollback_that_hides_a_volume_from_another_service_is_noticed() {
+    let writing = declare(&[("app", "./a", ""), ("web", "./b", ":ro")]);
+    let reading = declare(&[("app", "./b", ":ro"), ("web", "./a", ":ro")]);
+    // Separate changes, so that the rollback of `app` leaves `web` as it is.
+    let unused = declare(&[("app", "./b", ":ro"), ("web", "./b", ":ro")]);
+    let mut trial = run_example(writing.clone(), vec![Step::Declare(unused), Step::Declare(reading)]);
+    trial.cluster.execute(Command::UndoRollout { service: ServiceName::new(STACK, "app"), to: None });
+    trial.cluster.settle();
+    assert_eq!(trial.cluster.list_readers_without_volume("app"), ["web"]);
+
+    trial.services.insert("app", writing["app"].clone());
+    trial.apply();
+    assert_eq!(trial.cluster.list_readers_without_volume("app"), [""; 0]);
+}

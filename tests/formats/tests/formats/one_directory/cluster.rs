@@ -10,7 +10,7 @@ use std::{
 use wharf_agent::volumes::directory::{Delivery, DirectoryCopy, select_merges};
 use wharf_cluster::{
     command::{Command, Envelope, TaskReport},
-    directories::{find_inner_path, has_data},
+    directories::{find_inner_path, has_data, list_hidden_volumes},
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
@@ -282,6 +282,12 @@ impl Cluster {
                 && task.node.is_some_and(|node| !self.lost.contains(&node))
         };
         self.state.tasks_of(service.id).map(|task| (**task).clone()).filter(runs).collect()
+    }
+
+    /// Returns the services from which the rollback of a service has hidden a volume.
+    pub fn list_readers_without_volume(&self, name: &str) -> Vec<String> {
+        let hidden = list_hidden_volumes(&self.state, self.find_service(name));
+        hidden.iter().map(|(_, reader)| reader.name.service.to_string()).collect()
     }
 
     /// Returns whether a directory binds its tasks to a node, or no node can run tasks.
