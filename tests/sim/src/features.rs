@@ -9,7 +9,9 @@
 //!   around the cluster
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
 //! * `observer`, `troubles`, `plans`, `needs`: the checks; `report`: their results
+//! * `compose`: a last part of a run, for the behaviour of Docker Compose
 
+mod compose;
 mod loops;
 mod needs;
 mod observer;
@@ -141,7 +143,8 @@ pub fn run_features(seed: u64, variant: Variant, trace: TraceMode) -> Findings {
     };
     let checked = scenario.set_up().and_then(|()| match variant {
         Variant::Healthy(hours) => scenario.run_healthy(hours),
-        Variant::Full | Variant::Quick => scenario.run_with_faults(),
+        Variant::Full => scenario.run_with_faults(),
+        Variant::Quick => scenario.run_with_faults().and_then(|()| scenario.check_compose_behaviour()),
     });
     if let Err(violation) = checked {
         scenario.findings.add(violation.check, "", violation.detail);

@@ -36,6 +36,10 @@ fn features_work_together() {
         "passed canaries",
         "plans without a node",
         "services put to sleep",
+        "one-offs",
+        "steps of pre_start",
+        "unhealthy starts",
+        "written volumes of images",
     ];
     let missing = Vec::from_iter(kinds.into_iter().filter(|kind| !counts.contains_key(kind)));
     assert!(missing.is_empty(), "no seed has {missing:?}");

@@ -4,7 +4,7 @@
 use super::{LeaderView, NODES, Platform};
 use crate::{
     checks::{Checked, Runs, check_batches, check_preemptions, check_replacements},
-    features::Climate,
+    features::{Climate, compose::is_never_healthy},
     program::Program,
     rng::Rng,
     time::{Clock, MILLI, Micros, SECOND},
@@ -95,7 +95,7 @@ impl Container {
                 return true;
             }
             TaskState::Preparing if is_due => self.state = TaskState::Ready,
-            TaskState::Starting if is_due => {
+            TaskState::Starting if is_due && !is_never_healthy(state, task) => {
                 let program = state.template_of(task).map(|template| Program::of(&template.container));
                 let exit = program.unwrap_or_default().draw_exit(rng, false);
                 self.due = exit.map_or(Micros::MAX, |(delay, _)| now + delay);
@@ -140,6 +140,7 @@ impl QuickCluster {
                 memory: cluster.rng.pick([500, 1_000, 1_000]),
                 runtimes: vec!["wharf".to_owned()],
                 has_directories: true,
+                runs_pre_start: true,
                 devices: Vec::from_iter((index > 0).then(|| NodeDevice {
                     name: "nvidia.com/gpu=0".to_owned(),
                     aliases: Vec::new(),
