@@ -94,6 +94,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             local: false,
             is_preview: false,
             fixed_networks: Vec::new(),
+            version_ports: BTreeMap::new(),
             limited_ports: BTreeMap::new(),
             allowed_sources: wharf_cluster::model::AllowedSources::default(),
         };
@@ -109,6 +110,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 addresses: [(NETWORK, address)].into(),
                 ipv6: false,
                 exposed_port: None,
+                version: 0,
                 canary: None,
                 is_fallback: false,
                 aliases: Vec::new(),

@@ -47,6 +47,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         local: false,
         is_preview: false,
         fixed_networks: Vec::new(),
+        version_ports: BTreeMap::new(),
         limited_ports: BTreeMap::new(),
         allowed_sources: wharf_cluster::model::AllowedSources::default(),
     }
@@ -62,6 +63,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         aliases: Vec::new(),
         ipv6: false,
         exposed_port: None,
+        version: 0,
         canary: None,
         is_fallback: false,
     }

@@ -214,6 +214,10 @@ pub struct Service {
     /// the tasks appear to come from it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fixed_networks: Vec<u32>,
+    /// Container ports of the tasks whose version has another one than `ports` or `limited_ports`, by that
+    /// version, the published port and its protocol.
+    #[serde(default, with = "pairs")]
+    pub version_ports: BTreeMap<(u64, u16, Protocol), u16>,
 }
 
 impl Service {
@@ -257,6 +261,9 @@ pub struct TaskEndpoint {
     /// Lowest TCP port that its image exposes.
     #[serde(default)]
     pub exposed_port: Option<u16>,
+    /// Version of its service's template; 0 if unknown.
+    #[serde(default)]
+    pub version: u64,
     /// Share of the service's requests that the task gets, if it is a canary that gets requests.
     #[serde(default)]
     pub canary: Option<CanaryShare>,

@@ -18,6 +18,7 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
                 address: *address,
                 source: None,
                 exposed_port: None,
+                version: 0,
                 canary: None,
             });
             servers.insert(*service, nodes.collect());
@@ -41,6 +42,7 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
                 address,
                 source,
                 exposed_port: task.exposed_port,
+                version: task.version,
                 canary: task.canary,
             });
         }

@@ -12,6 +12,7 @@
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the
 //!   proxies
+//! * `versions`: the ports of the tasks that an update has not replaced yet
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
@@ -28,6 +29,7 @@ mod notes;
 mod ports;
 mod reach;
 mod shadows;
+mod versions;
 
 pub use crate::state::{list_declaring_services, read_declarations};
 pub(crate) use notes::create_notes;

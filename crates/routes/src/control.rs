@@ -96,6 +96,9 @@ pub struct Server {
     pub source: Option<Ipv4Addr>,
     /// Lowest TCP port that its image exposes.
     pub exposed_port: Option<u16>,
+    /// Version of its service's template; 0 if unknown.
+    #[serde(default)]
+    pub version: u64,
     /// Set for a canary. Proxies of earlier versions would take it for an ordinary task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanaryShare>,

@@ -155,6 +155,29 @@ pub struct Pool {
     pub port: Port,
     /// Protocol that they speak.
     pub scheme: Scheme,
+    /// Ports of the tasks whose version has another one than `port`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub version_ports: Vec<VersionPort>,
+}
+
+impl Pool {
+    /// Returns the port of a task with this service and template version.
+    #[must_use]
+    pub fn find_port(&self, service: u64, version: u64) -> Port {
+        let own = self.version_ports.iter().find(|own| own.service == service && own.version == version);
+        own.map_or(self.port, |own| own.port)
+    }
+}
+
+/// Port of the tasks of one version of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct VersionPort {
+    /// Id of the service.
+    pub service: u64,
+    /// Version of its template.
+    pub version: u64,
+    /// Port of these tasks.
+    pub port: Port,
 }
 
 /// Port of a task.

@@ -71,11 +71,11 @@ pub(in crate::network) enum Value {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::network) struct Chain {
     pub(super) service: ServiceId,
-    pub(in crate::network) entrance: Entrance,
-    pub(in crate::network) ipv6: bool,
     /// Set if the chain has healthy tasks, and not fallbacks. It sorts after the chains of the fallbacks, and
     /// the greatest value of a map element wins, so these are used only while no task is healthy.
     pub(super) is_healthy: bool,
+    pub(in crate::network) entrance: Entrance,
+    pub(in crate::network) ipv6: bool,
     /// Set if the chain has only the tasks of this node. It sorts after the chain with all tasks, so the
     /// local chain is used while it exists.
     pub(super) is_local: bool,

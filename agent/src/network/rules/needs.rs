@@ -385,7 +385,7 @@ impl Needs<'_> {
                 let entrance = Entrance::VirtualIp(*vni);
                 let ipv6 = target.is_ipv6();
                 let is_healthy = !task.is_fallback;
-                let chain = Chain { service: task.service, entrance, ipv6, is_healthy, is_local: false };
+                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, is_local: false };
                 self.add_target("services", &[Field::Address(virtual_ip)], chain, task, target);
             }
         }
@@ -411,9 +411,12 @@ impl Needs<'_> {
                 self.add_element("udp_addresses", ipv6, &[Field::Address(address)], value);
             }
             for (published, protocol, port) in inputs.list_published_ports(service) {
+                // A chain has one target port. While the tasks differ in it, one of their chains wins.
+                let port =
+                    service.version_ports.get(&(task.version, published, protocol)).map_or(port, |own| *own);
                 let entrance = Entrance::Port(protocol, port);
                 let is_healthy = !task.is_fallback;
-                let chain = Chain { service: task.service, entrance, ipv6, is_healthy, is_local };
+                let chain = Chain { service: task.service, is_healthy, entrance, ipv6, is_local };
                 let key = [Field::Protocol(protocol), Field::Port(published)];
                 if protocol == Protocol::Udp {
                     let target = answering.unwrap_or(address);

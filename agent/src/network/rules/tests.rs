@@ -271,3 +271,21 @@ fn containers_without_published_ports_need_no_rules() {
     });
     assert_eq!(attach(&attached), ["+ published udp . 53 : 10.201.0.2 . 5353"]);
 }
+
+#[test]
+fn a_published_port_leads_to_the_target_of_the_version_that_is_healthy() {
+    let mut rules = create_rules();
+    let mut inputs = rules.inputs().clone();
+    inputs.view.services.get_mut(&ServiceId(5)).unwrap().version_ports =
+        [((1, 80, Protocol::Tcp), 81)].into();
+    rules.update(inputs);
+    let old = v1::TaskEndpoint { version: 1, ..create_task(20, 2) };
+    expect_changes(&change_tasks(&mut rules, vec![old], &[]), &["+ ingress tcp . 80 : goto port-5-tcp-81"]);
+    let new = v1::TaskEndpoint { version: 2, ..create_task(21, 2) };
+    let changes = add_starting_task(&mut rules, v1::TaskEndpoint { is_fallback: true, ..new.clone() });
+    assert!(!changes.iter().any(|change| change.contains("ingress")), "{changes:?}");
+    expect_changes(
+        &change_tasks(&mut rules, vec![new], &[20]),
+        &["+ ingress tcp . 80 : goto port-5-tcp-8080"],
+    );
+}

@@ -93,6 +93,10 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         let protocol = if port.protocol == "udp" { Protocol::Udp } else { Protocol::Tcp };
         Some(((u16::try_from(port.published).ok()?, protocol), u16::try_from(port.target).ok()?))
     };
+    let read_version_port = |own: v1::VersionPort| {
+        let ((published, protocol), target) = read_port(own.port?)?;
+        Some(((own.version, published, protocol), target))
+    };
     let service = Service {
         stack: message.stack,
         name: message.name,
@@ -102,6 +106,7 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         local: message.local,
         is_preview: message.is_preview,
         fixed_networks: message.fixed_networks,
+        version_ports: message.version_ports.into_iter().filter_map(read_version_port).collect(),
         limited_ports: message.limited_ports.into_iter().map(read_port).collect::<Option<_>>()?,
         allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,
     };
@@ -121,6 +126,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         exposed_port: u16::try_from(message.exposed_port).ok().filter(|port| *port != 0),
         canary: message.canary.map(|v1::CanaryShare { update, percent }| CanaryShare { update, percent }),
         is_fallback: message.is_fallback,
+        version: message.version,
     };
     Some((message.id.parse().ok()?, endpoint))
 }

@@ -210,7 +210,9 @@ fn list_healthy_task_ports(state: &State, pool: &Pool) -> Vec<u32> {
     let healthy_tasks = tasks.filter(|task| {
         task.is_wanted() && task.status.visible_state() == TaskState::Running && is_node_up(task)
     });
-    healthy_tasks.map(|task| u32::from(pool.port.choose(task.status.exposed_port))).collect()
+    let ports = healthy_tasks
+        .map(|task| pool.find_port(task.service.0, task.template_version).choose(task.status.exposed_port));
+    ports.map(u32::from).collect()
 }
 
 /// Returns the certificates that the caller may see, including those that routes need but that were not

@@ -250,3 +250,9 @@ impl Level {
     /// A container can have the steps of `pre_start`, and a node says whether its agent runs them.
     pub const PRE_START: Level = Level::EIGHTH;
 }
+
+/// Features of level 8 for routes.
+impl Level {
+    /// A version of a service's template keeps the route labels that the service had with it.
+    pub const ROUTES_OF_VERSIONS: Level = Level::EIGHTH;
+}

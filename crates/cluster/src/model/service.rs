@@ -397,6 +397,10 @@ pub struct TemplateVersion {
     /// Rules of the published ports when this version was last the current one. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,
+    /// Route labels of the service that name the ports of this version's tasks. Empty if the service's
+    /// present labels do. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub route_labels: BTreeMap<String, String>,
     /// Creation time.
     pub created: Timestamp,
 }

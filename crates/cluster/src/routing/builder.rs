@@ -10,8 +10,13 @@
 //! A *router* matches requests, a *middleware* changes or rejects them, and a *backend* answers them.
 
 use super::{
-    Input, RouteSource, Routing, barriers, entry_points::Inheritance, helpers::Needed,
-    list_declaring_services, middlewares::Middlewares, read_declarations,
+    Input, RouteSource, Routing, barriers,
+    entry_points::Inheritance,
+    helpers::Needed,
+    list_declaring_services,
+    middlewares::Middlewares,
+    read_declarations,
+    versions::{VersionRoutes, read_versions},
 };
 use crate::{
     access::{find_service_owner, has_limited_routes, is_of_admin, may_have_router},
@@ -27,7 +32,7 @@ use std::{
 use wharf_routes::{
     labels::{Declarations, FileDeclarations, Receiver, Router, Tls, Unusable},
     step::Step,
-    table::{Backend, Pool, Port, Route, RouteTarget},
+    table::{Backend, Pool, Port, Route, RouteTarget, VersionPort},
 };
 
 /// Service with what its labels declare.
@@ -39,6 +44,8 @@ pub(super) struct Labelled<'a> {
     /// For each router by its name, the middlewares that it inherits from the entry points in Traefik's
     /// files.
     inherited: BTreeMap<String, Vec<String>>,
+    /// Template versions whose tasks may have other ports.
+    versions: Vec<VersionRoutes>,
 }
 
 /// Services that declare each backend, by its stack and name.
@@ -105,7 +112,8 @@ fn read_services<'a>(state: &'a State, file: &FileDeclarations, routing: &mut Ro
                 router.domains.truncate(own_domain_count);
             }
         }
-        let mut owner = Labelled { stack, service, declared, inherited };
+        let versions = read_versions(service, reads_traefik);
+        let mut owner = Labelled { stack, service, declared, inherited, versions };
         barriers::bar_unpermitted(state, &mut owner);
         labelled.push(owner);
     }
@@ -229,7 +237,9 @@ impl<'a> Definitions<'a, '_> {
             Receiver::Own(port) => {
                 let pool = Pool { port: port.map_or(Port::Lowest(None), Port::Fixed), ..Pool::default() };
                 let name = local_name(&first.service.name.service).to_owned();
-                routing.add_tasks(self.state, Backend { name, pool, ..Backend::default() }, owners)
+                let target =
+                    routing.add_tasks(self.state, Backend { name, pool, ..Backend::default() }, owners)?;
+                Ok(add_version_ports(target, router, owners))
             }
             Receiver::Named(name) => {
                 let mut backend_owners =
@@ -245,10 +255,32 @@ impl<'a> Definitions<'a, '_> {
                         first.stack
                     )));
                 };
-                routing.add_tasks(self.state, backend.clone()?, &backend_owners)
+                let target = routing.add_tasks(self.state, backend.clone()?, &backend_owners)?;
+                Ok(add_version_ports(target, router, &backend_owners))
             }
         }
     }
+}
+
+/// Adds the ports that other versions of the services in `owners` have for the requests of a router.
+fn add_version_ports(mut target: RouteTarget, router: &Router, owners: &[&Labelled<'_>]) -> RouteTarget {
+    if let RouteTarget::Tasks(backend) = &mut target {
+        let pool = &mut backend.pool;
+        for owner in owners {
+            let service = owner.service.id.0;
+            for routes in &owner.versions {
+                // A service in the network of another one is reached at that one's tasks, and is not in the
+                // pool.
+                if let Some(port) = routes.find_port(router)
+                    && port != pool.port
+                    && pool.services.contains(&service)
+                {
+                    pool.version_ports.push(VersionPort { service, version: routes.version, port });
+                }
+            }
+        }
+    }
+    target
 }
 
 impl Routing {

@@ -1,13 +1,17 @@
 //! Finds the services whose labels declare HTTP routes for the built-in proxies, and reads these labels. A
 //! *run* is a service that stands for one container of `wharf run` or `docker run`.
 
-use super::State;
+use super::{State, domain::get_mut};
 use crate::{
+    event::NewRollout,
+    ids::ServiceId,
     level::Level,
     model::{Service, ServiceSpec},
 };
 use std::sync::Arc;
-use wharf_routes::labels::{Declarations, Router, has_route_labels, read_labels};
+use wharf_routes::labels::{
+    Declarations, LIMITED_LABEL, Labels, ROUTE_LABEL, Router, has_route_labels, is_traefik_label, read_labels,
+};
 
 /// Returns what the labels of a spec declare, if it has such labels. `name` is the service's name within its
 /// stack. With `reads_traefik`, Traefik's labels are read besides Wharf's own.
@@ -64,4 +68,50 @@ pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
     );
     declarations.routers.append(&mut declarations.barriers);
     declarations.routers
+}
+
+/// Returns the labels that users write to declare routes.
+pub(crate) fn select_route_labels(labels: &Labels) -> Labels {
+    let declares =
+        |name: &str| (name.starts_with(ROUTE_LABEL) && name != LIMITED_LABEL) || is_traefik_label(name);
+    let selected = labels.iter().filter(|(name, _)| declares(name));
+    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Records which route labels name the ports of each version, before a service gets `spec` and `version`.
+///
+/// * The version that is replaced keeps its labels, because its tasks listen at their ports.
+/// * The next version follows the labels of `spec`. But a rollback that leaves the service's labels as they
+///   are returns to a version with the labels that it has kept, until a user changes them.
+pub(crate) fn follow_update(
+    state: &mut State,
+    id: ServiceId,
+    spec: &ServiceSpec,
+    version: u64,
+    rollout: Option<NewRollout>,
+) {
+    if state.level < Level::ROUTES_OF_VERSIONS {
+        return;
+    }
+    let Some(service) = get_mut(&mut state.services, &id) else { return };
+    let present = select_route_labels(&service.spec.labels);
+    let has_same_labels = present == select_route_labels(&spec.labels);
+    let current = service.template_version;
+    if !service.spec.template.runs_like(&spec.template) {
+        let kept = service.templates.get(&current).map(|template| template.route_labels.clone());
+        let kept = kept.filter(|labels| !labels.is_empty()).unwrap_or(present);
+        // A change of the placement replaces no task, so tasks of equivalent versions may run, too.
+        let versions = service.templates.keys().copied();
+        let replaced: Vec<u64> =
+            versions.filter(|other| service.has_equivalent_templates(*other, current)).collect();
+        for other in replaced {
+            if let Some(template) = service.templates.get_mut(&other) {
+                template.route_labels.clone_from(&kept);
+            }
+        }
+    }
+    let keeps_labels = has_same_labels && !matches!(rollout, Some(NewRollout::Update));
+    if !keeps_labels && let Some(template) = service.templates.get_mut(&version) {
+        template.route_labels.clear();
+    }
 }

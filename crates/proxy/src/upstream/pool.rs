@@ -194,13 +194,15 @@ impl Pool {
             address: Ipv4Addr::UNSPECIFIED,
             source: None,
             exposed_port: None,
+            version: 0,
             canary: None,
         });
         let tasks = key.services.iter().flat_map(|service| {
             tasks_by_service.get(service).into_iter().flatten().map(move |task| (*service, task))
         });
         for (service, task) in tasks.chain(console_task.iter().map(|task| (CONSOLE_SERVICE, task))) {
-            let address = SocketAddrV4::new(task.address, key.port.choose(task.exposed_port));
+            let port = key.find_port(service, task.version).choose(task.exposed_port);
+            let address = SocketAddrV4::new(task.address, port);
             let server = if let Some(known) = previous_servers.remove(&(address, task.source)) {
                 known
             } else {

@@ -63,7 +63,7 @@ impl Bench {
         std::thread::spawn(move || {
             tasks.incoming().flatten().for_each(|stream| drop(std::thread::spawn(move || task(stream))));
         });
-        let pool = Pool { services: vec![1], port: Port::Fixed(task_port), scheme };
+        let pool = Pool { services: vec![1], port: Port::Fixed(task_port), scheme, ..Pool::default() };
         let bench = Bench { process, directory, http_port, https_port, task_port, pool };
         bench.set_tasks(&[Ipv4Addr::LOCALHOST]);
         bench.set_options(Options::default());
@@ -85,6 +85,7 @@ impl Bench {
             address,
             source: None,
             exposed_port: None,
+            version: 0,
             canary: None,
         });
         self.call(&Request::SetServers([(1, servers.collect())].into()), &[]);

@@ -26,7 +26,12 @@ fn set_route(bench: &Bench, sleepers: Vec<u64>) {
 
 fn create_table(bench: &Bench, sleepers: Vec<u64>) -> Table {
     let monitor = Some(Rule::Path("/health".to_owned()));
-    let pool = Pool { services: vec![1], port: Port::Fixed(bench.task_port), scheme: Scheme::Http };
+    let pool = Pool {
+        services: vec![1],
+        port: Port::Fixed(bench.task_port),
+        scheme: Scheme::Http,
+        ..Pool::default()
+    };
     let route = Route {
         stack: "shop".to_owned(),
         name: "web".to_owned(),

@@ -43,7 +43,7 @@ pub(super) fn read_backend(
     balancer.report_rest(problems);
     Ok(Backend {
         name: name.to_owned(),
-        pool: Pool { services: Vec::new(), port, scheme },
+        pool: Pool { port, scheme, ..Pool::default() },
         replaces_host,
         sticky,
         monitor: None,

@@ -279,7 +279,7 @@ fn read_forward_auth(options: &mut Options<'_>) -> Result<ForwardAuth, LabelProb
     Ok(ForwardAuth {
         authority,
         path,
-        pool: Pool { services: Vec::new(), port: Port::Fixed(port), scheme },
+        pool: Pool { port: Port::Fixed(port), scheme, ..Pool::default() },
         request_headers: options.parse_list("authrequestheaders", parse_header_name)?,
         response_headers: options.parse_list("authresponseheaders", parse_header_name)?,
         response_header_regex: options

@@ -97,6 +97,7 @@ pub(super) fn describe_endpoint(
         aliases: list_aliases(state, task, &addresses, short_id.as_deref()),
         ipv6: task.network_names(container).any(has_ipv6),
         exposed_port: task.status.exposed_port.unwrap_or(0).into(),
+        version: task.template_version,
         canary: find_canary_share(service, task),
         is_fallback: is_fallback(state, service, task),
         ..TaskEndpoint::default()

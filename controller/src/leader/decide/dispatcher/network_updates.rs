@@ -27,7 +27,7 @@ use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::network_packing::{TaskChanges, TaskRow, pack};
 use wharf_proto::v1::{
     IngressPort, NetworkNews, NetworkPeer, NetworkSpec, NodeNetwork, PeerChanges, Port, RelayPartners,
-    ServiceEndpoint, ServiceNetwork,
+    ServiceEndpoint, ServiceNetwork, VersionPort,
 };
 
 /// Compact forms of updates that an agent understands. Older agents understand neither.
@@ -374,6 +374,7 @@ impl NetworkUpdates {
             fixed_networks,
             ports,
             limited_ports,
+            version_ports: list_version_ports(service),
             allowed_sources: encode_allowed_sources(allowed_sources),
             local: service.spec.local_traffic,
             // A preview is the stack of a Git branch. Other stacks find its services only by their full
@@ -393,4 +394,23 @@ impl NetworkUpdates {
                 && (task.node == self.node || !context.networks.is_bridge(vni))
         })
     }
+}
+
+/// Returns the published ports of a service that have another target in one of its other versions.
+fn list_version_ports(service: &model::Service) -> Vec<VersionPort> {
+    let is_ingress = |port: &&model::Port| port.mode == PortMode::Ingress;
+    let present = service.spec.template.container.ports.iter().filter(is_ingress);
+    let targets: BTreeMap<_, _> =
+        present.map(|port| ((port.published, port.protocol), port.target)).collect();
+    let mut ports = Vec::new();
+    for (version, template) in &service.templates {
+        for old in template.spec.container.ports.iter().filter(is_ingress) {
+            if targets.get(&(old.published, old.protocol)).is_some_and(|target| *target != old.target) {
+                let Port { target, published, protocol, .. } = old.into();
+                let port = published.map(|published| IngressPort { published, target, protocol });
+                ports.push(VersionPort { version: *version, port });
+            }
+        }
+    }
+    ports
 }

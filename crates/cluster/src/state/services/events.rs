@@ -14,7 +14,7 @@ use crate::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
-        projects,
+        projects, route_labels,
         tasks::standalone,
     },
 };
@@ -43,6 +43,7 @@ impl Domain for Services {
             Event::ServiceUpdated { id, spec, template_version, rollout } => {
                 reindex_service(state, *id, spec);
                 let previous = state.services.get(id).and_then(|service| service.rollout.clone());
+                route_labels::follow_update(state, *id, spec, *template_version, *rollout);
                 update_service(state, *id, spec, *template_version, *rollout);
                 super::canaries::follow_change(state, *id, previous.as_ref(), *rollout);
             }
@@ -272,6 +273,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         spec: Arc::new(spec.template.clone()),
         author: spec.author.clone(),
         allowed_sources: spec.allowed_sources.clone(),
+        route_labels: BTreeMap::new(),
         created: now,
     };
     Service {
@@ -396,6 +398,7 @@ fn update_service(
         spec: Arc::new(spec.template.clone()),
         author: None,
         allowed_sources: AllowedSources::default(),
+        route_labels: BTreeMap::new(),
         created: now,
     });
     template.author = author;
