@@ -113,6 +113,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 version: 0,
                 canary: None,
                 is_fallback: false,
+                holds_requests: false,
                 aliases: Vec::new(),
             };
             data.view.tasks.insert(TaskId(task.into()), endpoint);

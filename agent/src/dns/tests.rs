@@ -66,6 +66,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         version: 0,
         canary: None,
         is_fallback: false,
+        holds_requests: false,
     }
 }
 

@@ -270,6 +270,10 @@ pub struct TaskEndpoint {
     /// Set for a starting task that gets the connections of its service while that has no healthy task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_fallback: bool,
+    /// Set while proxies must send it no requests, because the task that answers them in its network is
+    /// stopping.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_requests: bool,
 }
 
 impl TaskEndpoint {

@@ -12,7 +12,7 @@
 //! * `barriers`: keep the requests of unreadable routers closed; `shadows`: routes that get no requests
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the
 //!   proxies
-//! * `versions`: the ports of the tasks that an update has not replaced yet
+//! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 
@@ -21,6 +21,7 @@ mod barriers;
 mod builder;
 pub mod certificates;
 mod console;
+mod drain;
 mod entry_points;
 mod handshakes;
 mod helpers;
@@ -32,6 +33,7 @@ mod shadows;
 mod versions;
 
 pub use crate::state::{list_declaring_services, read_declarations};
+pub use drain::{find_drain_time, find_network_owner, must_hold_requests};
 pub(crate) use notes::create_notes;
 pub use ports::{PortOwner, runs_proxy};
 pub(crate) use ports::{is_traefik, publishes_port};
@@ -43,25 +45,17 @@ use crate::{
     event::Event,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{FileKind, ProxyRecord, ServiceName, ServiceSpec, Task, TaskState},
+    model::{FileKind, ProxyRecord, ServiceName, ServiceSpec, Task},
     state::State,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 use wharf_routes::{
-    labels::{Declarations, Router, has_route_labels},
+    labels::{Router, has_route_labels},
     table::{Reach, Table},
 };
-
-/// Time for which a task that has to stop may finish the requests of proxies, unless its labels say
-/// otherwise.
-const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
-/// Default drain time if the service has no other running task. It is short, because new requests wait for
-/// the successor meanwhile.
-const LAST_TASK_DRAIN: Duration = Duration::from_secs(5);
 
 /// Routes of a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -215,20 +209,4 @@ impl Routing {
             })
             .collect()
     }
-}
-
-/// Returns the time for which a task that has to stop may finish the requests of proxies; zero if it has no
-/// routes.
-#[must_use]
-pub fn find_drain_time(state: &State, task: &Task) -> Duration {
-    let reads_traefik = !state.proxy_settings().ignores_traefik_labels;
-    let service = state.service(task.service);
-    let declared =
-        service.and_then(|service| read_declarations(&service.name.service, &service.spec, reads_traefik));
-    let Some(declared) = declared.filter(Declarations::gets_requests) else { return Duration::ZERO };
-    let has_other_task = state
-        .tasks_of(task.service)
-        .any(|other| other.is_wanted() && other.status.state == TaskState::Running);
-    let default = if has_other_task { DEFAULT_DRAIN } else { LAST_TASK_DRAIN };
-    declared.drain.unwrap_or(default)
 }

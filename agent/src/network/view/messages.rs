@@ -127,6 +127,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         canary: message.canary.map(|v1::CanaryShare { update, percent }| CanaryShare { update, percent }),
         is_fallback: message.is_fallback,
         version: message.version,
+        holds_requests: message.holds_requests,
     };
     Some((message.id.parse().ok()?, endpoint))
 }

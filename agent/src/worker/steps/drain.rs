@@ -32,11 +32,14 @@ impl Runner {
     pub(in crate::worker) async fn drain(&self) {
         let assignment = self.assignment.borrow().task.clone();
         // A container to which no other node sends connections can stop at once.
-        let Some(task) = assignment.filter(|task| task.awaits_release) else { return };
+        let Some(task) = assignment.filter(|task| task.awaits_release || !task.drain.is_zero()) else {
+            return;
+        };
         let worker = &self.worker;
         let id = self.id;
         let released = worker.wait_until(|| worker.released.lock().contains(&id).then_some(()));
-        if timeout(task.release_timeout, released).await.is_err() {
+        // A container in the network of another one gets no release. It gives the proxies the whole time.
+        if timeout(task.release_timeout, released).await.is_err() && task.awaits_release {
             tracing::warn!(task = %id, "stopping a container although other nodes may still open connections to it");
         }
         let Some(started) = &self.started else { return };

@@ -251,7 +251,7 @@ impl Assignment {
             awaits_release: draining.contains(id),
             release_timeout: to_millis(draining.compute_timeout(id)),
             // Time for which the task may then finish the requests of the proxies.
-            drain: if draining.contains(id) {
+            drain: if draining.contains(id) || super::endpoints::is_draining_guest(state, task) {
                 to_millis(wharf_cluster::routing::find_drain_time(state, task))
             } else {
                 0

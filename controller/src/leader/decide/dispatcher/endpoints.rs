@@ -13,6 +13,7 @@ use wharf_cluster::{
         ContainerSpec, DesiredState, NetworkDriver, Node, NodeState, Service, Slot, Task, TaskState,
         choose_hostname,
     },
+    routing::{find_network_owner, must_hold_requests},
     state::State,
 };
 use wharf_engine::container_id;
@@ -40,6 +41,12 @@ pub(super) fn is_draining(state: &State, task: &Task) -> bool {
         && !task.lost
         && task.node.is_some_and(is_up)
         && state.service(task.service).is_some_and(|service| !service.removing)
+}
+
+/// Returns whether a task is draining in the network of another task. It is no endpoint, so nothing releases
+/// it.
+pub(super) fn is_draining_guest(state: &State, task: &Task) -> bool {
+    is_draining(state, task) && find_network_owner(state, task).is_some()
 }
 
 /// Returns whether a task was lost with its node, and no successor runs yet. Such a task is better than none,
@@ -98,6 +105,7 @@ pub(super) fn describe_endpoint(
         ipv6: task.network_names(container).any(has_ipv6),
         exposed_port: task.status.exposed_port.unwrap_or(0).into(),
         version: task.template_version,
+        holds_requests: must_hold_requests(state, task),
         canary: find_canary_share(service, task),
         is_fallback: is_fallback(state, service, task),
         ..TaskEndpoint::default()

@@ -28,6 +28,7 @@ use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
     model::{Network, NetworkDriver, NodeState, PortMode, Task},
+    routing::find_network_owner,
     state::State,
 };
 
@@ -62,6 +63,8 @@ pub(super) struct NetworkIndex {
     endpoints: BTreeMap<TaskId, TaskRow>,
     /// Tasks that can be reached in each network, by VNI.
     tasks: BTreeSet<(u32, TaskId)>,
+    /// Endpoints that get no requests of proxies, because a task in their network namespace is stopping.
+    holding: BTreeSet<TaskId>,
     /// Addresses that tasks have brought from other nodes.
     pub(super) kept_addresses: KeptAddresses,
     pub(super) peers: PeerIndex,
@@ -219,6 +222,7 @@ impl NetworkIndex {
                     self.update_task(state, lost.id, notify);
                 }
                 self.update_shared_addresses(state, report.task, notify);
+                self.update_network_owners(state, report.task, notify);
                 return self.update_task(state, report.task, notify);
             }
             Event::TaskConnected { id, network, .. } | Event::TaskDisconnected { id, network } => {
@@ -246,6 +250,7 @@ impl NetworkIndex {
                 if let Some(service) = service.filter(|service| service.removing) {
                     self.notify_service(service.id, notify);
                 }
+                self.update_network_owners(state, *id, notify);
                 return self.update_task(state, *id, notify);
             }
             _ => self.apply_network_event(state, event, notify)?,
@@ -357,6 +362,22 @@ impl NetworkIndex {
         }
     }
 
+    /// Updates the index entry of the task whose network `task` uses. The state may have forgotten `task`, so
+    /// all entries that hold requests are updated, too. Tasks that have to stop are skipped, as above.
+    fn update_network_owners(
+        &mut self,
+        state: &State,
+        task: TaskId,
+        notify: &mut impl FnMut(Audience, NetworkItem),
+    ) {
+        let owner = state.task(task).and_then(|task| find_network_owner(state, task)).map(|owner| owner.id);
+        for id in self.holding.clone().into_iter().chain(owner) {
+            if state.task(id).is_some_and(|owner| owner.is_wanted()) {
+                self.update_task(state, id, notify);
+            }
+        }
+    }
+
     /// Updates the index entries of all tasks on a node.
     fn update_tasks_on(
         &mut self,
@@ -462,6 +483,11 @@ impl NetworkIndex {
             notify(Audience::Network(vni), NetworkItem::Network(vni));
         }
         let current = describe_endpoint(state, id, &self.expected_nodes);
+        if current.as_ref().is_some_and(|row| row.common.holds_requests) {
+            self.holding.insert(id);
+        } else {
+            self.holding.remove(&id);
+        }
         let previous = self.endpoints.remove(&id);
         if previous == current {
             if let Some(row) = current {
