@@ -14,6 +14,7 @@
 mod entries;
 mod limits;
 mod needs;
+mod successors;
 mod table;
 mod targets;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use entries::{format_element, format_rule};
 pub(super) use limits::list_ingress_limits;
 pub(super) use needs::Inputs;
 use needs::{Need, Owner};
+pub(super) use successors::FormerAddresses;
 pub(super) use table::delete_table_command;
 use table::render_table;
 use targets::ChainTargets;

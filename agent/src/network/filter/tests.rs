@@ -29,8 +29,13 @@ async fn open_filter() -> (PacketFilter, Inputs) {
     let subnet = "10.201.0.0/20".parse().unwrap();
     let bridge =
         BridgeConfig { name: "wharf0".to_owned(), subnet, dns_port: 53, group: 8, guarded_ports: vec![7400] };
-    let inputs =
-        Inputs { node: Some(NodeId(1)), subnet, view: ClusterView::default(), attached: imbl::OrdMap::new() };
+    let inputs = Inputs {
+        node: Some(NodeId(1)),
+        subnet,
+        view: ClusterView::default(),
+        attached: imbl::OrdMap::new(),
+        redirects: Vec::new(),
+    };
     let nftables = Arc::new(Nftables::open(&bridge.name).unwrap());
     (PacketFilter::open(bridge, nftables, inputs.clone()).await.unwrap(), inputs)
 }

@@ -72,6 +72,7 @@ pub async fn create_network_script(options: RouterOptions) -> Result<String, Net
                 .iter()
                 .map(|(task, container)| (*task, container.attached.clone()))
                 .collect(),
+            redirects: Vec::new(),
         }),
         networks: choose_networks(&view, supports_ipv6()),
         ipv6: view.has_ipv6(),

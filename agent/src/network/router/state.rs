@@ -28,7 +28,7 @@ use crate::network::address::AddressPool;
 use crate::network::path_fault::{Path, PathFault};
 use crate::network::paths::UnreachableTasks;
 use crate::network::ports::{NodePort, PortAllocator, SocketBinder, list_listening_ports};
-use crate::network::rules::{Inputs, list_ingress_ports};
+use crate::network::rules::{FormerAddresses, Inputs, list_ingress_ports};
 use crate::network::view::{ClusterView, DnsData, TaskEndpoint, list_changes};
 use crate::network::{AttachOptions, Attachment, NetworkError, RequestedNetwork};
 
@@ -54,6 +54,8 @@ pub(super) struct State {
     withdrawn: BTreeMap<TaskId, TaskEndpoint>,
     /// Tasks that get no new connections, because the path to their node is broken.
     unreachable_tasks: UnreachableTasks,
+    /// Addresses to which nodes without a running agent may still lead connections.
+    former_addresses: FormerAddresses,
 }
 
 /// Former descriptions of the tasks that an update has changed or removed.
@@ -104,6 +106,7 @@ impl State {
             view,
             withdrawn: BTreeMap::new(),
             unreachable_tasks: UnreachableTasks::default(),
+            former_addresses: FormerAddresses::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);
@@ -121,7 +124,8 @@ impl State {
     /// Returns what the rules of the packet filter are computed from.
     pub(super) fn collect_inputs(&mut self, node: Option<NodeId>) -> Inputs {
         let view = self.unreachable_tasks.avoid_broken_paths(&self.view);
-        Inputs { node, subnet: self.node_pool.subnet(), view, attached: self.attached.clone() }
+        let redirects = self.former_addresses.list_redirects(&view, &self.attached);
+        Inputs { node, subnet: self.node_pool.subnet(), view, attached: self.attached.clone(), redirects }
     }
 
     /// Returns the data that names are resolved from.
@@ -175,6 +179,13 @@ impl State {
             healthy_before.insert(*id, task.clone());
             // An earlier update may have added the withdrawn task to the view again.
             self.view.tasks.remove(id);
+        }
+        // A task that moves to another node is not reported as gone, and keeps its addresses.
+        for id in update.gone_tasks.iter().filter_map(|id| id.parse::<TaskId>().ok()) {
+            let is_own = self.attached.contains_key(&id) || self.withdrawn.contains_key(&id);
+            if is_own && let Some(task) = healthy_before.get(&id) {
+                self.former_addresses.add(id, task);
+            }
         }
         let changes_networks = update.full
             || !update.networks.is_empty()

@@ -20,6 +20,7 @@ use wharf_cluster::model::{INGRESS_NETWORK, Protocol, Subnet};
 use wharf_cluster::peer_paths::PeerPath;
 
 use super::entries::{Chain, Entrance, Field, Key, Value};
+use super::successors::Redirect;
 use super::udp::find_answering_address;
 use crate::network::address::{Cidr, both_addresses, dual_stack_addresses};
 use crate::network::attachment::Attachment;
@@ -40,6 +41,8 @@ pub(in crate::network) struct Inputs {
     pub(in crate::network) view: ClusterView,
     /// Addresses and ports of the containers on this node.
     pub(in crate::network) attached: OrdMap<TaskId, Attachment>,
+    /// Translations from the addresses of former tasks to their successors.
+    pub(in crate::network) redirects: Vec<Redirect>,
 }
 
 /// Object that has needs.
@@ -54,6 +57,8 @@ pub(super) enum Owner {
     Task(TaskId),
     /// All ports that are limited to source addresses.
     Limits,
+    /// All addresses of former tasks.
+    Redirects,
 }
 
 /// Part of the table. It exists while any owner needs it.
@@ -71,7 +76,7 @@ pub(super) enum Need {
 
 impl Inputs {
     pub(super) fn list_owners(&self) -> BTreeSet<Owner> {
-        let mut owners = BTreeSet::from([Owner::Networks, Owner::Limits]);
+        let mut owners = BTreeSet::from([Owner::Networks, Owner::Limits, Owner::Redirects]);
         for (vni, network) in &self.view.networks {
             owners.extend(network.peers.keys().map(|node| Owner::Peer(*vni, *node)));
         }
@@ -112,6 +117,9 @@ impl Inputs {
         if owners.iter().any(|owner| self.has_limits(*owner) || next.has_limits(*owner)) {
             owners.insert(Owner::Limits);
         }
+        if self.redirects != next.redirects {
+            owners.insert(Owner::Redirects);
+        }
         owners
     }
 
@@ -120,7 +128,7 @@ impl Inputs {
         let allowed = match owner {
             Owner::Service(id) => self.view.services.get(&id).map(|service| &service.allowed_sources),
             Owner::Task(id) => self.attached.get(&id).map(|attached| &attached.allowed_sources),
-            Owner::Networks | Owner::Peer(..) | Owner::Limits => None,
+            Owner::Networks | Owner::Peer(..) | Owner::Limits | Owner::Redirects => None,
         };
         allowed.is_some_and(|allowed| !allowed.is_empty())
     }
@@ -132,6 +140,7 @@ impl Inputs {
         match owner {
             Owner::Networks => needs.add_networks(),
             Owner::Limits => return super::limits::list_needs(self),
+            Owner::Redirects => return self.redirects.iter().map(Redirect::create_need).collect(),
             Owner::Peer(vni, node) => {
                 if let Some(network) = view.networks.get(&vni)
                     && let Some(peer) = network.peers.get(&node)

@@ -69,7 +69,8 @@ pub(super) fn render_table(bridge: &BridgeConfig) -> String {
 ///   ingress network (see [`udp`](super::udp))
 /// * `tcp_addresses`: main address of a container of this node that follows Docker Compose, by its address in
 ///   the ingress network
-/// * `route_targets`: the same, by each other address at which proxies may connect to the container
+/// * `route_targets`: the same, by each other address at which proxies may connect to the container.
+///   Both maps also have the addresses of former tasks (see [`successors`](super::successors))
 /// * `proxy_sources`: addresses from which the proxies of other nodes connect
 /// * `fixed_sources`: fixed address of a service, by the address of each of its tasks on any node
 /// * `node_addresses`: the node's own address in each network, by the network's subnet

@@ -32,7 +32,13 @@ pub(in crate::network) fn create_rules() -> Rules {
     let mut view = ClusterView::default();
     view.apply_update(NetworkNews { full: true, networks, services: vec![web], ..Default::default() });
     let subnet = "10.201.0.0/20".parse().unwrap();
-    Rules::new(Inputs { node: Some(NodeId(1)), subnet, view, attached: imbl::OrdMap::new() })
+    Rules::new(Inputs {
+        node: Some(NodeId(1)),
+        subnet,
+        view,
+        attached: imbl::OrdMap::new(),
+        redirects: Vec::new(),
+    })
 }
 
 pub(in crate::network) fn create_task(id: u16, node: u64) -> v1::TaskEndpoint {
@@ -288,4 +294,31 @@ fn a_published_port_leads_to_the_target_of_the_version_that_is_healthy() {
         &change_tasks(&mut rules, vec![new], &[20]),
         &["+ ingress tcp . 80 : goto port-5-tcp-8080"],
     );
+}
+
+#[test]
+fn the_address_of_a_former_task_leads_to_its_successor_until_it_is_used_again() {
+    let attach = |last: u8| {
+        let addresses = [(4096, [10, 64, 9, last].into()), (4097, [10, 65, 9, last].into())].into();
+        let attachment = crate::network::Attachment::new("netns".into(), [10, 64, 9, last].into());
+        crate::network::Attachment { addresses, ..attachment }
+    };
+    let (old, new) = (0x0902_u16, 0x0903_u16);
+    let mut rules = create_rules();
+    change_tasks(&mut rules, vec![create_task(old, 1), create_task(new, 1)], &[]);
+    let mut former = FormerAddresses::default();
+    former.add(TaskId(old.into()), &rules.inputs().view.tasks[&TaskId(old.into())]);
+    change_tasks(&mut rules, Vec::new(), &[old.into()]);
+    let mut run = |containers: &[(u16, u8)]| -> Vec<String> {
+        let mut inputs = rules.inputs().clone();
+        inputs.attached = containers.iter().map(|(id, last)| (TaskId((*id).into()), attach(*last))).collect();
+        inputs.redirects = former.list_redirects(&inputs.view, &inputs.attached);
+        let changes = rules.update(inputs).changes;
+        changes.iter().map(describe_change).filter(|change| change.contains("tcp_addresses")).collect()
+    };
+    assert_eq!(run(&[(old, 2), (new, 3)]), [""; 0], "the old task still runs");
+    let added = ["+ tcp_addresses 10.64.9.2 : 10.64.9.3", "+ tcp_addresses 10.65.9.2 : 10.65.9.3"];
+    assert_eq!(run(&[(new, 3)]), added);
+    assert_eq!(run(&[(7, 2), (new, 3)]), ["- tcp_addresses 10.64.9.2", "- tcp_addresses 10.65.9.2"]);
+    assert_eq!(run(&[(new, 3)]), [""; 0]);
 }
