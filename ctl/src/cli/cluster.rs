@@ -44,6 +44,9 @@ Examples:
         /// Print the plan, and change nothing
         #[arg(long, conflicts_with = "detach")]
         dry_run: bool,
+        /// Do not ask before tasks stop that fit on no other node. Without a terminal, it never asks
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Make a cordoned or drained node schedulable again
     #[command(after_help = "\

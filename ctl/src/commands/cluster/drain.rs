@@ -6,10 +6,11 @@
 
 use crate::{
     client::{Client, explain_unknown_call},
-    commands::{tasks::moves, volume::move_together},
+    commands::{confirm, tasks::moves, volume::move_together},
     failure::{Failure, Result},
     output::{print_line, sanitize},
 };
+use std::io::{IsTerminal, stderr, stdin};
 use wharf_proto::v1::{
     DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task::Fate,
 };
@@ -39,6 +40,28 @@ impl Drain<'_> {
         let moves = plan.moves.iter().map(|planned| self.describe_move(planned));
         let tasks = plan.tasks.iter().map(|task| self.describe_task(task));
         moves.chain(tasks).try_for_each(|line| print_line(&sanitize(&line)))
+    }
+
+    /// Asks a user at a terminal before the drain strands tasks. Scripts are not asked.
+    ///
+    /// # Errors
+    /// If the user declines.
+    pub(crate) async fn confirm_stranding(&self) -> Result<()> {
+        if !stdin().is_terminal() || !stderr().is_terminal() {
+            return Ok(());
+        }
+        // An older cluster cannot plan a drain. The request for the drain reports all other errors itself.
+        let mut tasks = self.request_plan(/* volumes */ false).await.unwrap_or_default().tasks;
+        tasks.retain(|task| matches!(task.fate, Some(Fate::Stranded(_))));
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        for task in &tasks {
+            eprintln!("{}", sanitize(&self.describe_task(task)));
+        }
+        let node = self.node;
+        eprintln!("to move their volumes first, if they have any: wharf node drain {node} --volumes");
+        confirm(&format!("Drain {node}, and leave these tasks down?"), /* yes */ false).await
     }
 
     /// Prints the plan, makes its moves, and checks that the drain would strand no task. The caller then

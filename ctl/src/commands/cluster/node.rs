@@ -45,9 +45,13 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
                 "{node} is active: it gets new tasks; to spread running tasks again: wharf rebalance"
             ))
         }
-        NodeCommand::Drain { node, detach, live, volumes, dry_run } => {
+        NodeCommand::Drain { node, detach, live, volumes, dry_run, yes } => {
             let drain = Drain { client, node: &node, live, volumes };
-            if dry_run { drain.print_plan().await } else { drain_node(&drain, detach, wait_timeout).await }
+            if dry_run {
+                drain.print_plan().await
+            } else {
+                drain_node(&drain, detach, yes, wait_timeout).await
+            }
         }
         NodeCommand::Down { nodes, yes } => {
             confirm(
@@ -92,12 +96,14 @@ async fn warn_if_last_trusted(client: &Client, node: &str) -> Result<()> {
 }
 
 /// Drains a node. Unless `detach` is set, waits until it has left the DNS records and has no tasks.
-async fn drain_node(drain: &Drain<'_>, detach: bool, wait_timeout: Duration) -> Result<()> {
+async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Duration) -> Result<()> {
     let Drain { client, node, .. } = *drain;
     // `--live` and `--volumes` first move what they can, and refuse the drain if a task could run nowhere
     // else.
     if drain.moves_first() {
         drain.prepare().await?;
+    } else if !yes {
+        drain.confirm_stranding().await?;
     }
     report_jobs(client, node).await;
     // The public DNS records that lead to the node must be read now, because the drain removes them.
@@ -106,13 +112,29 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, wait_timeout: Duration) -> 
     for service in &stranded {
         print_line(&describe_impact(service))?;
     }
+    let effect = summarize_impact(&stranded);
     if detach {
-        return print_line(&format!("draining {node}; to follow it: wharf get tasks --node {node} -w"));
+        return print_line(&format!(
+            "draining {node}{effect}; to follow it: wharf get tasks --node {node} -w"
+        ));
     }
     if let Some(withdrawal) = withdrawal {
         withdrawal.wait(wait_timeout).await?;
     }
-    wait_until_drained(client, node, wait_timeout).await
+    wait_until_drained(client, node, wait_timeout).await?;
+    let purpose = if stranded.is_empty() { "let it run new tasks" } else { "start these tasks" };
+    print_line(&format!("{node} is drained{effect}; to {purpose} again: wharf node activate {node}"))
+}
+
+/// Returns the part of a drain's last line that names the services which lose tasks; empty if none does.
+fn summarize_impact(stranded: &[StrandedService]) -> String {
+    let effects = Vec::from_iter(stranded.iter().map(
+        |StrandedService { service, tasks, running, .. }| match running {
+            0 => format!("{service} is down"),
+            _ => format!("{service} lacks {}", count_tasks(*tasks as usize)),
+        },
+    ));
+    if effects.is_empty() { String::new() } else { format!(", but {}", effects.join(", ")) }
 }
 
 /// Returns whether the removal of a node would make the cluster trust nodes that it does not trust now. Nodes
@@ -308,7 +330,7 @@ fn parse_labels(labels: &[String]) -> Result<(BTreeMap<String, String>, Vec<Stri
 }
 
 /// Waits until a drained node has no tasks except standalone containers, and prints the names of these
-/// containers, and how tasks return to the node.
+/// containers.
 async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration) -> Result<()> {
     let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
     let mut updates = pin!(Watch::new(client, request).updates());
@@ -349,7 +371,7 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
         let containers: Vec<&str> = tasks.staying.values().map(String::as_str).collect();
         print_line(&format!("standalone containers stay on {node}: {}", containers.join(", ")))?;
     }
-    print_line(&format!("{node} is drained; to let it run new tasks again: wharf node activate {node}"))
+    Ok(())
 }
 
 fn count_tasks(tasks: usize) -> String {

@@ -330,6 +330,8 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
         live: false,
         volumes: false,
         dry_run: false,
+        // The user has confirmed the plan of the removal.
+        yes: true,
     };
     node::run(client, command, wait_timeout).await?;
     wait_for_csi_volumes(client, node, wait_timeout).await?;
