@@ -72,7 +72,14 @@ impl<'a> CauseFinder<'a> {
             (Kind::DiskFilling, _) => self.find_first(&[Kind::NodeTroubled], &problem.node),
             (Kind::RouteErrors, Subject::Route(name)) => self
                 .find_service_problem(&problem.service)
-                .or_else(|| self.find_first(&[Kind::RouteUnusable], name)),
+                .or_else(|| self.find_node_problem(&problem.node))
+                .or_else(|| self.find_first(&[Kind::RouteUnusable], name))
+                .or_else(|| {
+                    problem
+                        .dependencies
+                        .iter()
+                        .find_map(|name| self.find_first(&[Kind::ServiceFailing], name))
+                }),
             // A failed update belongs to the automatic image update or the Git commit that has started it.
             (Kind::UpdateStopped | Kind::UpdateRolledBack, _) => self
                 .find_first(&[Kind::ImageUpdateFailing], &problem.service)

@@ -74,7 +74,8 @@ pub use registries::{
 };
 pub use removed_nodes::describe_removed_node;
 pub use routes::{
-    Traffic, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,
+    Traffic, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
+    find_route_problem,
 };
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
 pub use silent_cluster::describe_silent_cluster;

@@ -114,10 +114,10 @@ pub fn describe_missing_proxy(route: &Route, port: u16, owner: Option<&str>) -> 
 #[must_use]
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) -> Option<Problem> {
     let Traffic { counts, outcomes, replaced, is_listed } = traffic;
-    // Failures of tasks that have since been replaced do not start a problem. But a replacement does not end
-    // a listed problem either, because only a successful request proves the repair.
+    // Failures of tasks that have since been replaced do not start a problem. A listed problem ends once the
+    // new tasks have had no failure for a while, so that a quiet site needs no visit.
     let failed_before_replacement = outcomes.last_failure > 0 && outcomes.last_failure < replaced;
-    if !is_listed && failed_before_replacement {
+    if failed_before_replacement && (!is_listed || Timestamp(replaced).plus(RECOVERY_TIME) <= now) {
         return None;
     }
     let has_full_streak = outcomes.streak.len() >= FAILURE_STREAK;
@@ -158,6 +158,19 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
+}
+
+/// Turns the problem of a route's errors into one of `service`, on which the route's own service depends.
+/// `finding` continues the sentence about it.
+pub fn blame_dependency(problem: &mut Problem, service: &str, finding: &str) {
+    problem.reason += &format!(" {} depends on {service}, which {finding}.", problem.service);
+    // An action applies to the problem's service.
+    problem.remedies.retain(|remedy| remedy.action.is_empty());
+    problem.remedies.insert(
+        0,
+        advise(&format!("Read the log of {service}:"), format!("wharf logs --all --tail 50 {service}")),
+    );
+    service.clone_into(&mut problem.service);
 }
 
 /// Returns whether a route's failures are current, so that old failures in the long window are not reported.

@@ -3,7 +3,7 @@
 use wharf_cluster::model::{Activity, RUN_STACK, RolloutState};
 use wharf_proto::v1::{Problem, Rollout, Service};
 
-use crate::{Severity, TypedProblem};
+use crate::{Kind, Severity, TypedProblem};
 
 /// Category of a state, which determines how it is highlighted. The tone that needs most attention compares
 /// as smallest.
@@ -44,8 +44,12 @@ pub fn find_tone(problem: &Problem) -> Tone {
 /// Returns the state of a service. The first matching case applies.
 #[must_use]
 pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static str) {
-    let worst_problem =
-        problems.iter().filter(|problem| problem.service == service.name).map(find_tone).min();
+    // A service that only passes on the errors of another one is not failing.
+    let is_passed_on =
+        |problem: &Problem| problem.kind() == Some(Kind::RouteErrors) && !problem.cause.is_empty();
+    let own_problems =
+        problems.iter().filter(|problem| problem.service == service.name && !is_passed_on(problem));
+    let worst_problem = own_problems.map(find_tone).min();
     // `finished` counts the slots whose task has completed and is not restarted. `completed` counts the
     // completed slots of a job.
     let ended_slots = service.finished.max(service.completed);

@@ -7,25 +7,29 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use super::examiner::Examination;
 use crate::access::views::listings::describe_route;
 use wharf_cluster::{
     ids::{ServiceId, Timestamp},
-    model::{Activity, NodeState, Service, TaskState},
+    model::{Activity, NodeState, Service, ServiceName, TaskState},
     routing::{Routing, certificates::list_entrances, describe_shadow},
     state::State,
 };
 use wharf_problems::{
-    Traffic, Work, describe_lost_proxies, describe_missing_proxy, find_route_errors, find_route_problem,
-    suspect_update,
+    Traffic, Work, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
+    find_route_problem, suspect_update,
 };
 use wharf_proto::v1;
 use wharf_routes::{
     control::Entrance,
     table::{CONSOLE_STACK, Route, RouteTarget},
 };
+
+/// Time that a service gets to reconnect after one of its dependencies was replaced.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 
 /// Routes by their names and services.
 #[derive(Default)]
@@ -181,23 +185,104 @@ impl RouteIndex {
         let services = list_backends(route).filter_map(|id| state.service(id));
         let wanted = services.filter(|service| is_meant_to_run(state, service));
         traffic.replaced = wanted.map(|service| find_replacement_time(state, service)).min()?.0;
+        // If the proxy names a cause, the route's own tasks have failed. Otherwise they may only pass on the
+        // errors of a service behind them.
+        let passes_on = outcomes.cause.is_empty() || outcomes.is_unanswered;
+        let dependencies = if passes_on { list_dependencies(state, route) } else { Vec::new() };
+        let (down, up): (Vec<&Service>, Vec<&Service>) =
+            dependencies.iter().copied().partition(|service| is_down(state, service));
+        let repairs = up.iter().map(|service| find_replacement_time(state, service).plus(RECONNECT_TIME).0);
+        traffic.replaced = repairs.fold(traffic.replaced, u64::max);
         let view = describe_route(state, &self.entrances, route, source, /* shadow_reason */ None, now);
         let mut problem = find_route_errors(&view, traffic, now)?;
+        problem.dependencies = dependencies.iter().map(|service| service.name.to_string()).collect();
+        // The last one is the farthest from the route, so the others may be down because of it.
+        if let Some(service) = down.last() {
+            blame_outage(&mut problem, state, service);
+            return Some(problem);
+        }
         // Suggest reverting the last update, unless the last failure was before it. `last_failure` is 0 if
         // unknown.
         let failed_before_update = outcomes.last_failure > 0 && outcomes.last_failure < traffic.replaced;
         if let Some(service) = list_backends(route).find_map(|id| state.service(id))
             && !failed_before_update
         {
-            suspect_update(&mut problem, state, service, now);
+            let latest = find_latest_suspect(state, up.iter().copied().chain([&**service]), now);
+            let suspect = latest.unwrap_or(service);
+            if suspect.id != service.id {
+                blame_dependency(&mut problem, &suspect.name.to_string(), "was updated last");
+            }
+            suspect_update(&mut problem, state, suspect, now);
         }
         Some(problem)
     }
 }
 
+/// Returns the servers on which the services of a route depend, also through others, the nearest first.
+fn list_dependencies<'a>(state: &'a State, route: &Route) -> Vec<&'a Service> {
+    let mut found: Vec<&Service> =
+        list_backends(route).filter_map(|id| state.service(id)).map(|service| &**service).collect();
+    let backends = found.len();
+    let mut next = 0;
+    while let Some(service) = found.get(next).copied() {
+        next += 1;
+        for name in service.spec.depends_on.keys() {
+            if let Some(other) = state.service_named(&ServiceName::new(&service.name.stack, name))
+                && !found.iter().any(|known| known.id == other.id)
+            {
+                found.push(other);
+            }
+        }
+    }
+    let is_server = |service: &&Service| !service.spec.mode.is_job() && !has_completed(state, service);
+    found.into_iter().skip(backends).filter(is_server).collect()
+}
+
+/// Returns whether the newest task of a service has ended with success, as a migration does.
+fn has_completed(state: &State, service: &Service) -> bool {
+    let newest = state.tasks_of(service.id).max_by_key(|task| task.id);
+    newest.is_some_and(|task| task.status.state == TaskState::Complete)
+}
+
+/// Returns whether a service that should run has no healthy task on a node that answers.
+fn is_down(state: &State, service: &Service) -> bool {
+    let mut healthy =
+        state.tasks_of(service.id).filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    let is_ready = |id| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    is_meant_to_run(state, service)
+        && state.activity(service) != Activity::Asleep
+        && !healthy.any(|task| task.node.is_some_and(is_ready))
+}
+
+/// Explains the errors of a route with a dependency that is down, and names its lost node or its rollout.
+fn blame_outage(problem: &mut v1::Problem, state: &State, service: &Service) {
+    blame_dependency(problem, &service.name.to_string(), "has no healthy task");
+    let mut nodes =
+        state.tasks_of(service.id).filter(|task| !task.is_final()).filter_map(|task| state.node(task.node?));
+    if let Some(node) = nodes.find(|node| node.status.state != NodeState::Ready) {
+        problem.node.clone_from(&node.name);
+    } else if service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active()) {
+        Work::Rollout.name().clone_into(&mut problem.planned);
+    }
+}
+
+/// Returns the service that was updated last, of those whose update may have caused a problem.
+fn find_latest_suspect<'a>(
+    state: &State,
+    services: impl Iterator<Item = &'a Service>,
+    now: Timestamp,
+) -> Option<&'a Service> {
+    let suspects = services.filter(|service| {
+        let mut trial = v1::Problem::default();
+        suspect_update(&mut trial, state, service, now);
+        !trial.remedies.is_empty()
+    });
+    suspects.max_by_key(|service| service.rollout.as_ref().map(|rollout| rollout.since))
+}
+
 /// Returns the time at which a service was last replaced completely. It is the latest of:
 ///
-/// * the creation of the service;
+/// * the last change of its settings, such as the port of a route, unless it is scaled by its load;
 /// * the end of its last rollout;
 /// * the start of its oldest running task. This is ignored for a service that is scaled to zero while idle,
 ///   because waking up repairs nothing.
@@ -206,7 +291,8 @@ fn find_replacement_time(state: &State, service: &Service) -> Timestamp {
     let running =
         state.tasks_of(service.id).filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
     let oldest = if service.spec.can_sleep() { None } else { running.map(|task| task.status.since).min() };
-    [rollout.map(|rollout| rollout.since), oldest].into_iter().flatten().fold(service.created, Timestamp::max)
+    let changed = if service.spec.scale.is_some() { service.created } else { service.updated };
+    [rollout.map(|rollout| rollout.since), oldest].into_iter().flatten().fold(changed, Timestamp::max)
 }
 
 fn list_backends(route: &Route) -> impl Iterator<Item = ServiceId> {

@@ -3,7 +3,8 @@
 use crate::{HOUR, MINUTE, NOW, list_commands};
 use wharf_cluster::ids::Timestamp;
 use wharf_problems::{
-    Traffic, describe_lost_proxies, find_node_problem, find_route_errors, find_route_problem, list_at_once,
+    Traffic, blame_dependency, describe_lost_proxies, find_node_problem, find_route_errors,
+    find_route_problem, list_at_once,
 };
 use wharf_proto::v1::{Node, Problem, Route, RouteOutcomes, RouteRequests};
 
@@ -71,7 +72,7 @@ fn unanswered_requests_count_only_if_they_are_the_majority() {
 }
 
 #[test]
-fn no_problem_begins_after_a_repair_and_none_ends_without_a_success() {
+fn no_problem_begins_after_a_repair_and_a_listed_one_ends_a_minute_later() {
     let counts = RouteRequests { requests: 18, errors: 15, latest_requests: 3, ..Default::default() };
     let is_problem =
         |outcomes, replaced, is_listed| !judge(counts, &outcomes, replaced, is_listed).id.is_empty();
@@ -80,6 +81,8 @@ fn no_problem_begins_after_a_repair_and_none_ends_without_a_success() {
     assert!(!is_problem(fail(0, MINUTE), 0, true));
     assert!(!is_problem(fail(5, MINUTE), NOW, false), "nobody has visited the new tasks");
     assert!(is_problem(fail(5, MINUTE), NOW, true));
+    assert!(!is_problem(fail(5, HOUR), NOW - MINUTE, true), "a quiet site needs no visit");
+    assert!(is_problem(fail(5, 0), NOW - MINUTE, true), "the new tasks fail, too");
 }
 
 #[test]
@@ -89,4 +92,17 @@ fn the_loss_of_the_last_node_with_a_proxy_causes_the_problems_of_routes() {
         list_at_once(&[describe_lost_proxies(&Route::default(), "a1"), find_node_problem(&node).unwrap()]);
     let route = &problems[1];
     assert_eq!([&route.kind, &route.severity, &route.cause], ["route-down", "critical", "node-lost:a1"]);
+}
+
+#[test]
+fn errors_behind_a_route_are_one_problem_with_the_lost_node_of_the_database() {
+    let mut errors = judge(RouteRequests::default(), &fail(5, 0), 0, false);
+    blame_dependency(&mut errors, "shop/db", "has no healthy task");
+    assert!(errors.reason.ends_with("shop/web depends on shop/db, which has no healthy task."), "{errors:?}");
+    assert_eq!(errors.service, "shop/db");
+    assert_eq!(list_commands(&errors)[0], "wharf logs --all --tail 50 shop/db");
+    let node = Node { name: "a1".to_owned(), state: "down".to_owned(), since: 1, ..Node::default() };
+    let problems =
+        list_at_once(&[Problem { node: "a1".to_owned(), ..errors }, find_node_problem(&node).unwrap()]);
+    assert_eq!(problems[1].cause, "node-lost:a1");
 }
