@@ -66,6 +66,7 @@ mod move_refusals;
 mod network_faults;
 mod network_repair;
 mod networks;
+mod no_downtime;
 mod node_networks;
 mod notifications;
 mod one_port;

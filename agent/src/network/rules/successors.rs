@@ -62,7 +62,7 @@ impl FormerAddresses {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let mut users = BTreeMap::new();
+        let mut users: BTreeMap<Ipv4Addr, TaskId> = BTreeMap::new();
         let mut healthy: BTreeMap<ServiceId, BTreeMap<u32, &Attachment>> = BTreeMap::new();
         for (id, attachment) in attached {
             users.extend(attachment.addresses.values().map(|address| (*address, *id)));

@@ -299,9 +299,9 @@ fn a_published_port_leads_to_the_target_of_the_version_that_is_healthy() {
 #[test]
 fn the_address_of_a_former_task_leads_to_its_successor_until_it_is_used_again() {
     let attach = |last: u8| {
-        let addresses = [(4096, [10, 64, 9, last].into()), (4097, [10, 65, 9, last].into())].into();
-        let attachment = crate::network::Attachment::new("netns".into(), [10, 64, 9, last].into());
-        crate::network::Attachment { addresses, ..attachment }
+        let main = Ipv4Addr::new(10, 64, 9, last);
+        let addresses = BTreeMap::from([(4096, main), (4097, Ipv4Addr::new(10, 65, 9, last))]);
+        Attachment { addresses, ..Attachment::new("netns".into(), main) }
     };
     let (old, new) = (0x0902_u16, 0x0903_u16);
     let mut rules = create_rules();

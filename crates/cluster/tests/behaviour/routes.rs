@@ -92,6 +92,35 @@ fn a_rollback_restores_the_routes() {
 }
 
 #[test]
+fn each_version_keeps_the_port_of_its_route() {
+    let deploy = |world: &mut World, version: &str, route: &str| {
+        let command = change_services(create_stack("shop", ""), |spec| {
+            spec.template.container.environment.insert("VERSION".to_owned(), version.to_owned());
+            spec.labels.insert("wharf.route".to_owned(), route.to_owned());
+        });
+        world.request(command).unwrap();
+        world.run_until_idle();
+    };
+    let list_ports = |world: &World| {
+        let routing = Routing::derive(&world.state);
+        let RouteTarget::Tasks(backend) = &routing.table.routes[0].target else { panic!("{routing:?}") };
+        [1, 2].map(|version| backend.pool.find_port(backend.pool.services[0], version).choose(None))
+    };
+    let mut world = World::at_newest_level(1);
+    deploy(&mut world, "1", "shop.test:81");
+    deploy(&mut world, "1", "shop.test:80");
+    assert_eq!(list_ports(&world)[0], 80, "a change of only the port reaches the running tasks");
+    deploy(&mut world, "2", "shop.test:8080");
+    world.recreate_replica();
+    assert_eq!(list_ports(&world), [80, 8080]);
+    world.request(Command::UndoRollout { service: ServiceName::new("shop", "web"), to: None }).unwrap();
+    world.run_until_idle();
+    assert_eq!(list_ports(&world), [80, 8080]);
+    deploy(&mut world, "1", "shop.test:82");
+    assert_eq!(list_ports(&world), [82, 8080]);
+}
+
+#[test]
 fn an_upgrade_leaves_existing_labels_to_traefik() {
     let mut world = World::with_nodes(1);
     world.propose(Command::RaiseLevel { to: Level::FOURTH }).unwrap();
