@@ -3,6 +3,7 @@
 //!
 //! Starting jobs:
 //! * `api`, `state_api`: for clients; `schedule`: the leader's loop that starts scheduled jobs
+//! * `unfinished`: continues restores, and the commands after a copy, whose job has ended too early
 //!
 //! Kinds of jobs:
 //! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
@@ -42,6 +43,7 @@ pub(crate) mod state_api;
 mod state_backups;
 mod task_moves;
 mod transfer;
+mod unfinished;
 mod upload;
 
 pub(crate) use csi_record::change_csi_record;

@@ -341,6 +341,9 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         repository: String,
     },
+    /// Records, for each volume by its name, the work that the next leader would have to finish. `None` says
+    /// that the commands after a copy have run. (Since feature level 8.)
+    RecordUnfinishedWork { volumes: Vec<(String, Option<Arc<crate::model::UnfinishedWork>>)> },
     /// Records the check of the repository of some volumes. (Since feature level 6.)
     RecordRepositoryCheck { names: Vec<String>, check: crate::model::RepositoryCheck },
     /// Gives the cluster a repository for backups, or none. (Since feature level 7.)

@@ -213,6 +213,8 @@ pub enum Event {
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
     /// A backup of a volume was made, or has failed.
     BackupRecorded { name: Arc<str>, due: Option<Timestamp>, result: BackupResult },
+    /// Work with a volume that outlives a leader has begun or ended.
+    UnfinishedWorkChanged { name: Arc<str>, work: Option<Arc<crate::model::UnfinishedWork>> },
     /// A repository has got a backup of a volume.
     RepositoryUsed { name: Arc<str>, location: String },
     /// The repository of a volume was checked.

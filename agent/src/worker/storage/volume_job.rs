@@ -113,7 +113,8 @@ impl Job {
     /// Takes the queued steps, and replies to each of them except `Updates`.
     async fn run(&mut self, mut steps: mpsc::Receiver<VolumeStep>) -> Result<()> {
         // The first reply tells the leader that the job is open.
-        self.send_reply(VolumeReply { reports_progress: true, ..VolumeReply::default() }).await;
+        let opened = VolumeReply { reports_progress: true, keeps_restores: true, ..VolumeReply::default() };
+        self.send_reply(opened).await;
         loop {
             // Containers must not stay paused for a leader that hangs.
             let timeout = if self.paused.is_some() { PAUSE_TIMEOUT } else { Duration::MAX };
@@ -204,12 +205,13 @@ impl Job {
             }
             Step::CheckRepository(_) => self.find_repository()?.check().await?,
             Step::Download(id) => self.download(&id).await?,
+            Step::KeepRestore(snapshot) => self.use_files(move |files| files.keep_restore(&snapshot)).await?,
             Step::Replace(snapshot) => {
                 self.worker.wait_until_users_cleaned_up(&self.name).await?;
-                self.use_files(move |files| files.replace_data(&snapshot)).await?;
+                self.use_files(move |files| files.apply_restore(&snapshot)).await?;
                 self.worker.refresh_volumes().await;
             }
-            Step::UndoReplace(snapshot) => self.use_files(move |files| files.undo_replace(&snapshot)).await?,
+            Step::UndoReplace(snapshot) => self.use_files(move |files| files.undo_restore(&snapshot)).await?,
             Step::TaskMove(_) => bail!("the leader has requested a step of another job"),
             Step::RunCommand(request) => self.run_command(request).await?,
         }

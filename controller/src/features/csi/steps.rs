@@ -90,7 +90,8 @@ impl Steps {
         // A volume job (a snapshot or restore) holds this lock. The lock is read after the state. If a job
         // ends in between, it has changed the volume's record, so a command that was planned from the old
         // record has no effect.
-        let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name);
+        let has_job = core.extension::<ResourceLocks>().is_volume_busy(&volume.name)
+            || volume.backups.find_unfinished_restore().is_some();
         let Plan { command, calls, .. } = plan_volume(state, volume, tasks, has_job, now);
         let mut due_calls = retries.select_due(state, volume, &calls, now).into_iter();
         // After a change of the leader, agents need some time to connect. Their calls wait, instead of

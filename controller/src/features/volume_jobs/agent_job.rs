@@ -29,6 +29,8 @@ pub(super) struct AgentJob {
     node: String,
     /// False for agents that are silent until the end of each step.
     reports_progress: bool,
+    /// False for agents that lose the data of a restore with their stream.
+    pub(super) keeps_restores: bool,
     /// Entry in the list of running jobs that shows the progress to users, and the name of the volume.
     shown_in: Option<(Arc<RunningJob>, String)>,
 }
@@ -77,6 +79,7 @@ impl AgentJob {
                 stream,
                 node: node.to_owned(),
                 reports_progress: reply.reports_progress,
+                keeps_restores: reply.keeps_restores,
                 shown_in: None,
             }),
             Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {

@@ -8,7 +8,7 @@
 //! * wake services that are scaled to zero, so that these commands can run.
 //!
 //! `Job::run` undoes all of this, however the job ends: it releases the hold, and runs the commands after the
-//! copy.
+//! copy. Only the hold of an unfinished restore stays (see `unfinished`).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -32,7 +32,8 @@ use wharf_cluster::{
     },
     command::Command,
     ids::{NodeId, ServiceId},
-    model::{NodeState, TaskState},
+    level::Level,
+    model::{NodeState, TaskState, UnfinishedWork},
     scaling::Purpose,
     sleep::is_about_to_run,
     state::State,
@@ -58,6 +59,8 @@ pub(crate) struct Job {
     pub(super) rights: Option<Rights>,
     /// Random id of the hold. It is set before the hold is proposed, so that a cancelled job releases it too.
     hold: Mutex<Option<u64>>,
+    /// True while the volumes may have only a part of their restored data, so that the hold has to stay.
+    keeps_hold: Mutex<bool>,
     /// Services whose commands after the copy have not run yet, each with a volume that it uses.
     pending_commands: Mutex<Vec<(ServiceId, JobVolume)>>,
     /// Lock on the volumes and repositories. It is kept until the commands after the copy have run, because
@@ -82,6 +85,7 @@ impl Job {
             client,
             rights,
             hold: Mutex::default(),
+            keeps_hold: Mutex::default(),
             pending_commands: Mutex::default(),
             guard: Mutex::default(),
             leases: Mutex::default(),
@@ -122,6 +126,16 @@ impl Job {
             reason = self.running.wait_until_cancelled() => Err(reason),
             reason = wait_for_interruption(&self.core) => Err(reason),
         };
+        let result = result.map_err(|reason| {
+            if *self.keeps_hold.lock() {
+                anyhow!(
+                    "{reason:#}; the cluster finishes or undoes the restore, and the tasks wait for that (see wharf \
+                     volume jobs)"
+                )
+            } else {
+                reason
+            }
+        });
         self.resume_programs().await;
         *self.guard.lock() = None;
         if let Err(reason) = &result {
@@ -199,6 +213,42 @@ impl Job {
         self.check_still_held(volumes)
     }
 
+    /// Takes over the hold of an unfinished restore.
+    pub(super) fn adopt_hold(&self, number: u64) {
+        *self.hold.lock() = Some(number);
+        self.set_keeps_hold(true);
+    }
+
+    /// Decides whether the hold outlives the job.
+    pub(super) fn set_keeps_hold(&self, is_kept: bool) {
+        *self.keeps_hold.lock() = is_kept;
+    }
+
+    /// Takes over the commands after a copy that an earlier job has not run.
+    pub(super) fn adopt_commands(&self, services: &[ServiceId], volume: &JobVolume) {
+        self.pending_commands.lock().extend(services.iter().map(|service| (*service, volume.clone())));
+    }
+
+    /// Returns whether this controller can no longer continue jobs.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.core.stopping.is_cancelled() || !self.core.leadership.borrow().leading
+    }
+
+    /// Records whose commands after the copy of a volume are left, so that the next leader would run them.
+    pub(super) async fn record_commands(&self, volume: &str) -> Result<()> {
+        if self.core.published.state().level() < Level::UNFINISHED_VOLUME_JOBS {
+            return Ok(());
+        }
+        let services: Vec<ServiceId> = {
+            let pending = self.pending_commands.lock();
+            pending.iter().filter(|(_, other)| other.name == volume).map(|(service, _)| *service).collect()
+        };
+        let work = (!services.is_empty()).then(|| Arc::new(UnfinishedWork::Commands(services)));
+        let command = Command::RecordUnfinishedWork { volumes: vec![(volume.to_owned(), work)] };
+        self.core.proposer.propose(/* request */ None, command).await?;
+        Ok(())
+    }
+
     /// Fails if tasks may have used the volumes since [`Job::hold`].
     pub(super) fn check_still_held(&self, volumes: &[&JobVolume]) -> Result<()> {
         let state = self.core.published.state();
@@ -260,6 +310,9 @@ impl Job {
         let mut services = BTreeSet::new();
         let mut tasks = BTreeSet::new();
         for &volume in volumes {
+            if state.volume(&volume.name).is_some_and(|found| found.backups.find_unfinished_restore().is_some()) {
+                bail!("the restore of volume {} is not finished (see wharf volume jobs)", volume.name);
+            }
             if let Some(service) = find_service_without_task(&state, &volume.name) {
                 bail!(
                     "service {service} has a command for the time before a copy, but no running task in which it may run"
@@ -267,10 +320,14 @@ impl Job {
             }
             // Record the commands after the copy first, so that they also run if a command before it fails.
             // They run once for each service.
+            let known_services = services.len();
             for command in find_commands(&state, &volume.name, CommandTime::After) {
                 if services.insert(command.service) {
                     self.pending_commands.lock().push((command.service, volume.clone()));
                 }
+            }
+            if services.len() > known_services {
+                self.record_commands(&volume.name).await?;
             }
             for command in find_commands(&state, &volume.name, CommandTime::Before) {
                 if tasks.insert(command.task) {
@@ -294,6 +351,11 @@ impl Job {
                 return warning;
             };
             if let Err(reason) = self.run_commands_after(service, &volume).await {
+                // The record of the commands stays for the next leader.
+                if self.is_interrupted() {
+                    self.pending_commands.lock().clear();
+                    continue;
+                }
                 tracing::warn!(
                     volume = volume.name,
                     reason = format!("{reason:#}"),
@@ -303,12 +365,17 @@ impl Job {
                 self.send_note(format!("warning: {warning}"));
             }
             self.pending_commands.lock().pop();
+            // If this fails, the volume is gone, or the commands run once more.
+            let _ = self.record_commands(&volume.name).await;
         }
     }
 
     /// Releases the hold, so that the tasks of the volumes start again.
     pub(super) async fn release(&self) {
         let Some(number) = *self.hold.lock() else { return };
+        if *self.keeps_hold.lock() {
+            return;
+        }
         // If this fails, the next leader releases the volumes.
         let _ = self.core.proposer.propose_with_retry(Command::ReleaseVolumes { number }).await;
         *self.hold.lock() = None;

@@ -3,15 +3,19 @@
 //! 1. The agents load the data next to each volume, while the services still run.
 //! 2. The job holds the volumes, which stops their tasks. Up to here, a failure or a cancellation changes
 //!    nothing.
-//! 3. The agents swap the data. The previous data becomes the snapshot `before-restore-TIME`. If one swap
-//!    fails, the earlier swaps are undone.
+//! 3. The agents store the loaded data, and the state records the restore. From here on, the hold stays until
+//!    this job or a later one (`unfinished`) has finished or undone the restore. The agents swap the data. The
+//!    previous data becomes the snapshot `before-restore-TIME`. If one swap fails, all are undone.
 //! 4. The job records the new data in the state, and waits until standbys (the copies on other nodes, for
 //!    failover) have received it.
 //!
 //! For the volume of a CSI driver, the driver creates a new volume in step 1, and the swap only changes the
 //! state.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use anyhow::{Context, Result, anyhow, bail};
 
@@ -25,7 +29,13 @@ use super::{
     standbys,
 };
 use wharf_cluster::{
-    access::Action, backup::list_cluster_names, handlers::derive_events, level::Level, state::State,
+    access::Action,
+    backup::list_cluster_names,
+    command::Command,
+    handlers::derive_events,
+    level::Level,
+    model::{UnfinishedRestore, UnfinishedWork},
+    state::State,
 };
 use wharf_proto::v1::{NoArguments, SavedCopy, volume_step::Step};
 
@@ -44,11 +54,11 @@ pub(super) enum Origin<'a> {
 }
 
 /// New data that is ready to replace the data of the volumes.
-struct Prepared<'a> {
+pub(super) struct Prepared<'a> {
     /// Volumes on nodes. Their agents have the new data.
-    agents: Vec<OpenVolume<'a>>,
+    pub(super) agents: Vec<OpenVolume<'a>>,
     /// Volumes of CSI drivers, each with the name of the copy that has the new data.
-    in_drivers: Vec<(&'a JobVolume, String)>,
+    pub(super) in_drivers: Vec<(&'a JobVolume, String)>,
 }
 
 /// Step with which an agent loads the new data, and the note for the client.
@@ -69,18 +79,73 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
     let snapshot =
         format!("before-restore-{}", format_time(job.core.proposer.now().0).replace(['-', ':'], ""));
-    let Prepared { mut agents, in_drivers } =
-        prepare(job, volumes, origin, &snapshot).await.context("nothing was restored")?;
-    swap_data(&mut agents, &snapshot).await?;
+    let mut prepared = prepare(job, volumes, origin, &snapshot).await.context("nothing was restored")?;
+    let is_backup = matches!(origin, Origin::Backup(_));
+    if can_be_continued(job, &prepared.agents) {
+        record_restore(job, &mut prepared, &snapshot, is_backup).await?;
+    }
+    finish(job, volumes, prepared, &snapshot, is_backup).await
+}
+
+/// Returns whether a later job could finish a restore with these agents.
+fn can_be_continued(job: &Job, agents: &[OpenVolume<'_>]) -> bool {
+    job.core.published.state().level() >= Level::UNFINISHED_VOLUME_JOBS
+        && agents.iter().all(|open| open.agent.keeps_restores)
+}
+
+/// Returns how often the cluster's state was restored from a backup.
+pub(super) fn count_cluster_restores(state: &State) -> usize {
+    state.cluster().map_or(0, |cluster| cluster.restores.len())
+}
+
+/// Has the agents store the loaded data, and records the restore in the state.
+async fn record_restore(job: &Job, prepared: &mut Prepared<'_>, snapshot: &str, is_backup: bool) -> Result<()> {
+    let agents = &mut prepared.agents;
+    for index in 0..agents.len() {
+        let kept = agents[index].agent.run(Step::KeepRestore(snapshot.to_owned())).await;
+        if let Err(reason) = kept {
+            let failure = format!("nothing was restored: volume {}: {reason:#}", agents[index].volume.name);
+            let volumes: Vec<&JobVolume> = agents[..index].iter().map(|open| open.volume).collect();
+            bail!(failure + &undo(job, &volumes, /* replaced */ 0, snapshot).await);
+        }
+    }
+    let common = UnfinishedRestore {
+        snapshot: snapshot.to_owned(),
+        is_backup,
+        cluster_restores: count_cluster_restores(&job.core.published.state()),
+        ..UnfinishedRestore::default()
+    };
+    let mut volumes = Vec::new();
+    for OpenVolume { volume, .. } in &prepared.agents {
+        let restore =
+            UnfinishedRestore { node: Some(volume.node), is_new_node: volume.is_elsewhere, ..common.clone() };
+        volumes.push((volume.name.clone(), Some(Arc::new(UnfinishedWork::Restore(restore)))));
+    }
+    for (volume, copy) in &prepared.in_drivers {
+        let restore = UnfinishedRestore { csi_copy: Some(copy.clone()), ..common.clone() };
+        volumes.push((volume.name.clone(), Some(Arc::new(UnfinishedWork::Restore(restore)))));
+    }
+    job.core.proposer.propose(/* request */ None, Command::RecordUnfinishedWork { volumes }).await?;
+    job.set_keeps_hold(true);
+    Ok(())
+}
+
+/// Steps 3 and 4: swaps the data of the held volumes, and records that. A later job can repeat this.
+pub(super) async fn finish(
+    job: &Job,
+    volumes: &[JobVolume],
+    Prepared { mut agents, in_drivers }: Prepared<'_>,
+    snapshot: &str,
+    is_backup: bool,
+) -> Result<()> {
+    swap_data(job, &mut agents, snapshot).await?;
     // A standby must not take over with the data from before the restore.
     for volume in volumes {
         standbys::invalidate_copy(job, &volume.name).await?;
     }
     // Declare that the node has the right data. This resumes paused backups, and assigns a volume without a
     // node to this node.
-    if matches!(origin, Origin::Backup(_))
-        && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE
-    {
+    if is_backup && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE {
         for volume in volumes {
             job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
                 anyhow!(
@@ -93,9 +158,10 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
     }
     for (volume, source) in in_drivers {
         // A failure is not undone: this only changes the state, so it fails only if the leadership is lost.
-        csi::replace(job, volume, &source, &snapshot).await?;
+        csi::replace(job, volume, &source, snapshot).await?;
         job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
     }
+    job.set_keeps_hold(false);
     // Tell the user about the snapshot of the previous data, if the agent has made one.
     for OpenVolume { volume, agent } in &mut agents {
         let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await.unwrap_or_default().copies;
@@ -159,14 +225,21 @@ async fn prepare<'a>(
     Ok(Prepared { agents, in_drivers })
 }
 
-/// Step 3: has each agent swap the data of its volume. If one fails, the earlier swaps are undone.
-async fn swap_data(agents: &mut [OpenVolume<'_>], snapshot: &str) -> Result<()> {
+/// Has each agent swap the data of its volume. If one fails, all swaps are undone.
+async fn swap_data(job: &Job, agents: &mut [OpenVolume<'_>], snapshot: &str) -> Result<()> {
     for index in 0..agents.len() {
-        let OpenVolume { volume, agent } = &mut agents[index];
-        if let Err(reason) = agent.run(Step::Replace(snapshot.to_owned())).await {
-            let failure = format!("cannot replace the data of {}: {reason:#}", volume.name);
-            let undo_results = undo(&mut agents[..index], snapshot).await;
-            bail!(failure + &undo_results);
+        let replaced = agents[index].agent.run(Step::Replace(snapshot.to_owned())).await;
+        if let Err(reason) = replaced {
+            // The streams end with the leadership. The next leader continues.
+            if job.is_interrupted() {
+                return Err(reason);
+            }
+            let failure = format!("cannot replace the data of {}: {reason:#}", agents[index].volume.name);
+            // An older agent can only undo a swap that has succeeded.
+            let undone =
+                agents.iter().enumerate().filter(|(other, open)| *other < index || open.agent.keeps_restores);
+            let volumes: Vec<&JobVolume> = undone.map(|(_, open)| open.volume).collect();
+            bail!(failure + &undo(job, &volumes, index, snapshot).await);
         }
     }
     Ok(())
@@ -184,17 +257,29 @@ fn check_new_nodes(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     })
 }
 
-/// Gives volumes their previous data again, and returns the result for the end of a message.
-async fn undo(replaced: &mut [OpenVolume<'_>], snapshot: &str) -> String {
+/// Gives volumes their previous data again, and returns the result for the end of a message. The first
+/// `replaced` volumes are known to have the restored data. If all are undone, the hold ends with the job.
+pub(super) async fn undo(job: &Job, volumes: &[&JobVolume], replaced: usize, snapshot: &str) -> String {
     let mut results = Vec::new();
-    for OpenVolume { volume, agent } in replaced {
-        results.push(match agent.run(Step::UndoReplace(snapshot.to_owned())).await {
-            Ok(_) => format!("; {} has its previous data again", volume.name),
-            Err(reason) => format!(
-                "; {} stays restored, and its previous data is in snapshot {snapshot} ({reason:#})",
+    let mut is_complete = true;
+    for (index, volume) in volumes.iter().enumerate() {
+        // This needs a new stream, because an error ends the job of an agent.
+        let undone = match job.open(volume).await {
+            Ok(mut agent) => agent.run(Step::UndoReplace(snapshot.to_owned())).await.map(drop),
+            Err(reason) => Err(reason),
+        };
+        is_complete &= undone.is_ok();
+        match undone {
+            Ok(()) if index < replaced => results.push(format!("; {} has its previous data again", volume.name)),
+            Ok(()) => {}
+            Err(reason) => results.push(format!(
+                "; {} may stay restored, with its previous data in snapshot {snapshot} ({reason:#})",
                 volume.name
-            ),
-        });
+            )),
+        }
+    }
+    if is_complete {
+        job.set_keeps_hold(false);
     }
     results.concat()
 }

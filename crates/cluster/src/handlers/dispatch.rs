@@ -129,6 +129,7 @@ impl Command {
             Command::RecordBackup { name, due, result, repository } => {
                 backups::record(name, *due, result, repository)
             }
+            Command::RecordUnfinishedWork { volumes } => backups::record_unfinished(volumes),
             Command::RecordRepositoryCheck { names, check } => backups::record_check(names, check),
             Command::SetClusterRepository { repository } => {
                 super::cluster_repository::set(repository.as_ref())

@@ -256,3 +256,9 @@ impl Level {
     /// A version of a service's template keeps the route labels that the service had with it.
     pub const ROUTES_OF_VERSIONS: Level = Level::EIGHTH;
 }
+
+/// Features of level 8 for backups.
+impl Level {
+    /// The state records restores, and commands after a copy, that the next leader has to finish.
+    pub const UNFINISHED_VOLUME_JOBS: Level = Level::EIGHTH;
+}

@@ -2,7 +2,7 @@
 //! of the last ones.
 
 use super::{Blob, Schedule, is_default};
-use crate::ids::{NodeId, Timestamp};
+use crate::ids::{NodeId, ServiceId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -96,6 +96,47 @@ pub struct BackupHistory {
     /// Last check of the volume's repository. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub check: Option<RepositoryCheck>,
+    /// Work that has to be finished even if its job ends. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub unfinished: Option<Arc<UnfinishedWork>>,
+}
+
+impl BackupHistory {
+    /// Returns the restore that may have replaced only a part of the data.
+    #[must_use]
+    pub fn find_unfinished_restore(&self) -> Option<&UnfinishedRestore> {
+        match self.unfinished.as_deref()? {
+            UnfinishedWork::Restore(restore) => Some(restore),
+            UnfinishedWork::Commands(_) => None,
+        }
+    }
+}
+
+/// Work with a volume that outlives a leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UnfinishedWork {
+    /// The commands of these services for the time after a copy have not run yet.
+    Commands(Vec<ServiceId>),
+    /// The volumes of a hold are getting their restored data. This ends with the hold.
+    Restore(UnfinishedRestore),
+}
+
+/// Part of one volume in a restore whose data is completely loaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnfinishedRestore {
+    /// Name of the snapshot that gets the previous data. It identifies the restore.
+    pub snapshot: String,
+    /// True if the data is from a backup, and not from a snapshot.
+    pub is_backup: bool,
+    /// Node that has the restored data; `None` for a CSI volume.
+    pub node: Option<NodeId>,
+    /// True if the volume was not on this node before.
+    pub is_new_node: bool,
+    /// For a CSI volume, the name of the copy with the restored data.
+    pub csi_copy: Option<String>,
+    /// Number of times that the cluster's state had been restored. A state from a backup must not continue
+    /// the restore, because tasks have used the volumes since.
+    pub cluster_restores: usize,
 }
 
 /// Result of a search for damage in a repository.

@@ -176,6 +176,7 @@ impl Event {
             | Event::VolumeHeld { .. }
             | Event::CsiVolumeChanged { .. }
             | Event::BackupRecorded { .. }
+            | Event::UnfinishedWorkChanged { .. }
             | Event::RepositoryUsed { .. }
             | Event::RepositoryChecked { .. }
             | Event::BackupsPaused { .. } => &Volumes,

@@ -9,6 +9,8 @@
 //! The data of a volume, a snapshot or a copy is in its subdirectory `_data`. A volume with a *standby* is
 //! replicated to a second node, and its `_data` is a mount of a separate file system.
 
+mod restore;
+
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -273,7 +275,7 @@ impl JobFiles {
     }
 
     /// Makes the copy the data of the volume. The previous data becomes the snapshot `snapshot`.
-    pub(super) fn replace_data(&mut self, snapshot: &str) -> io::Result<()> {
+    fn replace_data(&mut self, snapshot: &str) -> io::Result<()> {
         let copy = self.take_copy()?;
         self.check_is_directory()?;
         let restored = copy.directory().join("_data");
@@ -327,7 +329,7 @@ impl JobFiles {
     }
 
     /// Makes the snapshot that [`JobFiles::replace_data`] has created the data of the volume again.
-    pub(super) fn undo_replace(&self, snapshot: &str) -> io::Result<()> {
+    fn undo_replace(&self, snapshot: &str) -> io::Result<()> {
         // Without a snapshot, the volume had no data to lose.
         let Ok(directory) = self.snapshots().find(snapshot) else { return Ok(()) };
         let replacement = self.worker.standbys.prepare_replacement(&self.name, &directory.join("_data"))?;

@@ -164,6 +164,7 @@ impl DispatcherState {
             | Event::StandbyPromoted { .. }
             | Event::CsiVolumeChanged { .. }
             | Event::BackupRecorded { .. }
+            | Event::UnfinishedWorkChanged { .. }
             | Event::RepositoryUsed { .. }
             | Event::RepositoryChecked { .. }
             | Event::BackupsPaused { .. }

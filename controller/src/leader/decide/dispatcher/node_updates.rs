@@ -147,8 +147,9 @@ impl NodeUpdates {
             let number = volume.moving.filter(|moving| !tasks.contains_key(&moving.number))?.number;
             Some(Command::EndVolumeMove { name: volume.name.to_string(), number, complete: false })
         });
-        let holds =
-            state.volumes().filter_map(|volume| Some(Command::ReleaseVolumes { number: volume.hold? }));
+        // This leader finishes a restore that has begun to replace data, and releases its volumes then.
+        let abandoned = state.volumes().filter(|volume| volume.backups.find_unfinished_restore().is_none());
+        let holds = abandoned.filter_map(|volume| Some(Command::ReleaseVolumes { number: volume.hold? }));
         self.interrupted_jobs = task_moves.chain(moves).chain(holds).collect();
     }
 

@@ -7,9 +7,10 @@ use crate::{
     handlers::rules::{Handler, Rules},
     ids::Timestamp,
     level::Level,
-    model::{BackupPolicy, BackupResult, FileKind, RepositoryCheck, StackSpec, Volume},
+    model::{BackupPolicy, BackupResult, FileKind, RepositoryCheck, StackSpec, UnfinishedWork, Volume},
     state::{Rejection, State},
 };
+use std::sync::Arc;
 
 /// Records the result of a backup of the volume `name`. `due` is its scheduled time, or `None` if a user has
 /// started it. `repository` is the location that has received the backup, and may be empty.
@@ -27,6 +28,26 @@ pub(crate) fn record<'a>(
             events.push(Event::RepositoryUsed { name: name.clone(), location: repository.to_owned() });
         }
         events.push(Event::BackupRecorded { name, due, result: result.clone() });
+        Ok(events)
+    })
+}
+
+/// Records the work with volumes that the next leader would have to finish. A restore needs a hold, and only
+/// ends with it.
+pub(crate) fn record_unfinished(volumes: &[(String, Option<Arc<UnfinishedWork>>)]) -> Handler<'_> {
+    Rules::for_controllers(Level::UNFINISHED_VOLUME_JOBS).with_effects(move |state| {
+        let mut events = Vec::new();
+        for (name, work) in volumes {
+            let volume = find_volume(state, name)?;
+            if matches!(work.as_deref(), Some(UnfinishedWork::Restore(_))) && volume.hold.is_none() {
+                return Err(Rejection::Precondition(format!(
+                    "volume {name} was released too early; try again"
+                )));
+            }
+            if volume.backups.find_unfinished_restore().is_none() {
+                events.push(Event::UnfinishedWorkChanged { name: volume.name.clone(), work: work.clone() });
+            }
+        }
         Ok(events)
     })
 }

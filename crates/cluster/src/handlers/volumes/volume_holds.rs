@@ -1,5 +1,5 @@
 //! Commands that start and end a *hold*, which keeps tasks away from volumes while their data is copied or
-//! replaced. A new leader releases all holds, because nobody continues the work of the previous leader
+//! replaced. A new leader releases all holds, except those of the restores that it finishes
 //! (`controller/src/leader/decide/dispatcher/node_updates.rs`).
 
 use super::{find_volume, volume_data::check_not_busy};

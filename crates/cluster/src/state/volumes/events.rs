@@ -111,7 +111,15 @@ impl Domain for Volumes {
             // A hold keeps all tasks from using the volume, for example during a restore, and `None` ends it.
             // It is unrelated to a node's `held` volumes.
             Event::VolumeHeld { name, hold } => {
-                change(&mut state.volumes, name, |volume| volume.hold = *hold);
+                change(&mut state.volumes, name, |volume| {
+                    volume.hold = *hold;
+                    if volume.backups.find_unfinished_restore().is_some() {
+                        volume.backups.unfinished = None;
+                    }
+                });
+            }
+            Event::UnfinishedWorkChanged { name, work } => {
+                change(&mut state.volumes, name, |volume| volume.backups.unfinished.clone_from(work));
             }
             Event::CsiVolumeChanged { name, csi } => {
                 change(&mut state.volumes, name, |volume| volume.csi = Some(csi.clone()));

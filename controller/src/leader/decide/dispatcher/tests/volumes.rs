@@ -133,3 +133,20 @@ fn a_new_leader_releases_the_volumes_that_the_previous_one_has_held() {
     cluster.apply_proposals();
     assert_eq!(cluster.state.volume(&name).unwrap().hold, None);
 }
+
+#[test]
+fn a_new_leader_keeps_the_hold_of_an_unfinished_restore() {
+    use wharf_cluster::model::{UnfinishedRestore, UnfinishedWork};
+    let (mut cluster, nodes) = TestCluster::new(2);
+    cluster.execute(Command::RaiseLevel { to: Level::UNFINISHED_VOLUME_JOBS });
+    let name = "shop_data".to_owned();
+    cluster.execute(Command::UseVolume { name: name.clone(), node: nodes[0] });
+    cluster.execute(Command::HoldVolumes { names: vec![name.clone()], number: 7 });
+    let work = UnfinishedWork::Restore(UnfinishedRestore::default());
+    cluster.execute(Command::RecordUnfinishedWork { volumes: vec![(name.clone(), Some(work.into()))] });
+    cluster.replace_leader(2);
+    cluster.apply_proposals();
+    assert_eq!(cluster.state.volume(&name).unwrap().hold, Some(7));
+    cluster.execute(Command::ReleaseVolumes { number: 7 });
+    assert_eq!(cluster.state.volume(&name).unwrap().backups.unfinished, None);
+}
