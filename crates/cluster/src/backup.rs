@@ -7,6 +7,7 @@ mod cluster_repository;
 mod coverage;
 mod labels;
 mod legacy;
+mod node_paths;
 mod origin;
 mod repository;
 mod retention;
@@ -21,6 +22,7 @@ pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
 };
+pub use node_paths::{check_path_permit, check_scheduled_path, has_other_writer};
 pub use origin::{StoredBackup, list_cluster_names};
 pub use repository::Repository;
 pub use retention::find_expired;

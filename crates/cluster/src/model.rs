@@ -85,7 +85,7 @@ pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule}
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,
-    RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork,
+    RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
 };
 pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
 pub(crate) use branch_preview::format_host_prefix;

@@ -51,7 +51,7 @@ pub fn convert_volume_spec(message: v1::VolumeSpec) -> Result<VolumeSpec, Invali
 }
 
 /// Checks that a volume with a standby (a copy on another node), with `directory` or with backups is not
-/// external, and that the agent keeps its data.
+/// external, and that its storage supports these features.
 fn check_storage_supports_features(spec: &VolumeSpec) -> Result<(), Invalid> {
     // `is_directory` means that the data is in a directory of the agent: the volume has no driver, and no
     // option other than a size.
@@ -72,9 +72,9 @@ fn check_storage_supports_features(spec: &VolumeSpec) -> Result<(), Invalid> {
         )?;
     }
     reject_if(
-        spec.backup.is_some() && !is_kept_by_agent,
+        spec.backup.is_some() && (spec.external || !spec.can_be_copied()),
         "backup",
-        "is not possible with external, a driver or driver_opts",
+        "is not possible with external, a driver or driver_opts other than size or o: bind",
     )
 }
 

@@ -388,13 +388,17 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
     let plan = cluster.run_ok(&["plan", "-p", "second", "-f", &local.file()]);
     assert_contains(&plan, &["./pgdata is uploaded once"]);
 
-    // A directory that is added around it can be copied without it.
+    check_copies_in_place(cluster, local);
+
+    // A directory that is added around it is copied with it.
     local.write("compose.yaml", &LOCAL.replace("'./pgdata/base:/base:ro'", "'.:/all'"));
     local.apply(&[]);
     run_in(cluster, "local/db.1", "printf new >/all/new");
     let snapshot = || cluster.run(&["volume", "snapshot", "local_project.dir"]);
-    let output = wait_until("the write is known", 60, snapshot, |output| output.status.success());
-    assert_contains(&String::from_utf8_lossy(&output.stderr), &["leaving out local_dir.pgdata"]);
+    let has_both = |output: &std::process::Output| {
+        String::from_utf8_lossy(&output.stdout).contains("of local_project.dir, local_dir.pgdata")
+    };
+    wait_until("the write is known", 60, snapshot, has_both);
 
     // Another copy of the project, which lacks the data, gets the same directory.
     cluster.run_line("down local --yes");
@@ -409,6 +413,34 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
     let volume = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata");
     wait_until("the node removes the volume", 60, || volume.exists(), |exists| !exists);
     assert_eq!(fs::read_to_string(local.directory.join("pgdata/base/table")).unwrap(), "tea rice");
+}
+
+/// A directory that is used in place gets its files back, and stays the same directory.
+fn check_copies_in_place(cluster: &Cluster, local: &Project<'_>) {
+    use std::os::unix::fs::MetadataExt;
+    let repository = cluster.path("repository");
+    let settings = format!(
+        "volumes: {{dir.pgdata: {{x-wharf-backup: {{repository: {repository}, secrets: {{password: word}}}}}}}}\n\
+         secrets: {{word: {{file: ./password}}}}\n"
+    );
+    local.write("password", "word");
+    local.write("compose.yaml", &format!("{LOCAL}{settings}"));
+    local.apply(&[]);
+    let (_, refusal) = cluster.run_err(&["--context", "anna", "volume", "snapshot", "local_dir.pgdata"]);
+    assert_contains(&refusal, &["wharf permit add local bind:"]);
+    cluster.run_line("volume backup local_dir.pgdata");
+
+    let directory = local.directory.join("pgdata");
+    let inode = fs::metadata(&directory).unwrap().ino();
+    run_in(cluster, "local/db.1", "printf lost >/pg/base/table; printf new >/pg/later");
+    cluster.run_line("volume restore local_dir.pgdata --backup latest --yes");
+    assert_eq!(run_when_ready(cluster, "local/db.1", "cat /base/table"), "tea rice");
+    assert_eq!(fs::metadata(&directory).unwrap().ino(), inode);
+    assert!(!directory.join("later").exists());
+    let snapshot = cluster.run_line("volume snapshots local_dir.pgdata -o name");
+    let snapshots = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata/snapshots");
+    let previous = snapshots.join(snapshot.trim()).join("_data/content/later");
+    assert_eq!(fs::read_to_string(previous).unwrap(), "new");
 }
 
 /// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.

@@ -219,7 +219,8 @@ impl Replica {
             xattr::remove(&location.path, name)?;
         }
         if !handle.metadata().is_symlink() {
-            fs::set_permissions(&location.path, Permissions::from_mode(attributes.mode))?;
+            // In a directory of the node, somebody may have replaced the file with a link meanwhile.
+            fs::set_permissions(handle.path(), Permissions::from_mode(attributes.mode))?;
         }
         let utf8_named = attributes.extended.iter().map(|(name, value)| (name.as_bytes(), value));
         let binary_named =

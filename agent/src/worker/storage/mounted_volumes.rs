@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use wharf_cluster::model::mask_mount_options;
 
 use super::mounts::MountError;
@@ -81,6 +83,32 @@ pub(in crate::worker) fn mount_all(
         }
     }
     Ok(())
+}
+
+/// Mounts the node's directory `path` at the `directory` of a volume for a snapshot, backup or restore,
+/// unless it is mounted for tasks already. A container may have put a link into the path, so none is
+/// followed. Blocks.
+pub(super) fn mount_without_links(path: &str, directory: &Path) -> io::Result<()> {
+    let options = [("o", "bind"), ("device", path)].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let _remounting = REMOUNTING.lock();
+    let has_mount = is_mounted(directory)?;
+    if has_mount && !is_replaced(directory, &BTreeMap::from(options)) {
+        return Ok(());
+    }
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let source = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).map_err(|error| {
+        io::Error::other(if error == rustix::io::Errno::LOOP {
+            format!("the path {path} has a symbolic link: start a service with the volume first")
+        } else {
+            format!("cannot open the directory {path}: {error}; check that it exists on the node")
+        })
+    })?;
+    if has_mount {
+        umount2(directory, MntFlags::MNT_DETACH)?;
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let opened = format!("/proc/self/fd/{}", source.as_raw_fd());
+    Ok(mount(Some(opened.as_str()), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
 /// Returns whether a volume binds a directory that was deleted since, or whose path now has another

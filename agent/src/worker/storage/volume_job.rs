@@ -35,7 +35,7 @@ use crate::volumes::mirror::extras::{self, Extras};
 use crate::volumes::progress::Progress;
 use crate::volumes::restic::{Restic, find_backup_file};
 use crate::worker::Worker;
-use files::{JobFiles, Purpose};
+use files::{JobFiles, NodePath, Purpose};
 
 /// Number of steps that are received in advance.
 const QUEUED_STEPS: usize = 8;
@@ -65,7 +65,7 @@ impl Worker {
     /// Takes the steps that arrive in `stream` for the volume `name`, until the stream ends or a step fails.
     pub(crate) async fn run_volume_job(
         self: &Arc<Self>,
-        OpenVolume { name, has_limit }: OpenVolume,
+        OpenVolume { name, has_limit, path, is_in_place }: OpenVolume,
         sender: &mpsc::Sender<StreamData>,
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
@@ -79,6 +79,7 @@ impl Worker {
             self.clone(),
             name.clone(),
             has_limit,
+            (!path.is_empty()).then_some(NodePath { path, is_in_place }),
             cancelled.clone(),
             progress.clone(),
         ))));

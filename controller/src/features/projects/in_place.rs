@@ -173,9 +173,9 @@ impl<'a> Staging<'a> {
         for (name, directory) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some())
         {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
-            if declared.backup.is_some() || !declared.options.is_empty() {
+            if !declared.options.is_empty() {
                 return Err(Status::failed_precondition(format!(
-                    "volumes: {name} is a directory that its node has had before, so it can have neither backups nor driver_opts; \
+                    "volumes: {name} is a directory that its node has had before, so it cannot have driver_opts; \
                      to upload its data instead, remove the stack and the volume, which deletes no file, and apply it on that \
                      node; nothing was changed"
                 )));
@@ -261,8 +261,8 @@ impl<'a> Staging<'a> {
         let place = format!("{source} is used in place, in {path} of");
         let Some(node) = node else {
             let text = format!(
-                "{place} this machine, which is a node. It cannot be moved or backed up, and gets no files from Git or \
-                 another machine; to upload it instead, give volume {name} backups or a label"
+                "{place} this machine, which is a node. It cannot be moved, and gets no files from Git or \
+                 another machine; to upload it instead, give volume {name} a label"
             );
             if offer.content() == Content::Data {
                 self.staged.warn(service, format!("{text}. Stop all other programs that use its data"));

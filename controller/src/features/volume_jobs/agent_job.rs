@@ -61,8 +61,21 @@ impl AgentJob {
         let has_limit = state.volume(volume).is_some_and(|volume| {
             volume.spec.size_limit().is_some() && !(keeps_standbys && volume.spec.standby.is_some())
         });
-        let what = What::Volume(OpenVolume { name: volume.to_owned(), has_limit });
+        let known = state.volume(volume);
+        let path = known.and_then(|known| known.spec.find_node_path());
+        let what = What::Volume(OpenVolume {
+            name: volume.to_owned(),
+            has_limit,
+            path: path.unwrap_or_default().to_owned(),
+            is_in_place: known.is_some_and(|known| known.find_origin().is_some()),
+        });
         let job = Self::open_job(sessions, id, node, what).await?;
+        // An older agent would take an unmounted directory for an empty volume.
+        if let Some(path) = path
+            && !job.keeps_restores
+        {
+            return Err(OpenError::Refused(format!("node {node} cannot copy {path}: upgrade the node")));
+        }
         Ok(AgentJob { shown_in: Some((running.clone(), volume.to_owned())), ..job })
     }
 

@@ -27,7 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Refusal, Subject, check_backup_policy, find_service_owner},
-    backup::list_nodes_with_restic,
+    backup::{check_path_permit, list_nodes_with_restic},
     command::Command,
     directories::{CopiedVolumes, list_companions, select_copied_volumes},
     ids::NodeId,
@@ -329,6 +329,11 @@ fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
         rights
             .check(action, stack)
             .map_err(|refusal| refuse(Refusal(format!("volume {name}: {refusal}"))))?;
+        if action == Action::Deploy
+            && let Some(volume) = state.volume(name)
+        {
+            check_path_permit(&state, volume).map_err(refuse)?;
+        }
         if let Some(policy) = &policy {
             check_backup_policy(&state, rights, stack, policy).map_err(refuse)?;
         }

@@ -11,9 +11,10 @@ use super::{locks::Resource, repositories::Access};
 use crate::core::Core;
 use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
-    backup::{Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, choose_copy_mode},
+    backup::{Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, check_scheduled_path, choose_copy_mode},
     command::Command,
     ids::NodeId,
+    level::Level,
     model::{BackupPolicy, ClusterRepository, CopyMode, RUN_STACK, Volume},
     state::State,
 };
@@ -41,6 +42,11 @@ pub(crate) struct JobVolume {
     pub(crate) is_elsewhere: bool,
 }
 
+/// Returns whether nodes can copy a volume at the cluster's feature level.
+fn can_copy(state: &State, volume: &Volume) -> bool {
+    volume.spec.is_directory() || (volume.spec.can_be_copied() && state.level() >= Level::NODE_PATH_BACKUPS)
+}
+
 impl JobVolume {
     /// Returns a volume with its own settings, or the reason why it cannot be copied.
     pub(crate) fn find(state: &State, volume: &Volume) -> Result<Self> {
@@ -57,10 +63,15 @@ impl JobVolume {
         if state.is_csi_volume(volume) {
             bail!("volume {name} has not been used yet");
         }
-        // Agents can only copy the volumes that they store in their own directory.
-        if !volume.spec.is_directory() {
+        if !volume.spec.can_be_copied() {
             bail!(
                 "volume {name} has a driver or driver_opts: use the tools of the storage that has its data"
+            );
+        }
+        if !can_copy(state, volume) {
+            bail!(
+                "copies of volume {name} need feature level {}: upgrade all controllers",
+                Level::NODE_PATH_BACKUPS
             );
         }
         let nodes: Vec<NodeId> = volume.nodes.keys().copied().collect();
@@ -81,7 +92,7 @@ impl JobVolume {
     /// Returns a volume for a job on a node that need not have it.
     pub(crate) fn find_for_node(state: &State, volume: &Volume, node: NodeId) -> Result<Self> {
         // `find` handles a volume that the node has, and explains why the other cases are impossible.
-        if volume.removing || !volume.spec.is_directory() || volume.nodes.contains_key(&node) {
+        if volume.removing || !can_copy(state, volume) || volume.nodes.contains_key(&node) {
             return JobVolume::find(state, volume);
         }
         Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
@@ -195,6 +206,12 @@ impl JobVolume {
     /// * Otherwise, only the cluster's repository can be used, with the user's permits.
     pub(crate) fn check_policy(&self, state: &State, rights: Option<&Rights>) -> Result<()> {
         let policy = self.find_policy()?;
+        // For a user, `api` has checked the permit for a directory of the node.
+        if rights.is_none()
+            && let Some(volume) = state.volume(&self.name)
+        {
+            check_scheduled_path(state, volume).map_err(|refusal| anyhow!(refusal.0))?;
+        }
         let check_permits = || {
             let Some(rights) = rights.filter(|rights| !rights.is_admin()) else { return Ok(()) };
             let stack = Subject::Volume(&self.name).find_owner(state).unwrap_or(RUN_STACK);

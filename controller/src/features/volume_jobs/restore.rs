@@ -30,7 +30,7 @@ use super::{
 };
 use wharf_cluster::{
     access::Action,
-    backup::list_cluster_names,
+    backup::{has_other_writer, list_cluster_names},
     command::Command,
     handlers::derive_events,
     level::Level,
@@ -207,6 +207,7 @@ async fn prepare<'a>(
         }
     }
     let agents = loaded?;
+    check_node_paths(job, &agents)?;
     let mut in_drivers = Vec::new();
     if let Origin::Snapshot(name) = origin {
         for volume in volumes.iter().filter(|volume| volume.is_csi) {
@@ -219,6 +220,7 @@ async fn prepare<'a>(
     }
     // Check again, because loading can take a long time.
     check_new_nodes(job, volumes)?;
+    check_node_paths(job, &agents)?;
     // From here on, the job cannot be cancelled. Otherwise, tasks could start with some volumes restored and
     // others not.
     job.running.commit()?;
@@ -240,6 +242,27 @@ async fn swap_data(job: &Job, agents: &mut [OpenVolume<'_>], snapshot: &str) -> 
                 agents.iter().enumerate().filter(|(other, open)| *other < index || open.agent.keeps_restores);
             let volumes: Vec<&JobVolume> = undone.map(|(_, open)| open.volume).collect();
             bail!(failure + &undo(job, &volumes, index, snapshot).await);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a volume that mounts a directory of its node could end up with a part of the restored files.
+/// They replace the previous files one by one.
+fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
+    let state = job.core.published.state();
+    for OpenVolume { volume, .. } in agents {
+        let Some(known) = state.volume(&volume.name) else { continue };
+        let Some(path) = known.spec.find_node_path() else { continue };
+        if !can_be_continued(job, agents) {
+            bail!("volume {} cannot be restored with volumes of older agents: upgrade their nodes", volume.name);
+        }
+        if has_other_writer(&state, known, volume.node) {
+            bail!(
+                "a container on {} writes to {path} without volume {}: stop it, or let it mount the volume",
+                volume.node_name,
+                volume.name
+            );
         }
     }
     Ok(())

@@ -67,7 +67,7 @@ pub(super) fn read_last_warning(history: &BackupHistory) -> String {
 
 async fn has_backup(job: &Job, node: NodeId, location: &str, id: &str) -> Result<bool> {
     let name = job.core.published.state().node_name(node);
-    let what = What::Volume(OpenVolume { name: PROBE_VOLUME.to_owned(), has_limit: false });
+    let what = What::Volume(OpenVolume { name: PROBE_VOLUME.to_owned(), ..OpenVolume::default() });
     let mut agent = AgentJob::open_job(&job.sessions, node, &name, what).await?;
     let request = FindBackup { directory: location.to_owned(), id: id.to_owned() };
     Ok(!agent.run(Step::FindBackup(request)).await?.copies.is_empty())

@@ -102,7 +102,7 @@ pub(crate) async fn check_directory(
     name: String,
     directory: DirectoryIdentity,
 ) -> Result<()> {
-    let what = What::Volume(OpenVolume { name, has_limit: false });
+    let what = What::Volume(OpenVolume { name, ..OpenVolume::default() });
     let mut agent = AgentJob::open_job(sessions, node.id, &node.name, what).await?;
     agent.run(Step::CheckDirectory(directory)).await.map(drop)
 }

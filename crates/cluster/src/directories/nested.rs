@@ -4,6 +4,7 @@
 
 use super::{find_inner_path, has_data};
 use crate::{
+    level::Level,
     model::{Volume, find_volume_owner},
     state::State,
 };
@@ -16,7 +17,8 @@ pub struct CopiedVolumes {
     /// Requested directories that are not copied, because nothing has written to them. Only the volumes
     /// within them have data.
     pub unwritten: Vec<String>,
-    /// Inner volumes that are not copied, because they mount an existing directory of a node in place.
+    /// Inner volumes that mount an existing directory of a node in place, if the cluster's feature level does
+    /// not allow to copy them.
     pub in_place: Vec<String>,
 }
 
@@ -77,7 +79,8 @@ pub fn select_copied_volumes(state: &State, requested: &[String]) -> CopiedVolum
         let volume = state.volume(name);
         let inner = volume.map(|volume| list_inner_volumes(state, volume)).unwrap_or_default();
         // A volume with an origin mounts an existing directory of that node in place.
-        let is_in_place = |volume: &Volume| volume.find_origin().is_some();
+        let is_in_place =
+            |volume: &Volume| volume.find_origin().is_some() && state.level() < Level::NODE_PATH_BACKUPS;
         let has_copyable_inner = inner.iter().any(|inner| !is_in_place(inner));
         let has_data_only_inside =
             has_copyable_inner && !volume.is_some_and(|volume| has_data(state, volume));

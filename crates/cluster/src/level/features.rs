@@ -261,4 +261,6 @@ impl Level {
 impl Level {
     /// The state records restores, and commands after a copy, that the next leader has to finish.
     pub const UNFINISHED_VOLUME_JOBS: Level = Level::EIGHTH;
+    /// A volume that mounts a directory of its node can have snapshots and backups.
+    pub const NODE_PATH_BACKUPS: Level = Level::EIGHTH;
 }

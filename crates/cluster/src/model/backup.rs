@@ -1,7 +1,7 @@
 //! Backups of volumes and of the controllers' replicated state: where and when they are made, and the results
 //! of the last ones.
 
-use super::{Blob, Schedule, is_default};
+use super::{Blob, Schedule, VolumeSpec, is_default, is_directory_volume};
 use crate::ids::{NodeId, ServiceId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -10,6 +10,34 @@ use std::{collections::BTreeMap, sync::Arc};
 pub const REPOSITORY_SECRETS: [&str; 5] = ["password", "access_key", "secret_key", "ssh_key", "known_hosts"];
 /// Rules for the backups that are kept. They have the meaning of restic's options `--keep-…`.
 pub const RETENTION_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+/// Returns the directory of its node that a volume with this plugin and these options mounts as it is.
+fn find_node_path<'a>(driver: &str, options: &'a BTreeMap<String, String>) -> Option<&'a str> {
+    let is_plain_bind = matches!(options.get("o")?.as_str(), "bind" | "bind,rw" | "rw,bind");
+    let path = options.get("device")?;
+    (driver.is_empty() && is_plain_bind && path.starts_with('/')).then_some(path.as_str())
+}
+
+/// Returns whether nodes can make snapshots and backups of a volume with this plugin and these options.
+#[must_use]
+pub fn can_copy_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    is_directory_volume(driver, options) || find_node_path(driver, options).is_some()
+}
+
+impl VolumeSpec {
+    /// Returns the directory of its node that the volume mounts: a directory of a project that is used in
+    /// place, or the `device` of `o: bind`.
+    #[must_use]
+    pub fn find_node_path(&self) -> Option<&str> {
+        find_node_path(&self.driver, &self.options)
+    }
+
+    /// Returns whether nodes can make snapshots and backups of the volume.
+    #[must_use]
+    pub fn can_be_copied(&self) -> bool {
+        can_copy_volume(&self.driver, &self.options)
+    }
+}
 
 /// Settings for the backups of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -59,6 +59,9 @@ impl VolumeSpec {
     #[must_use]
     pub fn level(&self) -> Level {
         let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory, standby } = self;
+        if backup.is_some() && self.find_node_path().is_some() {
+            return Level::NODE_PATH_BACKUPS;
+        }
         let uses_cluster_repository = backup.as_ref().is_some_and(|policy| policy.uses_cluster_repository());
         if directory.is_some() || standby.is_some() || uses_cluster_repository {
             return Level::SEVENTH;

@@ -12,7 +12,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        DirectoryEvidence, DirectoryKey, Node, Service, ServiceName, Slot, SlotDirectory,
+        ContainerSpec, DirectoryEvidence, DirectoryKey, Node, Service, ServiceName, Slot, SlotDirectory,
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
@@ -107,18 +107,27 @@ impl State {
         sources.map(key).collect()
     }
 
+    /// Returns the paths at which a container expects the data of its slot: those of its bind mounts, and of
+    /// its volumes that mount a path and have no node yet. A bind mount becomes such a volume to get backups.
+    fn list_bound_paths<'a>(&'a self, container: &'a ContainerSpec) -> impl Iterator<Item = &'a str> {
+        let volumes = container.volume_names().filter_map(move |name| self.volume(name));
+        let is_supported = self.level() >= Level::NODE_PATH_BACKUPS;
+        let unplaced = volumes.filter(move |volume| is_supported && volume.nodes.is_empty());
+        container.data_directories().chain(unplaced.filter_map(|volume| volume.spec.find_node_path()))
+    }
+
     /// Rejects a node without the data of the candidate's bind mounts, if another node has this data.
     pub(crate) fn check_directories(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let container = &candidate.template.container;
         // This check runs for each pair of a task and a node, and most tasks have no directories.
-        let has_directories = !self.directories.is_empty() && container.data_directories().next().is_some();
+        let has_directories = !self.directories.is_empty() && self.list_bound_paths(container).next().is_some();
         // Tests activate the bug to prove that the simulation detects it.
         if !has_directories || planted_bugs::is_active(Bug::DirectoriesIgnored) {
             return Ok(());
         }
         let service = self.find_directory_owner(candidate);
         let (Some(service), Slot::Replica(slot)) = (service, candidate.slot) else { return Ok(()) };
-        let is_used = |source: &str| container.data_directories().any(|used| used == source);
+        let is_used = |source: &str| self.list_bound_paths(container).any(|used| used == source);
         let mut directories = self.directories_of(&service.name, slot);
         match directories.find(|found| found.node != node.id && is_used(&found.key.source)) {
             Some(directory) => Err(self.describe_directory(directory, node)),

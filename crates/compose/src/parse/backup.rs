@@ -23,11 +23,11 @@ pub(super) fn parse_backup(
     report: &mut Report,
 ) -> Option<BackupPolicy> {
     let section = field.parse_object(report)?;
-    // A node can back up only a volume that is a plain directory on that node.
-    if !wharf_cluster::model::is_directory_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts) {
+    // A node can back up only a volume that is a directory on that node.
+    if !wharf_cluster::model::can_copy_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts) {
         field.error_hint(
             report,
-            "is not possible with a driver or driver_opts",
+            "is not possible with a driver or driver_opts other than size or o: bind",
             "back up the storage that has the data",
         );
     }

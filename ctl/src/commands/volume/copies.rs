@@ -320,7 +320,7 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     if purpose == Purpose::Snapshot && volume.csi.as_ref().is_some_and(|csi| !csi.id.is_empty()) {
         return None;
     }
-    if !wharf_cluster::model::is_directory_volume(&spec.driver, &spec.options) {
+    if !wharf_cluster::model::can_copy_volume(&spec.driver, &spec.options) {
         return Some("it has a driver or driver_opts");
     }
     if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() {

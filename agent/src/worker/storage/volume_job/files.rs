@@ -9,6 +9,7 @@
 //! The data of a volume, a snapshot or a copy is in its subdirectory `_data`. A volume with a *standby* is
 //! replicated to a second node, and its `_data` is a mount of a separate file system.
 
+mod node_path;
 mod restore;
 
 use std::fs::{self, DirBuilder, File};
@@ -51,11 +52,19 @@ pub(super) enum Purpose {
     Saving,
 }
 
+/// Directory of the node that a volume mounts at its `_data`.
+pub(super) struct NodePath {
+    pub(super) path: String,
+    /// True if it is a directory of a project.
+    pub(super) is_in_place: bool,
+}
+
 pub(super) struct JobFiles {
     worker: Arc<Worker>,
     name: String,
     /// True if the volume has a size limit.
     has_limit: bool,
+    node_path: Option<NodePath>,
     cancelled: CancellationToken,
     progress: Arc<Progress>,
     scanner: Option<Scanner>,
@@ -69,10 +78,11 @@ impl JobFiles {
         worker: Arc<Worker>,
         name: String,
         has_limit: bool,
+        node_path: Option<NodePath>,
         cancelled: CancellationToken,
         progress: Arc<Progress>,
     ) -> Self {
-        JobFiles { worker, name, has_limit, cancelled, progress, scanner: None, replica: None, copy: None }
+        JobFiles { worker, name, has_limit, node_path, cancelled, progress, scanner: None, replica: None, copy: None }
     }
 
     pub(super) fn snapshots(&self) -> Snapshots {
@@ -85,8 +95,11 @@ impl JobFiles {
 
     /// Fails if the volume's data belongs to a plugin or to a mounted file system. The node has to check
     /// this, because the controllers do not know the driver of a volume that they have only learned of from a
-    /// node's report.
+    /// node's report. A directory of the node is allowed, and is mounted if necessary.
     fn check_is_directory(&self) -> io::Result<()> {
+        if let Some(node_path) = &self.node_path {
+            return self.mount_node_path(&node_path.path);
+        }
         if standby::find_unit(self.worker.volumes_dir(), &self.name).is_some() {
             // A volume with a standby is always a mount, which belongs to the agent.
             return if is_mounted(&self.data_dir())? {
@@ -165,7 +178,9 @@ impl JobFiles {
     }
 
     pub(super) fn start_copy(&mut self, bytes: u64, purpose: Purpose) -> io::Result<()> {
-        self.replica = Some(Replica::create(self.create_directory(bytes, purpose)?.join("_data"))?);
+        let data = self.create_directory(bytes, purpose)?.join("_data");
+        let target = if purpose == Purpose::Saving { self.locate_files(data) } else { data };
+        self.replica = Some(Replica::create(target)?);
         Ok(())
     }
 

@@ -20,6 +20,8 @@ const RESTORED_DIR: &str = "restored";
 const PHASE_FILE: &str = "restore";
 /// Phase in which the restored data is beside the volume, whose data is unchanged.
 const KEPT: &str = "kept";
+/// Phase in which a directory of the node may have only a part of its files. The snapshot is complete.
+const REWRITING: &str = "rewriting";
 /// Phase in which the volume has the restored data.
 const DONE: &str = "done";
 
@@ -32,6 +34,9 @@ impl JobFiles {
         let _restoring = RESTORING.lock();
         let copy = self.take_copy()?;
         self.check_is_directory()?;
+        if self.node_path.is_some() {
+            self.check_rewrite(&copy.directory().join("_data"))?;
+        }
         DirBuilder::new().recursive(true).mode(0o700).create(self.volume_dir())?;
         self.discard_restored()?;
         fs::rename(copy.directory().join("_data"), self.restored_dir())?;
@@ -51,7 +56,15 @@ impl JobFiles {
             Some(_) if self.restored_dir().is_dir() => {}
             _ => return Err(io::Error::other("the node no longer has the restored data; try again")),
         }
-        self.swap_in(snapshot)?;
+        if self.node_path.is_some() {
+            if self.snapshots().find(snapshot).is_err() {
+                self.save_node_path(snapshot)?;
+            }
+            self.write_phase(REWRITING, snapshot)?;
+            self.rewrite_node_path(&self.restored_dir())?;
+        } else {
+            self.swap_in(snapshot)?;
+        }
         self.write_phase(DONE, snapshot)?;
         self.discard_restored()
     }
@@ -61,8 +74,14 @@ impl JobFiles {
         let _restoring = RESTORING.lock();
         let Some(phase) = self.read_phase(snapshot)? else { return Ok(()) };
         self.discard_restored()?;
-        if phase != KEPT {
-            self.undo_replace(snapshot)?;
+        match phase.as_str() {
+            KEPT => {}
+            // The snapshot stays, so that this can be repeated at any point.
+            _ if self.node_path.is_some() => {
+                self.write_phase(REWRITING, snapshot)?;
+                self.rewrite_node_path(&self.snapshots().find(snapshot)?.join("_data"))?;
+            }
+            _ => self.undo_replace(snapshot)?,
         }
         fs::remove_file(self.volume_dir().join(PHASE_FILE))?;
         File::open(self.volume_dir())?.sync_all()

@@ -1,0 +1,101 @@
+//! Copies and restores a volume that mounts a directory of the node. All methods block.
+//!
+//! Users and containers can change this directory, and the path to it. So all work goes through the volume's
+//! mount at `_data`, and follows no symbolic link. A restore replaces the entries of the directory, and not
+//! the directory itself, which shells and other mounts may refer to.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
+use wharf_proto::project::CONTENT_NAME;
+
+use super::{JobFiles, check_free_space};
+use crate::volumes::mirror::{Replica, Scanner};
+use crate::worker::storage::mounted_volumes::mount_without_links;
+use crate::worker::storage::named_volumes::{IncomingVolume, list_mounts_below};
+
+impl JobFiles {
+    /// Makes sure that the volume's `_data` is the directory `path`.
+    pub(super) fn mount_node_path(&self, path: &str) -> io::Result<()> {
+        let data = self.data_dir();
+        mount_without_links(path, &data)?;
+        // A copy would contain itself, and a restore would delete its own source.
+        let mounted = fs::metadata(&data)?;
+        let is_same = |other: &Path| {
+            fs::metadata(other).is_ok_and(|other| (other.dev(), other.ino()) == (mounted.dev(), mounted.ino()))
+        };
+        if self.worker.volumes_dir().canonicalize()?.ancestors().any(is_same) {
+            return Err(io::Error::other(format!(
+                "{path} contains the volumes of the node: mount a directory below it"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns where the `_data` of a snapshot or backup has the volume's files. A directory of a project has
+    /// the same layout whether it is used in place or was uploaded, so each can get the backups of the other.
+    pub(super) fn locate_files(&self, data: PathBuf) -> PathBuf {
+        let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
+        if is_in_place { data.join(CONTENT_NAME) } else { data }
+    }
+
+    /// Fails unless [`JobFiles::rewrite_node_path`] can use the `_data` of a snapshot or backup.
+    pub(super) fn check_rewrite(&self, source: &Path) -> io::Result<()> {
+        if !self.locate_files(source.to_owned()).symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            return Err(io::Error::other("the restored data is not from a directory of a project"));
+        }
+        let data = self.find_data()?.canonicalize()?;
+        if list_mounts_below(&data)?.iter().any(|mount_point| *mount_point != data) {
+            return Err(io::Error::other("a file system is mounted within the directory: unmount it"));
+        }
+        Ok(())
+    }
+
+    /// Copies the present files to a new snapshot.
+    pub(super) fn save_node_path(&self, snapshot: &str) -> io::Result<()> {
+        let source = self.find_data()?;
+        let copy = IncomingVolume::create(self.worker.volumes_dir(), &self.name)?;
+        check_free_space(copy.directory(), measure(&source)?)?;
+        self.copy_tree(source, self.locate_files(copy.directory().join("_data")))?;
+        copy.sync()?;
+        self.snapshots().add(snapshot, copy.directory()).map(drop)
+    }
+
+    /// Replaces all files by those in the `_data` of a snapshot or backup. After an error, the directory may
+    /// have only a part of them.
+    pub(super) fn rewrite_node_path(&self, source: &Path) -> io::Result<()> {
+        self.check_rewrite(source)?;
+        // The work is too long for this lock. The hold of the restore keeps new tasks away.
+        self.worker.volume_users.run_if_unused(&self.name, || Ok(()))?;
+        let data = self.data_dir();
+        for entry in fs::read_dir(&data)? {
+            let entry = entry?;
+            // Neither function follows a link, even if an entry is replaced meanwhile.
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())?;
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        self.copy_tree(self.locate_files(source.to_owned()), data.clone())?;
+        Ok(nix::unistd::syncfs(File::open(&data)?)?)
+    }
+
+    /// Copies a directory into an empty one, and verifies the copy.
+    fn copy_tree(&self, source: PathBuf, target: PathBuf) -> io::Result<()> {
+        let bytes = measure(&source)?;
+        self.progress.expect_bytes(bytes);
+        let mut replica = Replica::create(target)?;
+        let mut scanner = Scanner::new(source, bytes, self.cancelled.clone());
+        let round = scanner.scan(&mut replica, /* is_last */ true)?;
+        replica.finish(&round.digest)
+    }
+}
+
+fn measure(directory: &Path) -> io::Result<u64> {
+    let root = FileHandle::open_local(directory, /* follow */ false)?;
+    Ok(measure_tree(root).map_err(io::Error::other)?.bytes)
+}

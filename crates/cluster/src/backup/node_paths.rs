@@ -1,0 +1,52 @@
+//! Decides who may copy and restore a volume that mounts a directory of its node. The agent does that as
+//! root, so it needs the permit with which a container could read and write the directory.
+
+use crate::{
+    access::{Privilege, Refusal, check_privilege, find_volume_owner},
+    ids::NodeId,
+    model::{Task, Volume},
+    state::State,
+};
+use std::path::Path;
+
+/// Checks that the non-admin users of a volume's stack may copy and restore it.
+///
+/// # Errors
+/// When the volume mounts a directory of its node, for which the stack has no permit.
+pub fn check_path_permit(state: &State, volume: &Volume) -> Result<(), Refusal> {
+    let Some(path) = volume.spec.find_node_path() else { return Ok(()) };
+    let purpose = format!("a copy of volume {}", volume.name);
+    check_privilege(state, find_volume_owner(volume), &purpose, &Privilege::new("bind", path))
+}
+
+/// Checks that the cluster may back up a volume without a caller. The permit may be gone since the stack was
+/// applied. An admin's stack needs none, and is recognized by the services that use the volume, because a
+/// user who applies a stack becomes the author of all its services.
+///
+/// # Errors
+/// Like [`check_path_permit`].
+pub fn check_scheduled_path(state: &State, volume: &Volume) -> Result<(), Refusal> {
+    check_path_permit(state, volume).or_else(|refusal| {
+        let users = state.services_using_volume(&volume.name);
+        let own = users.iter().filter(|name| *name.stack == *find_volume_owner(volume));
+        let is_of_admin =
+            own.filter_map(|name| state.service_named(name)).any(|service| service.spec.author.is_none());
+        if is_of_admin { Ok(()) } else { Err(refusal) }
+    })
+}
+
+/// Returns whether a task on `node` can write into the directory of a volume through another mount. A
+/// restore would not stop that task.
+#[must_use]
+pub fn has_other_writer(state: &State, volume: &Volume, node: NodeId) -> bool {
+    let Some(path) = volume.spec.find_node_path() else { return false };
+    let is_other_writer = |task: &Task| {
+        let Some(template) = state.template_of(task) else { return false };
+        let names = state.volumes_of(task);
+        let devices = names.iter().filter_map(|name| state.volume(name)?.spec.find_node_path());
+        let mut sources = template.container.data_directories().chain(devices);
+        let is_user = names.iter().any(|name| **name == *volume.name);
+        !is_user && sources.any(|source| Path::new(source).starts_with(path))
+    };
+    state.tasks().any(|task| task.node == Some(node) && !task.is_final() && is_other_writer(task))
+}
