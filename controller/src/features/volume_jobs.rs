@@ -7,6 +7,7 @@
 //!
 //! Kinds of jobs:
 //! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
+//! * `inner_volumes`: chooses the nested directories of a restore
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
 //! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes
@@ -26,6 +27,7 @@ mod capture;
 mod csi;
 mod csi_record;
 mod handover;
+mod inner_volumes;
 mod job;
 mod job_volume;
 mod legacy_copy;

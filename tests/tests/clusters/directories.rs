@@ -348,7 +348,7 @@ fn a_backup_has_inner_volumes_and_data_of_the_node_is_used_in_place() {
     run_in(&cluster, "shop/app.1", "printf rows >/data/db/table");
     assert_contains(&cluster.run_line("volume backup shop_dir.data"), &["of shop_dir.data--db"]);
     run_in(&cluster, "shop/app.1", "rm /data/db/table");
-    cluster.run_line("volume restore shop_dir.data shop_dir.data--db --backup latest --yes");
+    cluster.run_line("volume restore shop_dir.data --backup latest --yes");
     assert_eq!(run_when_ready(&cluster, "shop/app.1", "cat /db/table"), "rows");
 
     // A path that is added later stays a part of the volume around it.

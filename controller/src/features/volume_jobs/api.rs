@@ -158,8 +158,12 @@ pub(crate) async fn start_job(
         }
         _ => {}
     }
+    let requested = request.names.clone();
     let first_message = authorize_job(call, &mut request).await?;
-    let volumes = find_volumes(call, &sessions, &request)?;
+    let mut volumes = find_volumes(call, &sessions, &request)?;
+    for volume in &mut volumes {
+        volume.is_inner = !requested.contains(&volume.name);
+    }
     let state = core.published.state();
     check_operation(call, &state, &request, &volumes)?;
     let (client, stream) = mpsc::unbounded_channel();
@@ -181,8 +185,8 @@ pub(crate) async fn start_job(
 
 /// Checks the client's permissions for a job, and records the decision in the audit log.
 ///
-/// A snapshot or backup of a directory includes the volumes within it, so this may change `request.names`. It
-/// then returns a message that tells the client which volumes are copied.
+/// A snapshot, backup or restore of a directory includes the volumes within it, so this may change
+/// `request.names`. It then returns a message that tells the client which volumes are copied.
 async fn authorize_job(
     call: &Call,
     request: &mut VolumeJobRequest,
@@ -191,8 +195,17 @@ async fn authorize_job(
     let mut message = None;
     // The inner volumes are added only after the first check, so that a refusal does not reveal which volumes
     // another stack has.
-    if decision.is_ok() && matches!(request.what, Some(What::CreateSnapshot(_) | What::CreateBackup(_))) {
-        let copied = select_copied_volumes(&call.published.state(), &request.names);
+    let includes_inner = match request.what {
+        Some(What::CreateSnapshot(_) | What::CreateBackup(_)) => true,
+        Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => request.source.is_empty(),
+        _ => false,
+    };
+    if decision.is_ok() && includes_inner {
+        let mut copied = select_copied_volumes(&call.published.state(), &request.names);
+        // A restore on a chosen node can give data to a directory that has none.
+        if !request.node.is_empty() {
+            copied.names.append(&mut copied.unwritten);
+        }
         if copied.names != request.names || !copied.in_place.is_empty() {
             message = Some(describe_selection(&copied));
             request.names = copied.names;
@@ -234,7 +247,9 @@ fn check_operation(
                     format!("volume {} belongs to a CSI driver, so it only has snapshots", volume.name);
                 return Err(Status::failed_precondition(reason));
             }
-            for volume in volumes {
+            // A restore leaves out an inner volume that has never had a backup.
+            let is_restore = matches!(what, What::RestoreBackup(_));
+            for volume in volumes.iter().filter(|volume| !is_restore || !volume.is_inner) {
                 volume
                     .check_policy(state, Some(call.rights()))
                     .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;

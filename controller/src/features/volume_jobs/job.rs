@@ -167,6 +167,11 @@ impl Job {
         self.send(Ok(VolumeJobProgress { copies, ..Default::default() }));
     }
 
+    /// Tells the client which volumes the job has instead of those of its request.
+    pub(super) fn send_volumes(&self, volumes: Vec<String>) {
+        self.send(Ok(VolumeJobProgress { volumes, ..Default::default() }));
+    }
+
     pub(super) async fn lock_resources(&self, resources: BTreeSet<Resource>) {
         let guard = self
             .core

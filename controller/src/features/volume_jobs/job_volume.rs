@@ -40,6 +40,8 @@ pub(crate) struct JobVolume {
     pub(crate) mode: CopyMode,
     /// True if the volume is not on `node`, which only reads its repository or gets the restored data.
     pub(crate) is_elsewhere: bool,
+    /// True if the request has only named a directory around the volume.
+    pub(crate) is_inner: bool,
 }
 
 /// Returns whether nodes can copy a volume at the cluster's feature level.
@@ -118,6 +120,7 @@ impl JobVolume {
             cluster_repository,
             mode,
             is_elsewhere: false,
+            is_inner: false,
         }
     }
 

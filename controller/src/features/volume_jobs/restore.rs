@@ -21,8 +21,9 @@ use anyhow::{Context, Result, anyhow, bail};
 
 use super::{
     Job, JobVolume,
+    agent_job::AgentJob,
     capture::OpenVolume,
-    csi,
+    csi, inner_volumes,
     job::wait_for_state,
     locks::Resource,
     repositories::{self, Access},
@@ -74,6 +75,8 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
         Origin::Backup(_) => volumes.iter().flat_map(JobVolume::list_resources).collect(),
     };
     job.lock_resources(resources).await;
+    let selected = Box::pin(inner_volumes::select(job, volumes, origin)).await.context("nothing was restored")?;
+    let volumes = selected.as_slice();
     // Wait for the next second. The snapshot's name contains the time in seconds, and the previous restore
     // may have used the current second.
     tokio::time::sleep(Duration::from_millis(1001 - job.core.proposer.now().0 % 1000)).await;
@@ -325,16 +328,7 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
         Origin::Backup(wanted) => {
             let mut lists = Vec::new();
             for volume in volumes {
-                let mut agent = repositories::open(job, volume, Access::Read).await?;
-                let mut backups = repositories::read_list(job, &mut agent, volume, Action::Deploy).await?;
-                let state = job.core.published.state();
-                let last_good =
-                    state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
-                if wanted == LATEST
-                    && let Some(id) = last_good.and_then(|backup| backup.id.as_deref())
-                {
-                    drop_misdated(&mut backups, id, job.core.proposer.now().0);
-                }
+                let (agent, backups) = open_backups(job, volume, wanted).await?;
                 lists.push((volume.source.as_str(), backups));
                 agents.push(OpenVolume { volume, agent });
             }
@@ -348,6 +342,24 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
         }
     }
     Ok(agents)
+}
+
+/// Opens the repository of a volume, and returns the backups among which `wanted` is looked up.
+pub(super) async fn open_backups(
+    job: &Job,
+    volume: &JobVolume,
+    wanted: &str,
+) -> Result<(AgentJob, Vec<SavedCopy>)> {
+    let mut agent = repositories::open(job, volume, Access::Read).await?;
+    let mut backups = repositories::read_list(job, &mut agent, volume, Action::Deploy).await?;
+    let state = job.core.published.state();
+    let last_good = state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
+    if wanted == LATEST
+        && let Some(id) = last_good.and_then(|backup| backup.id.as_deref())
+    {
+        drop_misdated(&mut backups, id, job.core.proposer.now().0);
+    }
+    Ok((agent, backups))
 }
 
 /// Chooses a backup from each of `lists`, and returns the steps that download them. Tells the user if
@@ -398,7 +410,7 @@ fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
 ///
 /// Other clusters may use the same repository. So `latest` considers only the first of `clusters` (this
 /// cluster's names) that has made any backups. If none of them has, it considers all backups.
-fn choose_backups(
+pub(super) fn choose_backups(
     lists: &[(&str, Vec<SavedCopy>)],
     wanted: &str,
     clusters: &[String],

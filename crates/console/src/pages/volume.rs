@@ -301,10 +301,10 @@ pub(crate) fn render_copies(
         [] => String::new(),
         services => format!(", and restart {}", services.join(", ")),
     };
-    // The directory of this volume can contain other volumes, which a restore does not change.
+    // The directory of this volume can contain other volumes, which a restore includes.
     let inner_note = match &volume.inner_volumes[..] {
         [] => String::new(),
-        names => format!(" These volumes within it keep their data: {}.", names.join(", ")),
+        names => format!(" This includes the volumes within it that were copied with it: {}.", names.join(", ")),
     };
     let render_restore = |kind: &str, id: &str| {
         let question = format!(

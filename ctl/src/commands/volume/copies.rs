@@ -181,7 +181,15 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     }
     let restored: Vec<&Volume> =
         volumes.iter().filter(|volume| request.names.contains(&volume.name)).collect();
-    warn_about_inner_volumes(&restored, &request.names);
+    // The controller adds the project directories within these volumes that were copied with them.
+    let inner = restored.iter().flat_map(|volume| &volume.inner_volumes);
+    let inner: BTreeSet<&str> =
+        inner.filter(|name| args.of.is_none() && !request.names.contains(name)).map(String::as_str).collect();
+    let within = if inner.is_empty() {
+        String::new()
+    } else {
+        format!(" (with {})", sanitize(&Vec::from_iter(inner.iter().copied()).join(", ")))
+    };
     // The question shows the age of the latest backup. The cluster only knows that age for backups that it
     // has made of these volumes with their own settings, so not for another repository or another volume
     // (`--of`).
@@ -193,34 +201,23 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         Some(time) if is_age_known => format!(", which is {} old", format_age(time)),
         _ => String::new(),
     };
-    let users = restored.iter().flat_map(|volume| volume.used_by.iter().cloned());
+    let inner_volumes = volumes.iter().filter(|volume| inner.contains(volume.name.as_str()));
+    let users = restored.iter().copied().chain(inner_volumes).flat_map(|volume| volume.used_by.iter().cloned());
     let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let names = request.names.join(", ");
     let restart =
         if services.is_empty() { String::new() } else { format!(", and restart {}", services.join(", ")) };
-    confirm(&format!("Replace the data of {names} by {origin}{age}{restart}?"), args.yes).await?;
+    confirm(&format!("Replace the data of {names}{within} by {origin}{age}{restart}?"), args.yes).await?;
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
     let node = args.node.unwrap_or_default();
-    run_job(client, VolumeJobRequest { source, node, ..request }).await?;
+    let result = run_job(client, VolumeJobRequest { source, node, ..request }).await?;
+    let names = result.volumes.map_or(names, |all| sanitize(&all.join(", ")));
     print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
         return Ok(());
     }
     follow::wait_until_running(client, &Scope::Services(services), &before, wait_timeout).await
-}
-
-/// Warns about the project directories that lie within the restored ones, but are not among `names`. They are
-/// not added, because only the user knows whether they should be restored too.
-fn warn_about_inner_volumes(restored: &[&Volume], names: &[String]) {
-    let inner =
-        restored.iter().flat_map(|volume| &volume.inner_volumes).filter(|inner| !names.contains(inner));
-    for name in BTreeSet::from_iter(inner) {
-        let name = sanitize(name);
-        eprintln!(
-            "warning: volume {name} lies within this directory, and keeps its data unless you name it, too"
-        );
-    }
 }
 
 /// Returns `names` without the project directories that do not have this snapshot. A directory lacks it if it
