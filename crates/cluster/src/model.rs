@@ -86,6 +86,7 @@ pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,
     RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
+    find_pattern_policy,
 };
 pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};
 pub(crate) use branch_preview::format_host_prefix;

@@ -49,8 +49,8 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
         .volumes
         .values()
         // With a placeholder in its name, such as `{{.Task.Slot}}`, a volume is a separate one for each task.
-        // These volumes are created when they are first used.
-        .filter(|volume| !has_placeholder(&volume.name))
+        // These volumes are created when they are first used, so the name is only declared for its backups.
+        .filter(|volume| !has_placeholder(&volume.name) || volume.backup.is_some())
         .map(|volume| {
             let spec = cluster::VolumeSpec {
                 labels: volume.labels.clone(),

@@ -3,7 +3,10 @@
 use super::{Invalid, check_network_name, convert_network_spec, files, namespaces, volumes};
 use crate::{limits, v1};
 use std::collections::BTreeMap;
-use wharf_cluster::model::{FileKind, FileSpec, ServiceSpec, StackSpec, VolumeSpec};
+use wharf_cluster::{
+    expand::has_placeholder,
+    model::{FileKind, FileSpec, ServiceSpec, StackSpec, VolumeSpec},
+};
 
 impl TryFrom<v1::StackSpec> for StackSpec {
     type Error = Invalid;
@@ -35,7 +38,13 @@ impl TryFrom<v1::StackSpec> for StackSpec {
             .volumes
             .into_iter()
             .map(|(name, volume)| {
-                limits::check_long_name("volumes", &name)?;
+                if !has_placeholder(&name) {
+                    limits::check_long_name("volumes", &name)?;
+                } else if volume.backup.is_some() && volume.options.is_empty() && volume.standby.is_none() {
+                    volumes::check_volume_source(&name)?;
+                } else {
+                    return Err(Invalid::new("volumes", "a name with placeholders can only have backups"));
+                }
                 let volume = volumes::convert_volume_spec(volume)
                     .map_err(|error| error.within(&format!("volumes.{name}")))?;
                 Ok((name, volume))

@@ -19,7 +19,7 @@ use crate::{
     model::{
         AccessKind, AccessValue, BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec,
         STACK_LABEL, Service, ServiceName, StackPattern, StackSpec, Volume, VolumeSpec,
-        expand::has_placeholder, find_labelled_stack,
+        expand::{has_placeholder, may_expand_to}, find_labelled_stack,
     },
     state::State,
 };
@@ -262,7 +262,15 @@ pub(crate) fn check_volume(
     if spec.external {
         return Subject::Volume(name).check_use(state, rights, stack);
     }
-    Subject::Volume(name).check_creation(state, rights, stack)?;
+    if has_placeholder(name) {
+        // Such a name creates no volume. It gives its backups to existing ones, which may be of no stack.
+        let matching = state.volumes().filter(|volume| may_expand_to(name, &volume.name, /* allow_empty */ true));
+        for volume in matching.filter(|volume| volume.follows_patterns_of(stack)) {
+            Subject::Volume(&volume.name).check_change(state, rights)?;
+        }
+    } else {
+        Subject::Volume(name).check_creation(state, rights, stack)?;
+    }
     check_privileges(state, stack, &format!("volume {name}"), &list_volume_privileges(spec))?;
     let secrets = spec.csi.iter().flat_map(|csi| csi.secrets.values());
     secrets

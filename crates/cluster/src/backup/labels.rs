@@ -78,12 +78,23 @@ pub fn find_commands(state: &State, volume: &str, time: CommandTime) -> Vec<Back
 pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceName> {
     let commands = find_commands(state, volume, CommandTime::Before);
     let lacks_task = |service: &Arc<Service>| {
-        has_command_before(service) && commands.iter().all(|command| command.service != service.id)
+        has_command_before(service)
+            && commands.iter().all(|command| command.service != service.id)
+            && !is_of_removed_slot(state, service, volume)
     };
     state
         .services_using_volume(volume)
         .into_iter()
         .find(|name| state.service_named(name).is_some_and(lacks_task))
+}
+
+/// Returns whether a service has tasks, and all of them use other volumes of a name with placeholders. The
+/// volume is then left from a time with more replicas.
+fn is_of_removed_slot(state: &State, service: &Service, volume: &str) -> bool {
+    let wanted = || state.tasks_of(service.id).filter(|task| task.is_wanted());
+    service.spec.template.container.volume_names().all(|name| name != volume)
+        && wanted().next().is_some()
+        && wanted().all(|task| state.volumes_of(task).iter().all(|name| name != volume))
 }
 
 /// Returns the services that must not sleep while a volume is copied:

@@ -23,7 +23,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        Binding, Node, PluginScope, Protocol, Slot, Volume, VolumeSpec,
+        Binding, Node, PluginScope, Protocol, Slot, Volume,
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
@@ -356,7 +356,8 @@ impl<'a> Locations<'a> {
             // A volume that nobody has declared is created by its first task.
             if volume.is_none() && is_first_placement {
                 let stack = self.state.service(candidate.service).map(|service| service.name.stack.clone());
-                events.push(Event::VolumeRecorded { name: name.into(), stack, spec: VolumeSpec::default() });
+                let spec = self.state.create_volume_spec(stack.as_deref(), name);
+                events.push(Event::VolumeRecorded { name: name.into(), stack, spec });
             }
             events.push(Event::VolumePlaced { name: name.into(), node });
             // Without data on the node, the placement is only a reservation, which is undone if the task

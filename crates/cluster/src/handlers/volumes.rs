@@ -26,7 +26,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec},
+    model::{AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec, expand::has_placeholder},
     state::{Rejection, State, volumes::redact_volume},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -240,6 +240,10 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         if let Some(policy) = &wanted.backup {
             backups::check_policy(state, spec, name, policy)?;
         }
+        if has_placeholder(name) {
+            backups::check_pattern(spec, name)?;
+            continue;
+        }
         csi::check_declaration(state, spec, name, wanted)?;
         if state.volume(name).is_none_or(|existing| existing.spec.driver != wanted.driver) {
             check_no_pending_removal(state, name, wanted)?;
@@ -264,6 +268,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
             spec: wanted.clone(),
         });
     }
+    events.extend(backups::apply_patterns(state, spec));
     Ok(events)
 }
 

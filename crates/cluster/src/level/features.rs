@@ -263,4 +263,6 @@ impl Level {
     pub const UNFINISHED_VOLUME_JOBS: Level = Level::EIGHTH;
     /// A volume that mounts a directory of its node can have snapshots and backups.
     pub const NODE_PATH_BACKUPS: Level = Level::EIGHTH;
+    /// A stack can declare backups for a name with placeholders, which apply to each slot's volume.
+    pub const SLOT_BACKUPS: Level = Level::EIGHTH;
 }

@@ -1,7 +1,11 @@
 //! Backups of volumes and of the controllers' replicated state: where and when they are made, and the results
 //! of the last ones.
 
-use super::{Blob, Schedule, VolumeSpec, is_default, is_directory_volume};
+use super::{
+    Blob, RUN_STACK, Schedule, Volume, VolumeSpec,
+    expand::{has_placeholder, may_expand_to},
+    find_volume_owner, is_default, is_directory_volume,
+};
 use crate::ids::{NodeId, ServiceId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -36,6 +40,35 @@ impl VolumeSpec {
     #[must_use]
     pub fn can_be_copied(&self) -> bool {
         can_copy_volume(&self.driver, &self.options)
+    }
+}
+
+/// Returns the backups that the `declared` volumes of a stack give to the volume `name` through a *pattern*:
+/// a name with placeholders, such as `shop_data-{{.Task.Slot}}`. The longest pattern that matches decides.
+#[must_use]
+pub fn find_pattern_policy<'a>(
+    declared: &'a BTreeMap<String, VolumeSpec>,
+    name: &str,
+) -> Option<&'a Arc<BackupPolicy>> {
+    let matching = declared
+        .iter()
+        .filter(|(pattern, _)| has_placeholder(pattern) && may_expand_to(pattern, name, /* allow_empty */ true));
+    matching.max_by_key(|(pattern, _)| pattern.len())?.1.backup.as_ref()
+}
+
+impl Volume {
+    /// Returns whether the patterns of a stack apply to the volume. It has to be a plain volume of the stack,
+    /// or be named like one and belong to no stack, as after a restore in another cluster.
+    #[must_use]
+    pub fn follows_patterns_of(&self, stack: &str) -> bool {
+        let is_own = match &self.stack {
+            Some(own) => **own == *stack,
+            None => {
+                self.name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
+                    && [RUN_STACK, stack].contains(&find_volume_owner(self))
+            }
+        };
+        is_own && !self.removing && self.spec.is_directory() && self.spec.directory.is_none()
     }
 }
 

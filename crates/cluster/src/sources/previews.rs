@@ -79,6 +79,8 @@ pub(super) fn compute_preview_names(source: &str, branch: &str) -> PreviewNames 
 pub fn adapt_for_preview(source: &str, spec: &mut StackSpec) -> Result<(), Obstacle> {
     let StackSpec { name: stack, services, volumes, secrets, configs, .. } = spec;
     let Some(label) = find_preview_label(source, stack) else { return Ok(()) };
+    // Names with placeholders are only declared for their backups.
+    volumes.retain(|name, _| !crate::model::expand::has_placeholder(name));
     let files = secrets.iter().chain(configs.iter()).map(|(name, file)| (name, file.external));
     let mut objects = volumes.iter().map(|(name, volume)| (name, volume.external)).chain(files);
     // An object with a fixed name would be created under the name that the main stack uses.

@@ -13,7 +13,7 @@ use crate::{
     model::{
         BackupPolicy, Node, ServiceName, Stack, Task, TaskTemplate, Volume, VolumeSpec,
         expand::{self, TaskContext},
-        mask_mount_flags, mask_volume_options,
+        find_pattern_policy, mask_mount_flags, mask_volume_options,
     },
 };
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
@@ -34,7 +34,21 @@ impl State {
     #[must_use]
     pub fn find_declaring_stack(&self, volume: &Volume) -> Option<&Arc<Stack>> {
         let stack = self.stack(volume.stack.as_ref()?)?;
-        stack.volumes.get(&*volume.name).is_some_and(|spec| !spec.external).then_some(stack)
+        let is_declared = match stack.volumes.get(&*volume.name) {
+            Some(spec) => !spec.external,
+            None => {
+                let policy = volume.spec.backup.as_ref();
+                policy.is_some() && policy == find_pattern_policy(&stack.volumes, &volume.name)
+            }
+        };
+        is_declared.then_some(stack)
+    }
+
+    /// Returns the settings of a new volume that a task of `stack` creates.
+    pub(crate) fn create_volume_spec(&self, stack: Option<&str>, name: &str) -> VolumeSpec {
+        let declared = stack.and_then(|stack| self.stack(stack));
+        let backup = declared.and_then(|stack| find_pattern_policy(&stack.volumes, name)).cloned();
+        VolumeSpec { backup, ..VolumeSpec::default() }
     }
 
     /// Returns the settings for a volume's backups, as long as its stack declares the volume. Without the

@@ -12,6 +12,7 @@ mod access;
 mod affinities;
 mod allowed_sources;
 mod audit;
+mod backup_coverage;
 mod backup_safety;
 mod branch_previews;
 mod bridge_networks;

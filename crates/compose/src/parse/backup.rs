@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::backup::Repository;
-use wharf_cluster::expand::has_placeholder;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{BackupPolicy, CopyMode, REPOSITORY_SECRETS, RETENTION_RULES};
 
@@ -30,9 +29,6 @@ pub(super) fn parse_backup(
             "is not possible with a driver or driver_opts other than size or o: bind",
             "back up the storage that has the data",
         );
-    }
-    if has_placeholder(&volume.name) {
-        field.error(report, "is not possible for a volume with a placeholder in its name");
     }
     let zone = section.field("time_zone");
     let schedule = section.field("schedule").and_then(|cron| parse_times(&cron, zone.as_ref(), report));

@@ -50,10 +50,17 @@ fn settings_with_which_no_backup_would_be_made_are_errors() {
         ("", &format!("{valid}, schedule: nightly"), "is not a valid schedule"),
         ("driver: rclone,", valid, "is not possible with a driver"),
         ("external: true,", valid, "cannot be combined with external"),
-        ("name: 'data-{{.Task.Slot}}',", valid, "placeholder"),
+        ("driver_opts: {type: tmpfs, device: tmpfs},", valid, "is not possible with a driver"),
     ] {
         let error = load(&format!("{{{beside} x-wharf-backup: {{{settings}}}}}")).unwrap_err();
         assert!(error.contains(expected), "{settings}: {error}");
+    }
+}
+
+#[test]
+fn volumes_of_slots_and_directories_of_nodes_can_have_backups() {
+    for beside in ["name: 'data-{{.Task.Slot}}'", "driver_opts: {type: none, o: bind, device: /srv/data}"] {
+        assert!(load(&format!("{{{beside}, x-wharf-backup: {{}}}}")).unwrap().backup.is_some(), "{beside}");
     }
 }
 

@@ -12,8 +12,7 @@ use crate::{
     event::Event,
     ids::{NodeId, TaskId},
     model::{
-        ContainerSpec, DesiredState, ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, Service, Slot, Task,
-        VolumeSpec, find_image_volume_name,
+        ContainerSpec, DesiredState, ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, Service, Slot, Task, find_image_volume_name,
     },
     state::State,
 };
@@ -124,7 +123,8 @@ impl<'a> Reporter<'a> {
                 absent_from: None,
             };
             let stack = Some(self.service.name.stack.clone());
-            events.push(Event::VolumeRecorded { name: name.clone(), stack, spec: VolumeSpec::default() });
+            let spec = self.state.create_volume_spec(stack.as_deref(), &name);
+            events.push(Event::VolumeRecorded { name: name.clone(), stack, spec });
             events.push(Event::VolumePlaced { name: name.clone(), node: self.node });
             events.push(Event::ImageMountChanged { name: name.clone(), mount: Some(Arc::new(mount)) });
             new_names.insert(name);

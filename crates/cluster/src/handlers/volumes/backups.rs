@@ -7,7 +7,7 @@ use crate::{
     handlers::rules::{Handler, Rules},
     ids::Timestamp,
     level::Level,
-    model::{BackupPolicy, BackupResult, FileKind, RepositoryCheck, StackSpec, UnfinishedWork, Volume},
+    model::{BackupPolicy, BackupResult, FileKind, Mode, RepositoryCheck, StackSpec, UnfinishedWork, Volume, VolumeSpec, expand::has_placeholder, find_pattern_policy},
     state::{Rejection, State},
 };
 use std::sync::Arc;
@@ -106,14 +106,61 @@ pub(super) fn check_policy(
     }
 }
 
+/// Rejects backups for the `VOLUME` of an image whose service has several replicas. Their data is in no
+/// named volume until the service mounts the path itself.
+pub(super) fn check_pattern(spec: &StackSpec, pattern: &str) -> Result<(), Rejection> {
+    let mut mounted = spec.services.values().flat_map(|service| service.template.container.volume_names());
+    if mounted.any(|name| name == pattern) {
+        return Ok(());
+    }
+    let owners = spec.services.iter().filter(|(name, _)| pattern.starts_with(&format!("{}_{name}_", spec.name)));
+    match owners.max_by_key(|(name, _)| name.len()) {
+        Some((name, service)) if matches!(service.mode, Mode::Replicated { replicas: 2.. }) => {
+            Err(Rejection::Precondition(format!(
+                "the backups of volume {pattern} would have no effect, because service {name} has several replicas \
+                 and does not mount it: add its path to the volumes of the service"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the events that give existing volumes the backups which the stack `spec` declares for names with
+/// placeholders, and that end the backups which it no longer declares.
+pub(super) fn apply_patterns(state: &State, spec: &StackSpec) -> Vec<Event> {
+    let previous = state.stack(&spec.name).map(|stack| &stack.volumes);
+    let mut names = previous.into_iter().flatten().chain(&spec.volumes).map(|(name, _)| name.as_str());
+    if !names.any(has_placeholder) {
+        return Vec::new();
+    }
+    let mut events = Vec::new();
+    for volume in state.volumes().filter(|volume| volume.follows_patterns_of(&spec.name)) {
+        let wanted = find_pattern_policy(&spec.volumes, &volume.name);
+        let had = previous.and_then(|declared| find_pattern_policy(declared, &volume.name));
+        let is_concerned = wanted.or(had).is_some() && !spec.volumes.contains_key(&*volume.name);
+        if is_concerned && volume.spec.backup.as_ref() != wanted {
+            events.push(Event::VolumeRecorded {
+                name: volume.name.clone(),
+                stack: Some(spec.name.as_str().into()),
+                spec: VolumeSpec { backup: wanted.cloned(), ..volume.spec.clone() },
+            });
+        }
+    }
+    events
+}
+
 /// Rejects the removal of a secret that backups need.
 pub(crate) fn check_secret_unused(state: &State, secret: &str) -> Result<(), Rejection> {
     let uses_secret = |policy: &BackupPolicy| policy.secrets.values().any(|used| used == secret);
-    match state.volumes().find(|volume| state.active_backup_policy(volume).is_some_and(uses_secret)) {
+    let volume = state.volumes().find(|volume| state.active_backup_policy(volume).is_some_and(uses_secret));
+    // A name with placeholders may have no volume yet.
+    let mut declared = state.stacks().flat_map(|stack| &stack.volumes);
+    let pattern =
+        declared.find(|(name, spec)| has_placeholder(name) && spec.backup.as_deref().is_some_and(uses_secret));
+    match volume.map(|volume| &*volume.name).or(pattern.map(|(name, _)| name.as_str())) {
         None => Ok(()),
-        Some(volume) => Err(Rejection::Precondition(format!(
-            "secret {secret} is in use by the backups of volume {}",
-            volume.name
-        ))),
+        Some(name) => {
+            Err(Rejection::Precondition(format!("secret {secret} is in use by the backups of volume {name}")))
+        }
     }
 }

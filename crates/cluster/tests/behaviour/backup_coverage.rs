@@ -1,0 +1,78 @@
+//! Backups of the volumes of slots and of the directories of nodes.
+
+use crate::{
+    volume_backups::create_world,
+    world::{World, spec::replicated},
+};
+use std::sync::Arc;
+use wharf_cluster::{
+    backup::{check_path_permit, check_scheduled_path, find_due_backups},
+    command::Command,
+    model::{BackupPolicy, FileSpec, Mount, MountKind, Schedule, StackSpec, VolumeSpec},
+};
+
+const PATTERN: &str = "shop_data-{{.Task.Slot}}";
+
+fn with_backups() -> VolumeSpec {
+    let policy = BackupPolicy {
+        repository: "/backups".to_owned(),
+        secrets: [("password".to_owned(), "password".to_owned())].into(),
+        schedule: Some(Schedule { cron: "@hourly".to_owned(), ..Schedule::default() }),
+        ..BackupPolicy::default()
+    };
+    VolumeSpec { backup: Some(Arc::new(policy)), ..VolumeSpec::default() }
+}
+
+fn mount_volume(name: &str) -> MountKind {
+    MountKind::Volume { name: Some(name.to_owned()), nocopy: false, subpath: None }
+}
+
+/// Applies a stack whose only service has one mount.
+fn apply(world: &mut World, replicas: u32, kind: MountKind, volume: Option<(&str, VolumeSpec)>) {
+    let mut service = replicated("db:1", replicas);
+    service.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("db".to_owned(), service)].into(),
+        volumes: volume.into_iter().map(|(name, spec)| (name.to_owned(), spec)).collect(),
+        secrets: [("password".to_owned(), FileSpec { external: true, ..FileSpec::default() })].into(),
+        ..StackSpec::default()
+    };
+    world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    world.run_until_idle();
+}
+
+#[test]
+fn each_slot_gets_the_backups_of_a_name_with_placeholders() {
+    let mut world = create_world();
+    let list_due = |world: &World| -> Vec<String> {
+        let due = find_due_backups(&world.state, world.now.plus_millis(2 * 3_600_000));
+        due.iter().flat_map(|backup| &backup.volumes).map(ToString::to_string).collect()
+    };
+    apply(&mut world, 1, mount_volume(PATTERN), None);
+    apply(&mut world, 2, mount_volume(PATTERN), Some((PATTERN, with_backups())));
+    assert_eq!(list_due(&world), ["shop_data-1", "shop_data-2"], "an existing and a new volume");
+    assert!(world.state.volume(PATTERN).is_none());
+
+    let version = world.state.stack("shop").unwrap().version;
+    apply(&mut world, 2, mount_volume(PATTERN), Some((PATTERN, with_backups())));
+    assert_eq!(world.state.stack("shop").unwrap().version, version);
+
+    apply(&mut world, 2, mount_volume(PATTERN), None);
+    assert!(world.state.volumes().all(|volume| volume.spec.backup.is_none()));
+}
+
+#[test]
+fn without_a_permit_only_the_schedule_of_an_admin_copies_a_directory_of_a_node() {
+    let mut world = create_world();
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/db")];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    apply(&mut world, 1, mount_volume("shop_db"), Some(("shop_db", VolumeSpec { options, ..with_backups() })));
+    let volume = world.state.volume("shop_db").unwrap().clone();
+    assert!(check_path_permit(&world.state, &volume).unwrap_err().0.contains("bind:/srv/db"));
+    assert!(check_scheduled_path(&world.state, &volume).is_ok());
+
+    apply(&mut world, 1, mount_volume("shop_other"), Some(("shop_db", volume.spec.clone())));
+    world.run_for(60_000);
+    assert!(check_scheduled_path(&world.state, &volume).is_err(), "no service of an admin uses it");
+}
