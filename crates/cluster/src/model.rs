@@ -108,7 +108,7 @@ pub use csi::{
 pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
-pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory};
+pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory, is_system_directory};
 pub use encrypted_values::{
     ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,
     replace_marks,

@@ -418,6 +418,8 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
 /// A directory that is used in place gets its files back, and stays the same directory.
 fn check_copies_in_place(cluster: &Cluster, local: &Project<'_>) {
     use std::os::unix::fs::MetadataExt;
+    let status = cluster.run(&["status", "local"]);
+    assert_contains(&String::from_utf8_lossy(&status.stderr), &["no backup of volume local_dir.pgdata"]);
     let repository = cluster.path("repository");
     let settings = format!(
         "volumes: {{dir.pgdata: {{x-wharf-backup: {{repository: {repository}, secrets: {{password: word}}}}}}}}\n\

@@ -1,51 +1,97 @@
-//! Writes a hint for users that lists what has no backup: volumes, and the replicated state of the cluster. A
-//! missing backup may be intended, so it is only a hint, and is not reported as a problem.
+//! Writes a hint for users that lists what has no backup: volumes, bind mounts, and the replicated state of
+//! the cluster. A missing backup may be intended, so it is only a hint, and is not reported as a problem.
 
 use super::has_data;
 use crate::{
-    access::{Action, Rights, Subject},
-    model::{PREVIEW_MARK, RUN_STACK, Volume},
+    access::{Action, Rights, find_service_owner, find_volume_owner},
+    ids::NodeId,
+    model::{DirectoryEvidence, PREVIEW_MARK, Volume, is_system_directory},
     state::State,
 };
+use std::{collections::BTreeSet, path::Path};
 
-/// Largest number of volumes that the text names.
-const MAX_NAMED: usize = 3;
+/// Largest number of volumes, and of bind mounts, that the text for the whole cluster names.
+const MAX_NAMED: usize = 20;
 
 /// Returns a line that names the data without a backup which a user may see, or `None` if there is none.
-/// `stack` limits it to the volumes of one stack, unless it is empty.
+/// `stack` limits it to the data of one stack, unless it is empty.
 #[must_use]
 pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str) -> Option<String> {
-    let is_shown = |volume: &Volume| {
-        // `RUN_STACK` owns everything that belongs to no other stack.
-        let owner = Subject::Volume(&volume.name).find_owner(state).unwrap_or(RUN_STACK);
-        // A preview is a temporary stack for a Git branch. It cannot have backups, so its volumes are left
-        // out.
-        let is_preview = owner.contains(PREVIEW_MARK);
-        (stack.is_empty() || owner == stack) && !is_preview && rights.allows(Action::Read, owner)
+    // A preview is a temporary stack for a Git branch. It cannot have backups, so its data is left out.
+    let is_shown = |owner: &str| {
+        (stack.is_empty() || owner == stack)
+            && !owner.contains(PREVIEW_MARK)
+            && rights.allows(Action::Read, owner)
     };
-    let volumes = state.volumes().filter(|volume| lacks_backup(volume) && is_shown(volume));
-    let names: Vec<&str> = volumes.map(|volume| &*volume.name).collect();
-    let of_volumes = match names.len() {
-        0 => None,
-        1 => Some(format!("volume {}", names[0])),
-        2..=MAX_NAMED => Some(format!("volumes {}", names.join(", "))),
-        count => Some(format!("volumes {} and {} more", names[..MAX_NAMED].join(", "), count - MAX_NAMED)),
-    };
+    let volumes = state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)));
+    let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
     // The cluster accepts a repository only together with a first backup of the state, so the state has a
     // backup if there is a repository. Only admins are told, and only in the hint for the whole cluster.
     let lacks_repository = state.cluster_repository().is_none() && rights.is_admin() && stack.is_empty();
-    match (lacks_repository, of_volumes) {
-        (true, None) => Some("no backup of the cluster's state (see wharf backup --help)".to_owned()),
-        (true, Some(volumes)) => {
-            Some(format!("no backup of the cluster's state, nor of {volumes} (see wharf backup --help)"))
-        }
-        (false, Some(volumes)) => Some(format!("no backup of {volumes} (see wharf volume backup --help)")),
-        (false, None) => None,
+    let limit = if stack.is_empty() { MAX_NAMED } else { usize::MAX };
+    let parts = [
+        lacks_repository.then(|| "the cluster's state".to_owned()),
+        join_names("volume", &volumes, limit),
+        join_names("bind mount", &list_bind_mounts(state, &is_shown), limit),
+    ];
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    let command = if lacks_repository { "wharf backup" } else { "wharf volume backup" };
+    (!parts.is_empty()).then(|| format!("no backup of {} (see {command} --help)", parts.join(", nor of ")))
+}
+
+fn join_names(noun: &str, names: &[String], limit: usize) -> Option<String> {
+    match names {
+        [] => None,
+        [name] => Some(format!("{noun} {name}")),
+        _ if names.len() <= limit => Some(format!("{noun}s {}", names.join(", "))),
+        _ => Some(format!(
+            "{noun}s {} and {} more, which wharf status STACK names",
+            names[..limit].join(", "),
+            names.len() - limit
+        )),
     }
 }
 
-/// Returns whether a volume has data of which Wharf could make a backup, and has made none.
+/// Returns whether a volume has lasting data of which Wharf has made no backup.
 fn lacks_backup(volume: &Volume) -> bool {
-    let is_supported = volume.spec.is_directory() && volume.nodes.len() == 1;
-    is_supported && has_data(volume) && !volume.removing && volume.backups.last_good.is_none()
+    let option = |name: &str| volume.spec.options.get(name).map_or("", String::as_str);
+    let is_system_path = volume.spec.directory.is_none()
+        && volume.spec.find_node_path().is_some_and(|path| is_system_directory(Path::new(path)));
+    let is_read_only = option("o").split(',').any(|flag| flag == "ro");
+    let is_data = option("type") != "tmpfs" && !is_read_only && !is_system_path;
+    // The backups of a volume with data on several nodes can only be from before that.
+    let has_backup = volume.backups.last_good.is_some() && volume.nodes.len() <= 1;
+    is_data && (has_data(volume) || volume.csi.is_some()) && !volume.removing && !has_backup
+}
+
+/// Returns the writable bind mounts with data of the stacks for which `is_shown` is true, unless the backups
+/// of a volume contain them.
+fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<String> {
+    let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
+    let saved: Vec<_> = saved.filter(|volume| volume.spec.find_node_path().is_some()).collect();
+    let is_saved = |path: &str, node: NodeId| {
+        let on_node = saved.iter().filter(|volume| volume.nodes.contains_key(&node));
+        on_node.filter_map(|volume| volume.spec.find_node_path()).any(|outer| Path::new(path).starts_with(outer))
+    };
+    let mut found = BTreeSet::new();
+    // For the slots of services, the nodes have reported which paths are directories on their own disks.
+    for stack in state.stacks().filter(|stack| is_shown(stack.name.as_str())) {
+        for key in state.directories_of_stack(&stack.name) {
+            let is_mounted = state.service_named(&key.service).is_some_and(|service| {
+                service.spec.template.container.data_directories().any(|source| *source == *key.source)
+            });
+            let Some(directory) = state.directory(key) else { continue };
+            let path = state.directory_path(directory);
+            if is_mounted && directory.evidence != DirectoryEvidence::Placed && !is_saved(&path, directory.node) {
+                found.insert(format!("{path} on {}", state.node_name(directory.node)));
+            }
+        }
+    }
+    for service in state.services().filter(|service| service.is_run() || service.spec.mode.is_global()) {
+        if !service.removing && is_shown(find_service_owner(&service.name, &service.spec)) {
+            let sources = service.spec.template.container.data_directories();
+            found.extend(sources.map(|source| format!("{source} of {}", service.name)));
+        }
+    }
+    found.into_iter().collect()
 }

@@ -18,6 +18,13 @@ const SYSTEM_DIRECTORIES: [&str; 13] = [
 /// belong to a task.
 const SHARED_ROOTS: [&str; 4] = ["/", "/tmp", "/var/log", "/var/tmp"];
 
+/// Returns whether a path belongs to the node, so that it has no data of a task.
+#[must_use]
+pub fn is_system_directory(path: &Path) -> bool {
+    SYSTEM_DIRECTORIES.iter().any(|root| path.starts_with(root))
+        || SHARED_ROOTS.iter().any(|root| path == Path::new(root))
+}
+
 /// Bind mount of a slot. Each slot has its own data, also if several slots have the same path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DirectoryKey {
@@ -80,12 +87,9 @@ impl Mount {
     /// Returns the source of a bind mount, unless it is a system directory or differs for each task.
     fn find_possible_data(&self) -> Option<&str> {
         let MountKind::Bind { source, .. } = &self.kind else { return None };
-        let path = Path::new(source);
-        let is_system_directory = SYSTEM_DIRECTORIES.iter().any(|root| path.starts_with(root))
-            || SHARED_ROOTS.iter().any(|root| path == Path::new(root));
         // A path with the id of the task is different for each task, so no task needs the data of an earlier
         // one.
-        (!is_system_directory && !names_task(source)).then_some(source)
+        (!is_system_directory(Path::new(source)) && !names_task(source)).then_some(source)
     }
 }
 

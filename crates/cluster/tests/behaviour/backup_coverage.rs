@@ -6,7 +6,8 @@ use crate::{
 };
 use std::sync::Arc;
 use wharf_cluster::{
-    backup::{check_path_permit, check_scheduled_path, find_due_backups},
+    access::Rights,
+    backup::{check_path_permit, check_scheduled_path, describe_data_without_backup, find_due_backups},
     command::Command,
     model::{BackupPolicy, FileSpec, Mount, MountKind, Schedule, StackSpec, VolumeSpec},
 };
@@ -75,4 +76,20 @@ fn without_a_permit_only_the_schedule_of_an_admin_copies_a_directory_of_a_node()
     apply(&mut world, 1, mount_volume("shop_other"), Some(("shop_db", volume.spec.clone())));
     world.run_for(60_000);
     assert!(check_scheduled_path(&world.state, &volume).is_err(), "no service of an admin uses it");
+}
+
+#[test]
+fn a_bind_mount_with_data_is_named_as_without_a_backup() {
+    for (source, is_named) in [("/srv/db", true), ("/etc/localtime", false), ("/srv/app.sock", false)] {
+        let mut world = create_world();
+        let kind = MountKind::Bind {
+            source: source.to_owned(),
+            create_host_path: false,
+            propagation: None,
+            submounts: Default::default(),
+        };
+        apply(&mut world, 1, kind, None);
+        let hint = describe_data_without_backup(&world.state, &Rights::ADMIN, "shop").unwrap_or_default();
+        assert_eq!(hint.contains(&format!("bind mount {source} on ")), is_named, "{hint}");
+    }
 }
