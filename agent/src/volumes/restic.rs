@@ -34,6 +34,8 @@ const SHORT_ID_LENGTH: usize = 8;
 const STACK_TAG: &str = "stack=";
 /// Tag of the backups that a user has started.
 const BY_HAND_TAG: &str = "started=by-hand";
+/// Start of the tag with the number that orders the backups of a cluster.
+const NUMBER_TAG: &str = "number=";
 /// Start of the tag of a backup with holes. The size of its data without them follows, in bytes.
 const SPARSE_TAG: &str = "sparse-bytes=";
 /// Time to wait for the lock of another program. The lock of a machine that has died ends after 30 minutes.
@@ -149,10 +151,14 @@ impl Restic {
         let is_plain = request.stack.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         let stack = format!("{STACK_TAG}{}", if is_plain { &request.stack } else { "" });
         let sparse = extras.sparse_bytes.map(|bytes| format!("{SPARSE_TAG}{bytes}"));
+        let number = format!("{NUMBER_TAG}{}", request.number);
         // `--force` makes restic read all files, because modification times miss some writes to mapped
         // memory.
         let mut args = vec!["backup", "--json", "--quiet", "--force", "--host", &host, "--time", &time];
         args.extend(["--tag", volume, "--tag", &stack]);
+        if request.number > 0 {
+            args.extend(["--tag", number.as_str()]);
+        }
         if request.by_hand {
             args.extend(["--tag", BY_HAND_TAG]);
         }
@@ -215,6 +221,7 @@ impl Restic {
                 .unwrap_or_default()
                 .to_owned(),
             by_hand: snapshot.tags.iter().any(|tag| tag == BY_HAND_TAG),
+            number: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(NUMBER_TAG)?.parse().ok()).unwrap_or(0),
         };
         Ok(found.into_iter().map(convert).collect())
     }

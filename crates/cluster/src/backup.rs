@@ -23,7 +23,7 @@ pub use labels::{
     list_services_to_keep_awake,
 };
 pub use node_paths::{check_path_permit, check_scheduled_path, has_other_writer};
-pub use origin::{StoredBackup, list_cluster_names};
+pub use origin::{StoredBackup, list_cluster_names, list_inherited_names};
 pub use repository::Repository;
 pub use retention::find_expired;
 

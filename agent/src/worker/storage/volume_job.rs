@@ -273,6 +273,7 @@ impl Job {
                 cluster: request.cluster.clone(),
                 stack: request.stack.clone(),
                 by_hand: request.by_hand,
+                number: request.number,
             }],
             ..VolumeReply::default()
         })

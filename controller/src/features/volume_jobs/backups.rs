@@ -188,6 +188,8 @@ async fn upload(
         stack: Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default().to_owned(),
         // Only a job that a user has started has rights.
         by_hand: job.rights.is_some(),
+        // The result of each backup is in the log, so the next backup has a higher index.
+        number: job.core.published.view().index,
         ..UploadBackup::default()
     };
     let copies = agent.run(Step::Upload(request)).await?.copies;

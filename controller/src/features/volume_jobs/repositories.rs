@@ -6,7 +6,7 @@ use anyhow::{Context, Error, Result, anyhow, bail};
 use super::{Job, JobVolume, agent_job::AgentJob, restore::format_time};
 use wharf_cluster::{
     access::Action,
-    backup::{StoredBackup, find_expired, is_repository_known, list_cluster_names},
+    backup::{StoredBackup, find_expired, is_repository_known, list_cluster_names, list_inherited_names},
     command::Command,
     ids::Timestamp,
     level::Level,
@@ -76,7 +76,7 @@ pub(super) async fn read_list(
 }
 
 pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
-    let SavedCopy { volume: _, id, created, cluster, stack, by_hand } = copy.clone();
+    let SavedCopy { volume: _, id, created, cluster, stack, by_hand, number: _ } = copy.clone();
     StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand }
 }
 
@@ -113,8 +113,13 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
             return Ok(String::new());
         };
         // The repository can also have backups of other clusters, and of earlier volumes with this name.
-        let own = backups.iter().filter(|backup| backup.is_own(&state, current));
-        let expired = find_expired(policy, own, job.core.proposer.now());
+        let now = job.core.proposer.now();
+        let inherited = list_inherited_names(&state, policy, &backups, now);
+        let own = backups.iter().filter(|backup| {
+            backup.is_own(&state, current)
+                || (inherited.contains(&backup.cluster) && backup.is_since_creation(current))
+        });
+        let expired = find_expired(policy, own, now);
         delete_backups(agent, &expired).await
     };
     describe_deletion(delete.await)

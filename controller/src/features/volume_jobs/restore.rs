@@ -354,10 +354,10 @@ pub(super) async fn open_backups(
     let mut backups = repositories::read_list(job, &mut agent, volume, Action::Deploy).await?;
     let state = job.core.published.state();
     let last_good = state.volume(&volume.source).and_then(|known| known.backups.last_good.as_ref());
-    if wanted == LATEST
-        && let Some(id) = last_good.and_then(|backup| backup.id.as_deref())
-    {
-        drop_misdated(&mut backups, id, job.core.proposer.now().0);
+    if wanted == LATEST {
+        let id = last_good.and_then(|backup| backup.id.as_deref());
+        let cluster = list_cluster_names(&state).into_iter().next().unwrap_or_default();
+        drop_misdated(&mut backups, id, &cluster, job.core.proposer.now().0);
     }
     Ok((agent, backups))
 }
@@ -398,11 +398,24 @@ fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> 
     Ok(steps)
 }
 
-/// Removes this cluster's backups that are dated after both the last good backup and the current time. They
-/// are from before the cluster's time was set back, and only seem to be the newest.
-fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: &str, now: u64) {
-    let Some(last) = backups.iter().find(|backup| backup.id == last_good).cloned() else { return };
-    backups.retain(|backup| backup.cluster != last.cluster || backup.created <= last.created.max(now));
+/// Removes the backups that are dated after a later backup of their cluster. They are from before its time
+/// was set back, and only seem to be the newest. `cluster` is the present name of this cluster.
+///
+/// The numbers of backups tell their order. Those of older agents have none, and are compared with the last
+/// good backup that the state has recorded.
+fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: Option<&str>, cluster: &str, now: u64) {
+    let all = backups.clone();
+    let last = all.iter().find(|backup| Some(backup.id.as_str()) == last_good);
+    backups.retain(|backup| {
+        let is_dated_before = |other: &SavedCopy| other.cluster == backup.cluster && other.created < backup.created;
+        if backup.number > 0 && all.iter().any(|other| other.number > backup.number && is_dated_before(other)) {
+            return false;
+        }
+        let Some(last) = last.filter(|last| is_dated_before(last)) else { return true };
+        // A restored state does not know the last backups of the original cluster.
+        let may_be_unrecorded = last.cluster != cluster && backup.created <= now;
+        (last.number > 0 && backup.number > last.number) || may_be_unrecorded
+    });
 }
 
 /// Returns one backup of each volume, all from the same moment. Each of `lists` has the name of a volume and
@@ -466,8 +479,29 @@ mod tests {
         let create = |created: u64| SavedCopy { id: created.to_string(), created, ..SavedCopy::default() };
         for (last_good, kept) in [("70", 2), ("1", 1)] {
             let mut backups = vec![create(1), create(70)];
-            drop_misdated(&mut backups, last_good, 2);
+            drop_misdated(&mut backups, Some(last_good), "", 2);
             assert_eq!(backups.len(), kept);
+        }
+    }
+
+    #[test]
+    fn a_misdated_backup_does_not_become_the_latest_when_its_date_has_passed() {
+        let create = |created: u64, number: u64| SavedCopy {
+            id: created.to_string(),
+            created,
+            number,
+            ..SavedCopy::default()
+        };
+        for (numbers, last_good, cluster, kept) in [
+            ([9, 8], None, "another", 1),
+            ([0, 0], Some("1"), "", 1),
+            // The later backup is real, but the state has not recorded it.
+            ([8, 9], Some("1"), "", 2),
+            ([0, 0], Some("1"), "restored", 2),
+        ] {
+            let mut backups = vec![create(1, numbers[0]), create(70, numbers[1])];
+            drop_misdated(&mut backups, last_good, cluster, 100);
+            assert_eq!(backups.len(), kept, "{numbers:?} {cluster}");
         }
     }
 

@@ -27,7 +27,7 @@ use crate::{
 };
 use wharf_cluster::{
     backup::{
-        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_nodes_with_restic,
+        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_inherited_names, list_nodes_with_restic,
     },
     command::Command,
     event::Event,
@@ -219,8 +219,9 @@ async fn delete_expired(
 ) -> Result<String> {
     job.running.begin_step("deleting old backups of the state");
     let copies = agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies;
-    let own: Vec<_> =
-        copies.iter().filter(|copy| copy.cluster == cluster).map(repositories::convert).collect();
+    let mut own: Vec<_> = copies.iter().map(repositories::convert).collect();
+    let inherited = list_inherited_names(&job.core.published.state(), policy, &own, job.core.proposer.now());
+    own.retain(|backup| backup.cluster == cluster || inherited.contains(&backup.cluster));
     // With a schedule, `find_expired` would keep manual backups for ever, and users have no command to delete
     // a backup of the state. So remove the schedule: the rules then also apply to manual backups that are a
     // day old.

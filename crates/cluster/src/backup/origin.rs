@@ -5,9 +5,13 @@ use super::legacy;
 use crate::{
     access::{Action, Rights},
     ids::Timestamp,
-    model::Volume,
+    model::{BackupPolicy, Volume},
     state::State,
 };
+use std::time::Duration;
+
+/// Time after a restore of the cluster for which the backups of the original stay in any case.
+const INHERITANCE_DELAY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Backup in a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +38,26 @@ pub fn list_cluster_names(state: &State) -> Vec<String> {
     restored.chain([cluster.id.clone()]).collect()
 }
 
+/// Returns the former names of a restored cluster, if the rules of `policy` also apply to their backups.
+///
+/// A drill must not delete the backups of the original. But the original has the same schedule, so it is gone
+/// if none of `backups` is from it since the restore, for `INHERITANCE_DELAY`.
+#[must_use]
+pub fn list_inherited_names(
+    state: &State,
+    policy: &BackupPolicy,
+    backups: &[StoredBackup],
+    now: Timestamp,
+) -> Vec<String> {
+    let Some(restored) = state.cluster().and_then(|cluster| cluster.restores.last().copied()) else {
+        return Vec::new();
+    };
+    let former: Vec<String> = list_cluster_names(state).into_iter().skip(1).collect();
+    let is_alive = backups.iter().any(|backup| backup.at > restored && former.contains(&backup.cluster));
+    let is_gone = policy.schedule.is_some() && now.duration_since(restored) >= INHERITANCE_DELAY && !is_alive;
+    if is_gone { former } else { Vec::new() }
+}
+
 impl StoredBackup {
     /// Returns whether this cluster has made the backup of this volume, and not of an earlier one with its
     /// name.
@@ -44,7 +68,8 @@ impl StoredBackup {
 
     /// Returns whether the backup is not older than the volume. It compares whole seconds, because
     /// repositories store no milliseconds.
-    fn is_since_creation(&self, volume: &Volume) -> bool {
+    #[must_use]
+    pub fn is_since_creation(&self, volume: &Volume) -> bool {
         self.at.0 / 1_000 >= volume.created.0 / 1_000
     }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Rights},
-    backup::{StoredBackup, find_due_checks, find_expired, is_repository_known, list_cluster_names},
+    backup::{StoredBackup, find_due_checks, find_expired, is_repository_known, list_cluster_names, list_inherited_names},
     command::Command,
     ids::{NodeId, Timestamp},
     model::{BackupPolicy, BackupResult, RepositoryCheck, Schedule},
@@ -152,6 +152,21 @@ fn backups_of_the_original_cluster_and_of_an_earlier_volume_are_not_own() {
     world.restore_backup(world.state.clone());
     assert!(!is_own(&world, &backup));
     assert_eq!(list_cluster_names(&world.state)[1..], [original]);
+}
+
+#[test]
+fn a_restored_cluster_takes_over_the_backups_of_an_original_that_makes_no_more() {
+    let (mut world, ..) = create_saved_volume();
+    let original = list_cluster_names(&world.state).remove(0);
+    let policy = world.state.volume(VOLUME).unwrap().spec.backup.clone().unwrap();
+    world.restore_backup(world.state.clone());
+    let list = |at: Timestamp, days: u64| {
+        let backup = StoredBackup { at, cluster: original.clone(), ..StoredBackup::default() };
+        list_inherited_names(&world.state, &policy, &[backup], world.now.plus_millis(days * DAY))
+    };
+    assert!(list(Timestamp(0), 29).is_empty());
+    assert_eq!(list(Timestamp(0), 31).first(), Some(&original));
+    assert!(list(world.now.plus_millis(DAY), 31).is_empty(), "the original still runs");
 }
 
 #[test]
