@@ -221,7 +221,11 @@ impl Restic {
                 .unwrap_or_default()
                 .to_owned(),
             by_hand: snapshot.tags.iter().any(|tag| tag == BY_HAND_TAG),
-            number: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(NUMBER_TAG)?.parse().ok()).unwrap_or(0),
+            number: snapshot
+                .tags
+                .iter()
+                .find_map(|tag| tag.strip_prefix(NUMBER_TAG)?.parse().ok())
+                .unwrap_or(0),
         };
         Ok(found.into_iter().map(convert).collect())
     }

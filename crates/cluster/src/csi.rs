@@ -21,7 +21,7 @@ mod plugins;
 mod retries;
 
 pub use call::{Action, Call, CallError, ErrorKind};
-pub use copies::{add_snapshot, finish_restore, start_restore};
+pub use copies::{add_snapshot, check_no_dependents, finish_restore, start_restore};
 pub use defaults::{choose_default_fs_type, choose_snapshot_options};
 pub use plan::{Plan, explain_task, plan_volume};
 pub(crate) use plugins::describe_places;

@@ -271,6 +271,9 @@ fn restore_snapshot(cluster: &Cluster, driver: &Driver) {
     run("touch /data/later");
     cluster.run_ok(&["volume", "restore", "shop_data", "--snapshot", "first", "--yes"]);
     assert_eq!(run("ls /data | grep -v user"), "lost+found\nstarts\n");
+    let snapshots = cluster.run_ok(&["volume", "snapshots", "shop_data", "-o", "name"]);
+    let previous = snapshots.lines().find(|name| name.starts_with("before-restore-")).expect("a snapshot");
+    cluster.expect_refusal(&format!("volume rm shop_data --snapshot {previous} --yes"), "remove first first");
     inject("DeleteSnapshot", Code::FailedPrecondition);
     cluster.run_ok(&["volume", "rm", "shop_data", "--snapshot", "first", "--yes"]);
     let snapshots = cluster.run_ok(&["volume", "snapshots", "shop_data", "-o", "name"]);

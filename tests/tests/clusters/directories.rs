@@ -337,7 +337,7 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
 
 #[test]
 fn a_backup_has_inner_volumes_and_data_of_the_node_is_used_in_place() {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let image = import_busybox(&cluster, "1");
     let shop = Project::create(&cluster, "shop", &image);
     let repository = cluster.path("repository");
@@ -357,6 +357,32 @@ fn a_backup_has_inner_volumes_and_data_of_the_node_is_used_in_place() {
     cluster.expect_refusal(&format!("plan -f {}", shop.file()), "is a part of volume shop_dir.data");
     check_failed_migration(&cluster, &Project::create(&cluster, "blog", &image));
     check_data_in_place(&cluster, &Project::create(&cluster, "local", &image));
+    check_command_after_restart(&mut cluster, &image);
+}
+
+/// The leader fails between the commands before and after a copy. The next one runs the second command.
+fn check_command_after_restart(cluster: &mut Cluster, image: &str) {
+    cluster.apply(&format!(
+        "name: hooks
+services:
+  db:
+    image: {image}
+    command: [sleep, '1000000']
+    init: true
+    volumes: ['data:/data']
+    labels:
+      wharf.backup.before: touch /data/dump; sleep 60
+      wharf.backup.after: rm /data/dump
+volumes: {{data: {{}}}}
+"
+    ));
+    let dump = cluster.agent_dirs(0).1.join("volumes/hooks_data/_data/dump");
+    let mut client = cluster.client_command(&["volume", "snapshot", "hooks_data"]).spawn().unwrap();
+    wait_until("the first command runs", 60, || dump.exists(), |exists| *exists);
+    cluster.kill_controller(0);
+    assert!(!client.wait().unwrap().success());
+    cluster.start_controller(0);
+    wait_until("the second command has run", 90, || dump.exists(), |exists| !exists);
 }
 
 /// A job brings its files into a shared directory only while it runs.

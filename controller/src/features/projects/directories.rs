@@ -506,7 +506,11 @@ fn check_declaration(spec: &v1::StackSpec, mount: &DirectoryMount) -> Result<(),
 ///
 /// At an older feature `level`, a volume that is used in place cannot have backups. Returns the mounts of
 /// such volumes, each with the name of the volume around it.
-fn share_backups(spec: &mut v1::StackSpec, arrangement: &Arrangement, level: Level) -> Vec<(DirectoryMount, String)> {
+fn share_backups(
+    spec: &mut v1::StackSpec,
+    arrangement: &Arrangement,
+    level: Level,
+) -> Vec<(DirectoryMount, String)> {
     let mut omitted = Vec::new();
     // In reverse order, inner directories come first, so a volume gets the settings of its nearest parent.
     for (name, directory) in arrangement.list_volumes().rev() {

@@ -149,8 +149,9 @@ async fn copy_and_upload(
     // a copy, which has the layout of an uploaded directory.
     let state = job.core.published.state();
     let is_in_place = |name: &str| state.volume(name).is_some_and(|volume| volume.find_origin().is_some());
-    let (mut direct, mut copied): (Vec<_>, Vec<_>) =
-        opened.into_iter().partition(|open| open.volume.mode == CopyMode::Run && !is_in_place(&open.volume.name));
+    let (mut direct, mut copied): (Vec<_>, Vec<_>) = opened
+        .into_iter()
+        .partition(|open| open.volume.mode == CopyMode::Run && !is_in_place(&open.volume.name));
     capture(job, copied.iter_mut().collect(), &mut DriverSnapshots::none()).await?;
     let at = job.core.proposer.now();
     // The direct uploads come before `resume_programs`, because the commands that it runs may delete a dump

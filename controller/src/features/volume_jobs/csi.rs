@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use super::{Job, JobVolume, agent_job::AgentJob, job::wait_for_state};
 use crate::features::volume_jobs::change_csi_record;
 use wharf_cluster::{
-    csi::{add_snapshot, find_controller, finish_restore, plan_volume, start_restore},
+    csi::{add_snapshot, check_no_dependents, find_controller, finish_restore, plan_volume, start_restore},
     error::Obstacle,
     model::{CopyMode, CsiAttachment, CsiCopyState, CsiVolume},
     state::State,
@@ -152,7 +152,10 @@ pub(super) fn list_snapshots(job: &Job, volume: &JobVolume) -> Result<Vec<SavedC
 
 /// Deletes a snapshot, and waits until the driver has done it. The leader goes on with that if the job ends.
 pub(super) async fn remove_snapshot(job: &Job, volume: &JobVolume, name: &str) -> Result<()> {
-    job.core.published.state().check_active("call CSI drivers")?;
+    let state = job.core.published.state();
+    state.check_active("call CSI drivers")?;
+    check_no_dependents(find_record(&state, volume)?.1, name)
+        .map_err(|reason| anyhow!("volume {} {reason}", volume.name))?;
     set_state(job, volume, name, CsiCopyState::Kept, CsiCopyState::Removing).await?;
     wait_for_record(job, volume, |csi| (!csi.copies.contains_key(name)).then_some(Ok(()))).await
 }

@@ -26,7 +26,10 @@ pub(super) async fn select(job: &Job, volumes: &[JobVolume], origin: Origin<'_>)
         return Ok(omitted);
     }
     for volume in omitted {
-        job.send_note(format!("leaving out {}, which keeps its data: it has no copy of that moment", volume.name));
+        job.send_note(format!(
+            "leaving out {}, which keeps its data: it has no copy of that moment",
+            volume.name
+        ));
     }
     job.send_volumes(selected.iter().map(|volume| volume.name.clone()).collect());
     Ok(selected)

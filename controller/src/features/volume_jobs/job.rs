@@ -250,7 +250,7 @@ impl Job {
         };
         let work = (!services.is_empty()).then(|| Arc::new(UnfinishedWork::Commands(services)));
         let command = Command::RecordUnfinishedWork { volumes: vec![(volume.to_owned(), work)] };
-        self.core.proposer.propose(/* request */ None, command).await?;
+        self.core.proposer.propose_with_retry(command).await?;
         Ok(())
     }
 
@@ -315,7 +315,10 @@ impl Job {
         let mut services = BTreeSet::new();
         let mut tasks = BTreeSet::new();
         for &volume in volumes {
-            if state.volume(&volume.name).is_some_and(|found| found.backups.find_unfinished_restore().is_some()) {
+            if state
+                .volume(&volume.name)
+                .is_some_and(|found| found.backups.find_unfinished_restore().is_some())
+            {
                 bail!("the restore of volume {} is not finished (see wharf volume jobs)", volume.name);
             }
             if let Some(service) = find_service_without_task(&state, &volume.name) {

@@ -11,7 +11,9 @@ use super::{locks::Resource, repositories::Access};
 use crate::core::Core;
 use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
-    backup::{Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, check_scheduled_path, choose_copy_mode},
+    backup::{
+        Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, check_scheduled_path, choose_copy_mode,
+    },
     command::Command,
     ids::NodeId,
     level::Level,

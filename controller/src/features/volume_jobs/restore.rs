@@ -4,8 +4,8 @@
 //! 2. The job holds the volumes, which stops their tasks. Up to here, a failure or a cancellation changes
 //!    nothing.
 //! 3. The agents store the loaded data, and the state records the restore. From here on, the hold stays until
-//!    this job or a later one (`unfinished`) has finished or undone the restore. The agents swap the data. The
-//!    previous data becomes the snapshot `before-restore-TIME`. If one swap fails, all are undone.
+//!    this job or a later one (`unfinished`) has finished or undone the restore. The agents swap the data.
+//!    The previous data becomes the snapshot `before-restore-TIME`. If one swap fails, all are undone.
 //! 4. The job records the new data in the state, and waits until standbys (the copies on other nodes, for
 //!    failover) have received it.
 //!
@@ -75,7 +75,8 @@ pub(super) async fn restore(job: &Job, volumes: &[JobVolume], origin: Origin<'_>
         Origin::Backup(_) => volumes.iter().flat_map(JobVolume::list_resources).collect(),
     };
     job.lock_resources(resources).await;
-    let selected = Box::pin(inner_volumes::select(job, volumes, origin)).await.context("nothing was restored")?;
+    let selected =
+        Box::pin(inner_volumes::select(job, volumes, origin)).await.context("nothing was restored")?;
     let volumes = selected.as_slice();
     // Wait for the next second. The snapshot's name contains the time in seconds, and the previous restore
     // may have used the current second.
@@ -102,7 +103,12 @@ pub(super) fn count_cluster_restores(state: &State) -> usize {
 }
 
 /// Has the agents store the loaded data, and records the restore in the state.
-async fn record_restore(job: &Job, prepared: &mut Prepared<'_>, snapshot: &str, is_backup: bool) -> Result<()> {
+async fn record_restore(
+    job: &Job,
+    prepared: &mut Prepared<'_>,
+    snapshot: &str,
+    is_backup: bool,
+) -> Result<()> {
     let agents = &mut prepared.agents;
     for index in 0..agents.len() {
         let kept = agents[index].agent.run(Step::KeepRestore(snapshot.to_owned())).await;
@@ -258,7 +264,10 @@ fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
         let Some(known) = state.volume(&volume.name) else { continue };
         let Some(path) = known.spec.find_node_path() else { continue };
         if !can_be_continued(job, agents) {
-            bail!("volume {} cannot be restored with volumes of older agents: upgrade their nodes", volume.name);
+            bail!(
+                "volume {} cannot be restored with volumes of older agents: upgrade their nodes",
+                volume.name
+            );
         }
         if has_other_writer(&state, known, volume.node) {
             bail!(
@@ -296,7 +305,9 @@ pub(super) async fn undo(job: &Job, volumes: &[&JobVolume], replaced: usize, sna
         };
         is_complete &= undone.is_ok();
         match undone {
-            Ok(()) if index < replaced => results.push(format!("; {} has its previous data again", volume.name)),
+            Ok(()) if index < replaced => {
+                results.push(format!("; {} has its previous data again", volume.name))
+            }
             Ok(()) => {}
             Err(reason) => results.push(format!(
                 "; {} may stay restored, with its previous data in snapshot {snapshot} ({reason:#})",
@@ -407,8 +418,14 @@ fn drop_misdated(backups: &mut Vec<SavedCopy>, last_good: Option<&str>, cluster:
     let all = backups.clone();
     let last = all.iter().find(|backup| Some(backup.id.as_str()) == last_good);
     backups.retain(|backup| {
-        let is_dated_before = |other: &SavedCopy| other.cluster == backup.cluster && other.created < backup.created;
-        if backup.number > 0 && all.iter().any(|other| other.number > backup.number && is_dated_before(other)) {
+        // A recovery can set the numbers back, but this backup is known to be the latest.
+        if backup.cluster == cluster && Some(backup.id.as_str()) == last_good {
+            return true;
+        }
+        let is_dated_before =
+            |other: &SavedCopy| other.cluster == backup.cluster && other.created < backup.created;
+        if backup.number > 0 && all.iter().any(|other| other.number > backup.number && is_dated_before(other))
+        {
             return false;
         }
         let Some(last) = last.filter(|last| is_dated_before(last)) else { return true };

@@ -27,7 +27,8 @@ use crate::{
 };
 use wharf_cluster::{
     backup::{
-        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_inherited_names, list_nodes_with_restic,
+        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_inherited_names,
+        list_nodes_with_restic,
     },
     command::Command,
     event::Event,

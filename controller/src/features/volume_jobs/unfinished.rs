@@ -107,7 +107,9 @@ fn are_responding(job: &Job, nodes: &[NodeId]) -> bool {
 
 fn list_restores(state: &State, names: &[Arc<str>]) -> Vec<(Arc<Volume>, UnfinishedRestore)> {
     let volumes = names.iter().filter_map(|name| state.volume(name));
-    volumes.filter_map(|volume| Some((volume.clone(), volume.backups.find_unfinished_restore()?.clone()))).collect()
+    volumes
+        .filter_map(|volume| Some((volume.clone(), volume.backups.find_unfinished_restore()?.clone())))
+        .collect()
 }
 
 /// Returns a volume as its restore has seen it, or `None` if it has left the node with the restored data.

@@ -19,7 +19,8 @@ use crate::{
     model::{
         AccessKind, AccessValue, BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec,
         STACK_LABEL, Service, ServiceName, StackPattern, StackSpec, Volume, VolumeSpec,
-        expand::{has_placeholder, may_expand_to}, find_labelled_stack,
+        expand::{has_placeholder, may_expand_to},
+        find_labelled_stack,
     },
     state::State,
 };
@@ -264,7 +265,8 @@ pub(crate) fn check_volume(
     }
     if has_placeholder(name) {
         // Such a name creates no volume. It gives its backups to existing ones, which may be of no stack.
-        let matching = state.volumes().filter(|volume| may_expand_to(name, &volume.name, /* allow_empty */ true));
+        let matching =
+            state.volumes().filter(|volume| may_expand_to(name, &volume.name, /* allow_empty */ true));
         for volume in matching.filter(|volume| volume.follows_patterns_of(stack)) {
             Subject::Volume(&volume.name).check_change(state, rights)?;
         }

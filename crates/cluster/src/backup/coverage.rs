@@ -23,7 +23,8 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
             && !owner.contains(PREVIEW_MARK)
             && rights.allows(Action::Read, owner)
     };
-    let volumes = state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)));
+    let volumes =
+        state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)));
     let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
     // The cluster accepts a repository only together with a first backup of the state, so the state has a
     // backup if there is a repository. Only admins are told, and only in the hint for the whole cluster.
@@ -71,7 +72,9 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
     let saved: Vec<_> = saved.filter(|volume| volume.spec.find_node_path().is_some()).collect();
     let is_saved = |path: &str, node: NodeId| {
         let on_node = saved.iter().filter(|volume| volume.nodes.contains_key(&node));
-        on_node.filter_map(|volume| volume.spec.find_node_path()).any(|outer| Path::new(path).starts_with(outer))
+        on_node
+            .filter_map(|volume| volume.spec.find_node_path())
+            .any(|outer| Path::new(path).starts_with(outer))
     };
     let mut found = BTreeSet::new();
     // For the slots of services, the nodes have reported which paths are directories on their own disks.
@@ -82,7 +85,10 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
             });
             let Some(directory) = state.directory(key) else { continue };
             let path = state.directory_path(directory);
-            if is_mounted && directory.evidence != DirectoryEvidence::Placed && !is_saved(&path, directory.node) {
+            if is_mounted
+                && directory.evidence != DirectoryEvidence::Placed
+                && !is_saved(&path, directory.node)
+            {
                 found.insert(format!("{path} on {}", state.node_name(directory.node)));
             }
         }

@@ -115,3 +115,33 @@ pub fn finish_restore(
     }
     Ok(())
 }
+
+/// Checks that the copy `name` can be deleted. A volume that a restore has replaced may have the snapshot
+/// from which another volume was made. A driver would then fail half-way, or delete that snapshot, too.
+///
+/// # Errors
+/// Returns the reason why it is not possible, as the rest of a sentence about the volume.
+pub fn check_no_dependents(csi: &CsiVolume, name: &str) -> Result<(), Obstacle> {
+    let replaced = csi.copies.get(name).filter(|copy| !copy.object.origin.is_snapshot());
+    let Some(handle) = replaced.and_then(|copy| copy.object.handle.as_ref()) else { return Ok(()) };
+    let own_snapshot = CsiOrigin::SnapshotOf(handle.id.clone());
+    for object in csi.copies.values().map(|copy| &copy.object).chain([&csi.storage]) {
+        let CsiOrigin::FromSnapshot(source) = &object.origin else { continue };
+        // ZFS names a snapshot `VOLUME@NAME`, and keeps it for its clones even after its deletion.
+        if source.strip_prefix(handle.id.as_str()).is_some_and(|rest| rest.starts_with('@')) {
+            return Err(Obstacle(format!(
+                "has data that the driver has cloned from {name}, so this snapshot can only go with the volume"
+            )));
+        }
+        let is_source = |copy: &CsiCopy| {
+            copy.object.origin == own_snapshot
+                && copy.object.handle.as_ref().is_some_and(|own| own.id == *source)
+        };
+        if let Some((snapshot, _)) = csi.copies.iter().find(|(_, copy)| is_source(copy)) {
+            return Err(Obstacle(format!(
+                "was restored from snapshot {snapshot}, which depends on {name}: remove {snapshot} first"
+            )));
+        }
+    }
+    Ok(())
+}

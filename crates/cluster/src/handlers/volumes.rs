@@ -26,7 +26,9 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec, expand::has_placeholder},
+    model::{
+        AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec, expand::has_placeholder,
+    },
     state::{Rejection, State, volumes::redact_volume},
 };
 use std::{collections::BTreeSet, sync::Arc};

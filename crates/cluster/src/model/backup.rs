@@ -50,9 +50,9 @@ pub fn find_pattern_policy<'a>(
     declared: &'a BTreeMap<String, VolumeSpec>,
     name: &str,
 ) -> Option<&'a Arc<BackupPolicy>> {
-    let matching = declared
-        .iter()
-        .filter(|(pattern, _)| has_placeholder(pattern) && may_expand_to(pattern, name, /* allow_empty */ true));
+    let matching = declared.iter().filter(|(pattern, _)| {
+        has_placeholder(pattern) && may_expand_to(pattern, name, /* allow_empty */ true)
+    });
     matching.max_by_key(|(pattern, _)| pattern.len())?.1.backup.as_ref()
 }
 

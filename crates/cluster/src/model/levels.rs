@@ -17,7 +17,8 @@ impl StackSpec {
     pub fn level(&self) -> Level {
         let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
         let services = services.values().map(ServiceSpec::level);
-        let services = services.chain(volumes.keys().any(|name| has_placeholder(name)).then_some(Level::SLOT_BACKUPS));
+        let services =
+            services.chain(volumes.keys().any(|name| has_placeholder(name)).then_some(Level::SLOT_BACKUPS));
         // A project needs feature level 6. Only services and volumes can need more.
         if !project.is_empty() {
             return services.chain(volumes.values().map(VolumeSpec::level)).fold(Level::SIXTH, Level::max);

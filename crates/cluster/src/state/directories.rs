@@ -120,7 +120,8 @@ impl State {
     pub(crate) fn check_directories(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let container = &candidate.template.container;
         // This check runs for each pair of a task and a node, and most tasks have no directories.
-        let has_directories = !self.directories.is_empty() && self.list_bound_paths(container).next().is_some();
+        let has_directories =
+            !self.directories.is_empty() && self.list_bound_paths(container).next().is_some();
         // Tests activate the bug to prove that the simulation detects it.
         if !has_directories || planted_bugs::is_active(Bug::DirectoriesIgnored) {
             return Ok(());

@@ -68,7 +68,12 @@ fn without_a_permit_only_the_schedule_of_an_admin_copies_a_directory_of_a_node()
     let mut world = create_world();
     let options = [("type", "none"), ("o", "bind"), ("device", "/srv/db")];
     let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-    apply(&mut world, 1, mount_volume("shop_db"), Some(("shop_db", VolumeSpec { options, ..with_backups() })));
+    apply(
+        &mut world,
+        1,
+        mount_volume("shop_db"),
+        Some(("shop_db", VolumeSpec { options, ..with_backups() })),
+    );
     let volume = world.state.volume("shop_db").unwrap().clone();
     assert!(check_path_permit(&world.state, &volume).unwrap_err().0.contains("bind:/srv/db"));
     assert!(check_scheduled_path(&world.state, &volume).is_ok());

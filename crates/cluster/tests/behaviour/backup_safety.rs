@@ -7,7 +7,10 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Rights},
-    backup::{StoredBackup, find_due_checks, find_expired, is_repository_known, list_cluster_names, list_inherited_names},
+    backup::{
+        StoredBackup, find_due_checks, find_expired, is_repository_known, list_cluster_names,
+        list_inherited_names,
+    },
     command::Command,
     ids::{NodeId, Timestamp},
     model::{BackupPolicy, BackupResult, RepositoryCheck, Schedule},

@@ -304,7 +304,9 @@ pub(crate) fn render_copies(
     // The directory of this volume can contain other volumes, which a restore includes.
     let inner_note = match &volume.inner_volumes[..] {
         [] => String::new(),
-        names => format!(" This includes the volumes within it that were copied with it: {}.", names.join(", ")),
+        names => {
+            format!(" This includes the volumes within it that were copied with it: {}.", names.join(", "))
+        }
     };
     let render_restore = |kind: &str, id: &str| {
         let question = format!(

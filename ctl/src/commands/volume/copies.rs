@@ -202,7 +202,8 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         _ => String::new(),
     };
     let inner_volumes = volumes.iter().filter(|volume| inner.contains(volume.name.as_str()));
-    let users = restored.iter().copied().chain(inner_volumes).flat_map(|volume| volume.used_by.iter().cloned());
+    let users =
+        restored.iter().copied().chain(inner_volumes).flat_map(|volume| volume.used_by.iter().cloned());
     let services = Vec::from_iter(users.collect::<BTreeSet<String>>());
     let names = request.names.join(", ");
     let restart =

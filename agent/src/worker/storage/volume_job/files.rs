@@ -82,7 +82,17 @@ impl JobFiles {
         cancelled: CancellationToken,
         progress: Arc<Progress>,
     ) -> Self {
-        JobFiles { worker, name, has_limit, node_path, cancelled, progress, scanner: None, replica: None, copy: None }
+        JobFiles {
+            worker,
+            name,
+            has_limit,
+            node_path,
+            cancelled,
+            progress,
+            scanner: None,
+            replica: None,
+            copy: None,
+        }
     }
 
     pub(super) fn snapshots(&self) -> Snapshots {

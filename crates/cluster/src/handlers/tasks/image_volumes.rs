@@ -12,7 +12,8 @@ use crate::{
     event::Event,
     ids::{NodeId, TaskId},
     model::{
-        ContainerSpec, DesiredState, ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, Service, Slot, Task, find_image_volume_name,
+        ContainerSpec, DesiredState, ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, Service, Slot, Task,
+        find_image_volume_name,
     },
     state::State,
 };

@@ -7,7 +7,10 @@ use crate::{
     handlers::rules::{Handler, Rules},
     ids::Timestamp,
     level::Level,
-    model::{BackupPolicy, BackupResult, FileKind, Mode, RepositoryCheck, StackSpec, UnfinishedWork, Volume, VolumeSpec, expand::has_placeholder, find_pattern_policy},
+    model::{
+        BackupPolicy, BackupResult, FileKind, Mode, RepositoryCheck, StackSpec, UnfinishedWork, Volume,
+        VolumeSpec, expand::has_placeholder, find_pattern_policy,
+    },
     state::{Rejection, State},
 };
 use std::sync::Arc;
@@ -113,7 +116,8 @@ pub(super) fn check_pattern(spec: &StackSpec, pattern: &str) -> Result<(), Rejec
     if mounted.any(|name| name == pattern) {
         return Ok(());
     }
-    let owners = spec.services.iter().filter(|(name, _)| pattern.starts_with(&format!("{}_{name}_", spec.name)));
+    let owners =
+        spec.services.iter().filter(|(name, _)| pattern.starts_with(&format!("{}_{name}_", spec.name)));
     match owners.max_by_key(|(name, _)| name.len()) {
         Some((name, service)) if matches!(service.mode, Mode::Replicated { replicas: 2.. }) => {
             Err(Rejection::Precondition(format!(
@@ -155,8 +159,8 @@ pub(crate) fn check_secret_unused(state: &State, secret: &str) -> Result<(), Rej
     let volume = state.volumes().find(|volume| state.active_backup_policy(volume).is_some_and(uses_secret));
     // A name with placeholders may have no volume yet.
     let mut declared = state.stacks().flat_map(|stack| &stack.volumes);
-    let pattern =
-        declared.find(|(name, spec)| has_placeholder(name) && spec.backup.as_deref().is_some_and(uses_secret));
+    let pattern = declared
+        .find(|(name, spec)| has_placeholder(name) && spec.backup.as_deref().is_some_and(uses_secret));
     match volume.map(|volume| &*volume.name).or(pattern.map(|(name, _)| name.as_str())) {
         None => Ok(()),
         Some(name) => {

@@ -25,7 +25,8 @@ impl JobFiles {
         // A copy would contain itself, and a restore would delete its own source.
         let mounted = fs::metadata(&data)?;
         let is_same = |other: &Path| {
-            fs::metadata(other).is_ok_and(|other| (other.dev(), other.ino()) == (mounted.dev(), mounted.ino()))
+            fs::metadata(other)
+                .is_ok_and(|other| (other.dev(), other.ino()) == (mounted.dev(), mounted.ino()))
         };
         if self.worker.volumes_dir().canonicalize()?.ancestors().any(is_same) {
             return Err(io::Error::other(format!(
