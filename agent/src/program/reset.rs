@@ -20,6 +20,7 @@ use crate::proxy;
 use crate::rootless::Namespaces;
 use crate::settings::Settings;
 use crate::tasks::secrets;
+use crate::volumes::snapshots::Snapshots;
 use crate::volumes::standby;
 use crate::worker::{AssignmentChange, list_volumes_with_data, unmount_all};
 
@@ -170,7 +171,10 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     }
     let mut kept_directories = kept.clone();
     // A volume that is replicated to a standby node has its data in a shared directory, not in its own.
-    if kept.iter().any(|name| standby::find_unit(&volumes, name).is_some()) {
+    let is_in_store = |name: &String| {
+        standby::find_unit(&volumes, name).is_some() || Snapshots::of(&volumes, name).has_links()
+    };
+    if kept.iter().any(is_in_store) {
         kept_directories.insert(standby::UNITS_DIR.to_owned());
     }
     remove_dir(&volumes, Some(&kept_directories))?;

@@ -1,10 +1,12 @@
 //! Snapshots of a volume on its node. The volume's files are in `VOLUME/_data`, and a snapshot's files are in
-//! `VOLUME/snapshots/NAME/_data`.
+//! `VOLUME/snapshots/NAME/_data`. For a former copy in the store of a standby, that is a symbolic link.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
+use wharf_cluster::ids::Timestamp;
 use wharf_files::if_exists;
 use wharf_proto::convert::check_snapshot_name;
 use wharf_proto::v1::SavedCopy;
@@ -12,7 +14,7 @@ use wharf_proto::v1::SavedCopy;
 use crate::tasks::task::to_timestamp;
 
 /// Directory of the snapshots in the directory of their volume. This name is stored on the disks of nodes.
-const SNAPSHOTS_DIR: &str = "snapshots";
+pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 
 /// Snapshots of one volume. All methods block.
 pub(crate) struct Snapshots {
@@ -79,8 +81,44 @@ impl Snapshots {
         Ok(path)
     }
 
-    /// Fails if the volume has snapshots. A move to another node does not take them along, and deletes the
-    /// volume's directory on this node.
+    /// Returns the directory with the files of an existing snapshot.
+    pub(crate) fn find_data(&self, name: &str) -> io::Result<PathBuf> {
+        let directory = self.find(name)?;
+        Ok(directory.join(self.read_link(name)?.unwrap_or_else(|| "_data".into())))
+    }
+
+    /// Returns the content of a snapshot's link, if it exists and is a link.
+    pub(crate) fn read_link(&self, name: &str) -> io::Result<Option<PathBuf>> {
+        let data = self.build_path(name)?.join("_data");
+        let is_link = if_exists(fs::symlink_metadata(&data))?.is_some_and(|found| found.is_symlink());
+        if is_link { if_exists(fs::read_link(data)) } else { Ok(None) }
+    }
+
+    /// Returns whether the files of any snapshot are in the store of a standby, or may be.
+    pub(crate) fn has_links(&self) -> bool {
+        let is_plain = |snapshot: &SavedCopy| matches!(self.read_link(&snapshot.id), Ok(None));
+        !self.list().is_ok_and(|all| all.iter().all(is_plain))
+    }
+
+    /// Removes a snapshot that is a link, and the directories that become empty.
+    pub(crate) fn remove_link(&self, name: &str) -> io::Result<()> {
+        if_exists(fs::remove_dir_all(self.build_path(name)?))?;
+        // These fail if the volume has other snapshots, or data.
+        let _ = fs::remove_dir(&self.directory);
+        let _ = fs::remove_dir(wharf_files::parent(&self.directory));
+        Ok(())
+    }
+
+    /// Records the time of a snapshot's data, if that is known and the snapshot exists.
+    pub(crate) fn set_time(&self, name: &str, time: Option<Timestamp>) -> io::Result<()> {
+        match if_exists(File::open(self.build_path(name)?))?.zip(time) {
+            Some((directory, time)) => directory.set_modified(UNIX_EPOCH + Duration::from_millis(time.0)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the volume has snapshots. Below feature level 8, a move deletes its whole directory on
+    /// this node.
     pub(crate) fn check_movable(&self) -> io::Result<()> {
         let Some(first) = self.list()?.into_iter().next() else { return Ok(()) };
         Err(io::Error::other(format!(

@@ -19,14 +19,18 @@
 //! * `unit`: durable record and lease of a unit; `leader`: fetches the orders; `duties`: carries them out
 //! * `store`: the btrfs; `size_limit`: its quota; `placement`: moves volumes into a store and out of it
 //! * `space`: the size of a store on the node's disk
+//! * `former`: keeps the data of a former role; `ancestors`: tells when it may go; `inventory`: reports it
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
 //!   `stream`: validates what a writer sends; `fallback`: replaces a failing stream with a full one
 //! * `comparison`: verifies the standby's copy; `digest`: reads a snapshot for that
 
+mod ancestors;
 mod comparison;
 mod digest;
 mod duties;
 mod fallback;
+mod former;
+mod inventory;
 mod leader;
 mod link;
 mod placement;
@@ -42,6 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -80,6 +85,10 @@ pub(crate) struct Standbys {
     leader: Mutex<Option<Channel>>,
     /// Triggers an immediate exchange of reports and orders with the leader.
     sync_requested: Notify,
+    /// Triggers a report of the copies on this node.
+    copies_changed: Notify,
+    /// True once a leader has said that the cluster records copies.
+    records_copies: AtomicBool,
 }
 
 /// Returns the tasks that may have mounted a volume.
@@ -158,6 +167,8 @@ impl Standbys {
             markers: Mutex::default(),
             leader: Mutex::default(),
             sync_requested: Notify::new(),
+            copies_changed: Notify::new(),
+            records_copies: AtomicBool::new(false),
         })
     }
 
@@ -198,12 +209,15 @@ impl Standbys {
         for unit in self.list_units() {
             tokio::spawn(duties::run(services.clone(), unit));
         }
+        tokio::spawn(inventory::run(services.clone()));
         tokio::spawn(leader::run(services));
     }
 
     /// Sets the connection to the controller with which the agent has its session.
     pub(crate) fn set_controller(&self, channel: Channel) {
         *self.leader.lock() = Some(channel);
+        // The cluster may have been restored from a backup.
+        self.note_changed_copies();
     }
 
     fn find(&self, id: &str) -> Option<Arc<Unit>> {
@@ -344,7 +358,7 @@ impl Standbys {
     /// Returns the ages of the copies that this node has as a standby, in milliseconds, by volume.
     pub(crate) fn list_ages(&self) -> BTreeMap<String, u64> {
         let mut ages = BTreeMap::new();
-        for unit in self.list_units() {
+        for unit in self.list_units().iter().filter(|unit| unit.read().leftover.is_none()) {
             let report = unit.create_report();
             if let Some(age) = report.copy_age {
                 ages.extend(report.volumes.into_iter().map(|name| (name, age)));

@@ -31,8 +31,12 @@ use crate::{
     leader::{Feature, Loops, dispatcher::Sessions},
 };
 use wharf_cluster::{
+    command::Command,
+    handlers::derive_events,
     ids::{NodeId, Timestamp},
-    standby::{Planner, Unit, grants_lease, is_home, judge_leftover, stays_plain},
+    level::Level,
+    model::StandbyChange,
+    standby::{Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors, stays_plain},
     state::State,
 };
 use wharf_proto::v1::{
@@ -43,6 +47,8 @@ use wharf_proto::v1::{
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Interval while no volume has a standby.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after a node's first report of its volumes in which its separate report of its copies may arrive.
+const COPY_REPORT_TIME: Duration = Duration::from_secs(3);
 /// Longest wait for the first message of a relayed stream, which names the unit.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the next progress message while a standby pulls an image.
@@ -91,6 +97,7 @@ impl NodeStandbys {
             size_limits: limits.collect(),
             was_copied: unit.record.was_copied,
             joining: unit.record.joining.iter().map(ToString::to_string).collect(),
+            standby_has_copy: unit.record.has_copy,
             grants_lease: grants_lease(order, node),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             ..v1::StandbyOrder::from(order)
@@ -114,7 +121,15 @@ pub(crate) async fn sync(
     }
     let standbys = sessions.extension::<NodeStandbys>();
     standbys.ports.lock().insert(node, u16::try_from(request.port).unwrap_or(0));
-    let mut response = SyncStandbysResponse::default();
+    let records_copies = state.level() >= Level::VOLUME_COPIES;
+    let mut response = SyncStandbysResponse { records_copies, ..SyncStandbysResponse::default() };
+    if let Some(copies) = request.copies.filter(|_| records_copies) {
+        response.has_all_copies = record_copies(core, &state, node, copies).await;
+    }
+    for volume in request.volumes.iter().filter_map(|name| state.volume(name)) {
+        let rounds = list_safe_ancestors(&state, volume).to_vec();
+        response.ancestors.insert(volume.name.to_string(), v1::VolumeAncestors { rounds });
+    }
     for unit in state.list_standby_units() {
         if unit.record.order.writer == node || unit.record.order.standby == Some(node) {
             response.orders.push(standbys.convert_order(&state, &unit, node));
@@ -122,10 +137,12 @@ pub(crate) async fn sync(
     }
     for report in &request.reports {
         standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
-        // A copy of a unit for which the node has no order any more is a *leftover*. Tell the node whether to
-        // keep, save or discard it.
+        // A copy of a unit for which the node has no order any more is a *leftover*. Tell the node that its
+        // role has ended.
         let has_order = response.orders.iter().any(|order| order.unit == report.unit);
-        if !has_order && let Some(leftover) = judge_leftover(&state, node, report.epoch, &report.volumes) {
+        let hears_of_removals = records_copies && request.keeps_copies;
+        if !has_order && let Some(leftover) = judge_leftover(&state, node, &report.volumes, hears_of_removals)
+        {
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }
     }
@@ -138,6 +155,24 @@ pub(crate) async fn sync(
         response.own_volumes.push(name);
     }
     Ok(response)
+}
+
+/// Records the copies of a node, if they have changed. Returns false if the node has to report them again,
+/// for example because a volume is not known yet.
+async fn record_copies(core: &Core, state: &State, node: NodeId, reports: v1::CopyReports) -> bool {
+    let copies = reports.group_by_volume();
+    let is_deleting =
+        |name: &str| state.node(node).is_some_and(|node| node.volumes.to_delete.contains_key(name));
+    let knows_all = copies.keys().all(|name| state.volume(name).is_some() && !is_deleting(name));
+    let command = Command::ReportVolumeCopies { node, copies };
+    let is_new = derive_events(state, &command).is_ok_and(|events| !events.is_empty());
+    (!is_new || core.proposer.propose(/* request */ None, command).await.is_ok()) && knows_all
+}
+
+/// Returns whether a command gives a unit to a volume whose last writer a recovered state has to find out.
+fn ends_recovery(state: &State, command: &Command) -> bool {
+    let Command::Standby { change: StandbyChange::Group { volumes } } = command else { return false };
+    volumes.iter().filter_map(|name| state.volume(name)).any(|volume| volume.standby_history.expects_data)
 }
 
 /// Passes messages between a writer and its standby. The first message of the writer is the id of their unit.
@@ -186,11 +221,18 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
     let mut wakes: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     // Each pull is requested once, when it first appears.
     let mut requested_pulls = BTreeSet::new();
+    let mut last_awaited = core.proposer.now();
     loop {
         while background.try_join_next().is_some() {}
         let state = core.published.state();
         let now = core.proposer.now();
-        let commands = sessions.extension::<NodeStandbys>().planner.lock().decide(&state, now);
+        let mut commands = sessions.extension::<NodeStandbys>().planner.lock().decide(&state, now);
+        if state.nodes().any(|node| node.volumes.awaits_report && node.description.keeps_standbys) {
+            last_awaited = now;
+        }
+        if now.duration_since(last_awaited) < COPY_REPORT_TIME {
+            commands.retain(|command| !ends_recovery(&state, command));
+        }
         let units = state.list_standby_units();
         wakes.retain(|_, wake| !wake.is_finished());
         for node in list_silent_nodes(&sessions, &units, now) {

@@ -177,7 +177,8 @@ async fn a_move_or_restore_that_would_part_nested_directories_is_refused() {
     apply(&mut client, spec).await.unwrap();
     let name = "shop_dir.data--db".to_owned();
     let node = "one".to_owned();
-    client.use_volume(v1::UseVolumeRequest { request_id: new_request_id(), name, node }).await.unwrap();
+    let request = v1::UseVolumeRequest { request_id: new_request_id(), name, node, force: false };
+    client.use_volume(request).await.unwrap();
 
     let secrets = [("password".to_owned(), "word".to_owned())].into();
     let restore = v1::VolumeJobRequest {

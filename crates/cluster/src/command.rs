@@ -280,6 +280,13 @@ pub enum Command {
     /// Sets the node of a volume. This is necessary when several nodes have data under the name of the
     /// volume, or when a node that may have its data is not connected. (Since feature level 4.)
     UseVolume { name: String, node: NodeId },
+    /// Records all copies of volumes that a node has, by volume. (Since feature level 8.)
+    ReportVolumeCopies {
+        node: NodeId,
+        copies: std::collections::BTreeMap<std::sync::Arc<str>, Vec<crate::model::VolumeCopy>>,
+    },
+    /// Assigns a volume to a node that has made one of its snapshots the data. (Since feature level 8.)
+    SwitchVolume { name: String, node: NodeId },
     /// Starts the move of a volume: stops the tasks that use it, and lets none start until the move has
     /// ended. (Since feature level 4.)
     MoveVolume { name: String, to: NodeId },

@@ -209,6 +209,8 @@ pub enum Event {
     /// The standby node of a volume has taken over from the node `from`. `failover` is `None` if no data was
     /// lost.
     StandbyPromoted { name: Arc<str>, from: NodeId, failover: Option<Arc<crate::model::Failover>> },
+    /// A node has reported other copies of a volume than before. (Since feature level 8.)
+    VolumeCopiesReported { name: Arc<str>, node: NodeId, copies: Vec<crate::model::VolumeCopy> },
     /// A volume of a CSI driver has got its first task, or its record has changed.
     CsiVolumeChanged { name: Arc<str>, csi: Arc<CsiVolume> },
     /// A backup of a volume was made, or has failed.

@@ -72,6 +72,7 @@ mod template;
 mod token;
 mod trust;
 mod volume;
+mod volume_copy;
 mod volume_limit;
 mod volume_passwords;
 
@@ -191,6 +192,7 @@ pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, Task
 pub use token::{JoinRole, Token};
 pub use trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 pub use volume::{LOCAL_DRIVER, NodeVolumes, PluginScope, Volume, VolumeMove, VolumeSpec};
+pub use volume_copy::{CopyRole, VolumeCopy};
 pub use volume_limit::{SIZE_OPTION, check_size_option, find_size_limit, is_directory_volume};
 pub use volume_passwords::{MASK, mask_mount_flags, mask_mount_options, mask_volume_options};
 

@@ -7,7 +7,7 @@
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
 //! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
 //! * `limits`: what a standby does not protect, for plans and problems
-//! * `leftovers`: decides what a node does with the data of a unit that it has left
+//! * `lineage`: rules by which a node keeps or deletes its copy; `leftovers`: answers nodes without a role
 //!
 //! # Phases of a unit
 //!
@@ -27,14 +27,19 @@ mod failover;
 mod grouping;
 mod leftovers;
 mod limits;
+mod lineage;
 mod member;
 mod planner;
 mod users;
 
 pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
 pub use failover::{find_failover_obstacle, is_loss_allowed};
-pub use leftovers::{Leftover, is_home, judge_leftover};
+pub use leftovers::{Leftover, is_home, judge_leftover, list_safe_ancestors};
 pub use limits::{list_limits, list_uncopied_writes, loses_quorum};
+pub use lineage::{
+    MAX_ANCESTORS, add_ancestors, find_former_epoch, find_round_time, format_standby_snapshot_name,
+    is_writer_outdated, name_round,
+};
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;
 pub use users::{find_lasting_user, stays_plain};

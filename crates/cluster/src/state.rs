@@ -93,6 +93,7 @@ pub use route_labels::{list_declaring_services, read_declarations};
 pub use silent_cluster::ACTIVATE_COMMAND;
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
+pub use volumes::copies::KnownCopy;
 pub use volumes::events::describe_pause;
 
 use crate::{

@@ -9,7 +9,7 @@
 //!   that still connect
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `splits`: services of a stack that run apart, although they belong together
-//! * `standbys`: copies of volumes that are too old, and failovers
+//! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent update as a suspect
 //! * `states`: the state of a service or a stack in one word
@@ -46,6 +46,7 @@ mod states;
 mod tests;
 mod tracker;
 mod updates;
+mod volume_copies;
 
 pub use backups::{
     NodeAbsence, StrandedVolume, describe_unshared_repository, explain_stranded_volume, find_backup_problem,
@@ -85,3 +86,4 @@ pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
 pub use updates::suspect_update;
+pub use volume_copies::advise_spare_copy;

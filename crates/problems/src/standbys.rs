@@ -22,7 +22,7 @@ use wharf_cluster::{
         LEASE, Unit, find_failover_obstacle, find_lasting_user, is_loss_allowed, list_limits,
         list_uncopied_writes,
     },
-    state::State,
+    state::{KnownCopy, State},
 };
 use wharf_proto::v1::Problem;
 
@@ -45,7 +45,9 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
         writer.is_some_and(|id| state.node(*id).is_none_or(|node| node.status.state == NodeState::Down));
     // A writer that answers may have lost its data.
     let delay = volume.standby.as_ref().and_then(|record| record.delay.as_ref());
-    let current = if is_writer_lost || delay.is_some_and(|delay| delay.loss.is_some()) {
+    let current = if let Some(choice) = crate::volume_copies::find_waiting_choice(state, volume, now) {
+        [Some(choice), None]
+    } else if is_writer_lost || delay.is_some_and(|delay| delay.loss.is_some()) {
         [find_waiting_failover(state, volume), None]
     } else {
         [find_delay(state, volume, now), find_limits(state, volume)]
@@ -83,34 +85,39 @@ fn fails_over(state: &State, unit: &Unit<'_>) -> bool {
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let name = &volume.name;
     let Failover { from, to, snapshot, .. } = failover;
-    let (place, remedy) = if let Some(former) = state.node_named(from) {
-        let subject = match former.status.state {
-            NodeState::Ready => format!("{from} has returned, and"),
-            NodeState::Unknown | NodeState::Down => format!("When {from} returns, it"),
-        };
-        let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {}", quote(from));
-        (
-            format!("{subject} keeps its data as the snapshot {snapshot}, in volumes/{name}/snapshots"),
-            advise(&format!("If {from} has returned, and its data is not needed:"), remove),
-        )
-    } else {
-        (
-            format!(
-                "{from} was removed from the cluster, so its machine keeps its data in volumes/{name}/_data"
-            ),
-            advise("See the present nodes of the volume:", "wharf volume ls"),
-        )
+    let is_kept = |copy: &KnownCopy<'_>| copy.snapshot == snapshot.as_str();
+    let kept = state.list_copies(volume).into_iter().find(is_kept);
+    let show = || vec![advise("See the present copies of the volume:", "wharf volume ls")];
+    let (place, remedies) = match (state.node_named(from), kept) {
+        (_, Some(copy)) => {
+            let node = quote(&copy.node.name);
+            let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {node}");
+            let remedies = vec![
+                advise("If its data is not needed:", remove),
+                advise("To go back to it, and put the later writes aside:", copy.format_command(name)),
+            ];
+            (format!("{from} has returned, and keeps its data as the snapshot {snapshot}"), remedies)
+        }
+        (Some(former), None) if former.status.state == NodeState::Ready => {
+            (format!("{from} has returned, but has not reported a snapshot {snapshot} with its data"), show())
+        }
+        (Some(_), None) => {
+            (format!("When {from} returns, it keeps its data as the snapshot {snapshot}"), show())
+        }
+        (None, None) => {
+            (format!("{from} was removed from the cluster, and its data stays on its machine"), show())
+        }
     };
     let reason = format!(
         "Up to {} s of the last writes on {from} may be lost. This includes the {} s of its lease, for which its \
-         tasks may have kept running. {place} of its agent.",
+         tasks may have kept running. {place}.",
         failover.count_lost_seconds(),
         LEASE.as_secs()
     );
     let title = format!("Volume {name} has failed over from {from} to {to}");
     // The snapshot's name makes the problem's id unique, so that each failover causes its own notification.
     let subject = format!("{name}/{snapshot}");
-    let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, vec![remedy]);
+    let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
     Problem { since: failover.at.0, ..problem }
 }
 

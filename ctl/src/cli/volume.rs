@@ -164,11 +164,11 @@ Examples:
   wharf volume restore --stack shop --snapshot before-upgrade
   wharf volume restore check --backup 4f1c9a02 --of shop_data")]
     Restore(RestoreVolume),
-    /// Select the node whose copy of a volume is used
+    /// Start a volume from one of its copies
     ///
-    /// Use this command if several nodes have data of the volume, or if its node is unreachable. No data is
-    /// copied or deleted: copies on other nodes remain there, unused. On a node without a copy, the volume is
-    /// empty. Its backups are paused until you restore one, or make one with --resume.
+    /// wharf volume ls shows the copies. The volume gets the data that the node has, or else its best former
+    /// copy. No copy is deleted. Empty or older data needs --force while a better copy is known.
+    /// Its backups are paused until you restore one, or make one with --resume.
     ///
     /// The data of a bind mount belongs to a task such as shop/db.1. After you have copied the directory to
     /// another node, use this command with the name of the task.
@@ -181,6 +181,12 @@ Example:
         /// Name or ID of the node
         #[arg(long, value_name = "NODE")]
         node: String,
+        /// Start from this snapshot or former copy on the node
+        #[arg(long, value_name = "NAME")]
+        snapshot: Option<String>,
+        /// Accept empty or older data although a better copy is known
+        #[arg(long)]
+        force: bool,
     },
     /// Remove unused volumes with their data on all nodes
     ///

@@ -1,9 +1,10 @@
 //! `wharf volume`: manages volumes. `copies` has the commands for snapshots and backups, and `moves` the
-//! commands that move volumes between nodes.
+//! commands that move volumes between nodes. `choice` starts a volume from one of its copies.
 //!
 //! The cluster ties a task to the node that has the data of its bind mounts, as it does for volumes. So `use`
 //! and `rm` also accept the name of a task, and then change or release that tie.
 
+mod choice;
 mod copies;
 mod csi;
 mod jobs;
@@ -23,24 +24,8 @@ use crate::{
 };
 use std::time::Duration;
 use wharf_proto::v1::{
-    CreateVolumeRequest, GetRequest, Kind, RemoveVolumeRequest, UseVolumeRequest, VolumeJobRequest,
-    VolumeSpec,
+    CreateVolumeRequest, GetRequest, Kind, RemoveVolumeRequest, VolumeJobRequest, VolumeSpec,
 };
-
-/// Describes the effect of `wharf volume use`. If the node is the volume's standby (it keeps a copy for
-/// failover), it takes the volume over only later.
-async fn describe_use(client: &Client, name: &str, node: &str) -> String {
-    // An error is ignored, because the command itself was successful.
-    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
-    let standby =
-        volumes.iter().find(|volume| volume.name == name).and_then(|volume| volume.standby.as_ref());
-    match standby.filter(|standby| standby.node == node || standby.node_id == node) {
-        Some(_) => {
-            format!("{node} takes volume {name} over as soon as the lease of its present node has ended")
-        }
-        None => format!("volume {name} is now on {node}"),
-    }
-}
 
 /// Runs a subcommand of `wharf volume`.
 ///
@@ -81,18 +66,8 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         VolumeCommand::Move { name, to, detach } => {
             moves::move_volume(client, name, to, detach, wait_timeout).await
         }
-        // Selects the copy that already exists on the node. No data is copied.
-        VolumeCommand::Use { name, node } => {
-            let request =
-                UseVolumeRequest { request_id: request_id(), name: name.clone(), node: node.clone() };
-            client.write(request, async |mut api, request| api.use_volume(request).await).await?;
-            if is_task(&name) {
-                print_line(&format!("{name} now uses its directories on {node}"))
-            } else {
-                print_line(&describe_use(client, &name, &node).await)?;
-                copies::report_backup_trouble(client, &[name]).await;
-                Ok(())
-            }
+        VolumeCommand::Use { name, node, snapshot, force } => {
+            choice::use_copy(client, name, node, snapshot, force).await
         }
         VolumeCommand::Snapshot { copy, name } => copies::create_snapshot(client, copy, name).await,
         VolumeCommand::Snapshots { volumes, node, output } => {
@@ -120,7 +95,12 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             let question = if names.iter().all(|name| is_task(name)) {
                 format!("Start {} without the data of its bind mounts?", names.join(", "))
             } else {
-                format!("Delete the data of {}{location}?", names.join(", "))
+                let copies = if node.is_none() && !yes {
+                    choice::warn_of_former_copies(client, &names).await
+                } else {
+                    String::new()
+                };
+                format!("{copies}Delete the data of {}{location}?", names.join(", "))
             };
             confirm(&question, yes).await?;
             remove_all(client, &names, force, node.as_deref()).await?;
@@ -192,7 +172,9 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
         // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under
         // its name. A volume that only has copies was found on a node, and may belong to a stack that will be
         // applied again. So it is kept.
-        .filter(|volume| !volume.homes.is_empty() || volume.copies.is_empty())
+        .filter(|volume| {
+            !volume.homes.is_empty() || (volume.copies.is_empty() && volume.all_copies.is_empty())
+        })
         .filter(|volume| volume.used_by.is_empty() && !volume.removing)
         .map(|volume| volume.name)
         .collect();

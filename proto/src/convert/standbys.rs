@@ -9,11 +9,11 @@
 
 use super::Invalid;
 use crate::{limits::reject_if, v1};
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use wharf_cluster::{
-    ids::{Millis, NodeId, TaskId, to_millis},
-    model::{StandbyOrder, StandbyPhase, StandbyPolicy},
-    standby::{Leftover, Report},
+    ids::{Millis, NodeId, TaskId, Timestamp, to_millis},
+    model::{CopyRole, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeCopy},
+    standby::{Leftover, MAX_ANCESTORS, Report},
 };
 
 /// Largest length of a node's error in characters. It is limited because the leader may write the error to
@@ -134,6 +134,35 @@ impl From<v1::StandbyLeftover> for Leftover {
             v1::StandbyLeftover::Save => Leftover::Save,
             v1::StandbyLeftover::Discard => Leftover::Discard,
         }
+    }
+}
+
+impl v1::CopyReports {
+    /// Largest number of the copies of a node that the leader writes to the Raft log.
+    const MAX_COPIES: usize = 2000;
+    /// Largest length of the name of a round or a unit.
+    const MAX_NAME_BYTES: usize = 64;
+
+    /// Returns the copies by volume. Invalid ones are left out, so that they do not hide the others.
+    #[must_use]
+    pub fn group_by_volume(self) -> BTreeMap<Arc<str>, Vec<VolumeCopy>> {
+        let mut copies = BTreeMap::<Arc<str>, Vec<VolumeCopy>>::new();
+        for report in self.copies.into_iter().take(Self::MAX_COPIES) {
+            let v1::CopyReport { volume, role, snapshot, time, epoch, unit, is_outdated, ancestors } = report;
+            let Some(role) = CopyRole::parse(&role) else { continue };
+            let has_valid_snapshot = match role {
+                CopyRole::Live | CopyRole::Standby => snapshot.is_empty(),
+                CopyRole::Former | CopyRole::Snapshot => super::check_snapshot_name(&snapshot).is_ok(),
+            };
+            let is_small = ancestors.len() <= MAX_ANCESTORS
+                && ancestors.iter().chain([&unit]).all(|name| name.len() <= Self::MAX_NAME_BYTES);
+            if has_valid_snapshot && is_small && super::check_stored_volume_name(&volume).is_ok() {
+                let time = time.map(Timestamp);
+                let copy = VolumeCopy { role, snapshot, time, epoch, unit, is_outdated, ancestors };
+                copies.entry(volume.into()).or_default().push(copy);
+            }
+        }
+        copies
     }
 }
 

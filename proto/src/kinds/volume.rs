@@ -8,8 +8,10 @@ use super::{
     cells::{format_labels, format_owner},
 };
 use crate::v1::{Kind, Volume, VolumeSpec};
-use std::borrow::Cow;
-use wharf_cluster::model::{LOCAL_DRIVER, NodeState, find_size_limit, mask_mount_flags, mask_volume_options};
+use std::{borrow::Cow, collections::BTreeSet};
+use wharf_cluster::model::{
+    CopyRole, LOCAL_DRIVER, NodeState, find_size_limit, mask_mount_flags, mask_volume_options,
+};
 
 pub(super) const VOLUMES: Description = Description {
     rm_refusal: Some("to remove volumes, use: wharf volume rm"),
@@ -45,7 +47,7 @@ impl Described for Volume {
         Row::default()
             .with("NAME", &self.name)
             .with("STACK", format_owner(&self.name, &self.stack, self.spec.as_ref().map(|spec| &spec.labels)))
-            .with("NODES", format_nodes(self))
+            .with("NODES", add_kept_copies(format_nodes(self), self))
             .with("STATE", summarize_state(self))
             .with("USED BY", Value::Services(self.used_by.clone()))
             .with("SIZE", describe_size(self.size, limit))
@@ -77,6 +79,28 @@ fn format_nodes(volume: &Volume) -> String {
     let copies = volume.copies.iter().map(|copy| format!("{} (other data)", copy.node));
     let standby = volume.standby.as_ref().map(|standby| standby.describe());
     Vec::from_iter(homes.chain(standby).chain(copies)).join(",")
+}
+
+/// Adds to the list of a volume's `nodes` its former copies with their ages, and the other nodes that have
+/// snapshots.
+fn add_kept_copies(nodes: String, volume: &Volume) -> Value {
+    let mut items: Vec<Vec<Value>> = Vec::new();
+    let mut with_snapshots = BTreeSet::new();
+    for copy in volume.all_copies.iter().filter(|copy| !copy.snapshot.is_empty()) {
+        let node = &copy.node;
+        if copy.role == CopyRole::Former.as_str() {
+            items.push(vec![format!("{node} (former, ").into(), Value::Age(copy.time), " old)".into()]);
+        } else if volume.homes.iter().all(|home| home.node != *node) && with_snapshots.insert(node) {
+            items.push(vec![format!("{node} (snapshots)").into()]);
+        }
+    }
+    if items.is_empty() {
+        return nodes.into();
+    }
+    if !nodes.is_empty() {
+        items.insert(0, vec![nodes.into()]);
+    }
+    Value::Joined(items.join(&Value::from(",")))
 }
 
 /// Returns the text of the column `STATE`. An operation in progress takes precedence over the volume's
@@ -119,7 +143,7 @@ fn describe_unassigned(volume: &Volume) -> &'static str {
     let is_project_path = volume.spec.as_ref().is_some_and(|spec| spec.directory.is_some());
     if exists_in_csi_driver {
         "detached"
-    } else if !volume.copies.is_empty() {
+    } else if !volume.copies.is_empty() || !volume.all_copies.is_empty() {
         // Nodes have data under this name, but the volume has not been assigned to any of them.
         "found"
     } else if is_project_path && !volume.used_by.is_empty() {

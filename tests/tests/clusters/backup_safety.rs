@@ -127,7 +127,7 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let file = files.flatten().find(|file| file.file_name().to_string_lossy().starts_with(last));
     fs::remove_file(file.expect("each backup has a file").path()).expect("delete a file");
     lose_node(&mut cluster, 1);
-    cluster.run_line("volume use shop_data --node a3");
+    cluster.run_line("volume use shop_data --node a3 --force");
     wait_until(
         "the task starts",
         60,

@@ -62,8 +62,6 @@ fn a_task_that_cannot_move_keeps_running() {
         );
         expect_to_stay(&cluster, service, "", reason);
     }
-    cluster.run_line("volume snapshot shop_data --name one");
-    expect_to_stay(&cluster, "shop/db", "", "has snapshots");
     expect_to_stay(&cluster, "shop/job", " --restart", "belongs to no replicated service");
 
     let files = tempfile::tempdir().unwrap();
@@ -77,6 +75,10 @@ fn a_task_that_cannot_move_keeps_running() {
     for service in ["shop/plain", "shop/follower"] {
         cluster.run_ok(&["move", service, "--to", "a2"]);
     }
+    // A snapshot stays behind.
+    cluster.run_line("volume snapshot shop_data --name one");
+    cluster.run_ok(&["move", "shop/db", "--to", "a2"]);
+    cluster.wait_for_output("volume ls", &["a2,a1 (snapshots)"]);
     // A mount that follows the node's mounts does so on the new node.
     let below = cluster.path("shared/below");
     fs::create_dir(&below).unwrap();

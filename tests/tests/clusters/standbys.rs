@@ -1,6 +1,7 @@
 //! Volumes with a standby.
 
 mod contents;
+mod copies;
 mod database;
 mod disks;
 mod lost_store;

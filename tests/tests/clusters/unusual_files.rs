@@ -80,6 +80,14 @@ fn unusual_files_survive_a_move_a_snapshot_and_backups() {
         assert_eq!(list_files(1), expected, "from a backup with {programs}");
     }
     // At first, the old node may still be deleting its copy.
-    let move_back = || cluster.run_err(&["volume", "move", "files", "--to", "a1"]).1;
-    wait_until("snapshots prevent a move", 30, move_back, |error| error.contains("has snapshots"));
+    let move_back = || cluster.run(&["volume", "move", "files", "--to", "a1"]);
+    wait_until("the volume moves without its snapshots", 60, move_back, |output| output.status.success());
+    assert_eq!(list_files(0), expected, "after the move back");
+    let has_data = || find_volume(1).join("_data").exists();
+    wait_until("the old node deletes the data", 30, has_data, |has_data| !has_data);
+    cluster.wait_for_output("volume ls", &["a1,a2 (snapshots)"]);
+    cluster.expect_refusal("volume use files --node a2 --snapshot one", "better data on a1 (live");
+    let switch = || cluster.run(&["volume", "use", "files", "--node", "a2", "--snapshot", "one", "--force"]);
+    wait_until("the volume starts from its snapshot", 60, switch, |output| output.status.success());
+    assert_eq!(list_files(1), expected, "from a snapshot that has stayed behind");
 }

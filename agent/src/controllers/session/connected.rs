@@ -261,7 +261,8 @@ impl ConnectedSession<'_> {
         // Users can move a volume to another node. The volumes in `brought_by` are removed only if the move
         // with the given number has copied them to this node.
         let moved = request.brought_by.into_iter().map(|(name, number)| (name, Some(number)));
-        let names = worker.remove_volumes(unconditional.chain(moved).collect()).await;
+        let names =
+            worker.remove_volume_data(unconditional.chain(moved).collect(), &request.keep_snapshots).await;
         send(&self.to_controller, agent_message::Message::VolumesRemoved(VolumesRemoved { names })).await
     }
 

@@ -21,7 +21,7 @@
 //! * `volumes`: the unit's present volumes; `known`: all that it has ever had
 //! * `own`: the known volumes that no other node has
 //! * `copy`: the name of the last btrfs snapshot that was replicated completely
-//! * `leftover`: set when this node has no role any more, and says what to do with that snapshot
+//! * `leftover`: set when this node has no role any more; it then keeps that snapshot as a *former* copy
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,14 +33,16 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
-use wharf_cluster::standby::{Leftover, format_kept_snapshot_name};
+use wharf_cluster::standby::{find_round_time, format_kept_snapshot_name};
 
+use super::former::FormerCopy;
 use super::placement::{Placement, TreeCopy, find_unit};
 use super::sender::{Rounds, ask_standby};
 use super::store::delete;
 use super::unit::{Record, Unit};
 use super::{Claim, POLL_INTERVAL, Services, run_blocking};
 use crate::error::format_error;
+use crate::volumes::snapshots::Snapshots;
 
 /// Time between two steps, unless the record changes.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -50,6 +52,10 @@ const ROUND_PAUSE: Duration = Duration::from_secs(2);
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Time between two checks whether the file of the store has to grow.
 const GROW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time for which a standby waits for a round of a new epoch, before it puts its earlier copy aside. Users
+/// can then start from that copy.
+const FIRST_ROUND_TIME: Duration = Duration::from_secs(20);
 
 /// State of the loop.
 struct Duties {
@@ -61,8 +67,8 @@ struct Duties {
     copy_failure: Option<(Instant, String)>,
     /// Epoch of the last step as the writer.
     seen_epoch: u64,
-    /// Volumes that were seen in the store during `seen_epoch`.
-    seen_volumes: BTreeSet<String>,
+    /// Time since which this standby has a copy only of an earlier epoch.
+    behind_since: Option<Instant>,
     /// Set when the unit has been deleted from this node.
     is_finished: bool,
 }
@@ -77,7 +83,7 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
         next_round: Instant::now(),
         copy_failure: None,
         seen_epoch: 0,
-        seen_volumes: BTreeSet::new(),
+        behind_since: None,
         is_finished: false,
     };
     tokio::select! {
@@ -153,11 +159,60 @@ impl Duties {
             return self.promote(record).await;
         }
         let contained = self.mount(record).await?;
-        if record.is_active_writer() {
+        let result = if record.is_active_writer() {
+            self.behind_since = None;
             self.write(record, &contained).await
         } else {
             self.step_back(record, &contained).await
+        };
+        result.and(self.tend_former_copies().await)
+    }
+
+    /// Shows new former copies as snapshots, and deletes those that are no longer wanted.
+    async fn tend_former_copies(&mut self) -> Result<()> {
+        let record = self.unit.read();
+        for (key, former) in &record.former {
+            let ancestors = self.unit.status.lock().safe_ancestors.clone();
+            let superseded = ancestors.into_iter().filter(|(_, rounds)| rounds.contains(key));
+            let superseded: BTreeSet<String> = superseded.map(|(name, _)| name).collect();
+            let step = (record.clone(), key.clone(), former.clone());
+            let remaining = self
+                .run_on_disk(move |placement| placement.tend_kept(&step.0, &step.1, &step.2, &superseded))
+                .await?;
+            if remaining == former.volumes && former.volumes > 0 {
+                continue;
+            }
+            let changed = self.unit.change(|record| {
+                if remaining == 0 {
+                    record.former.remove(key);
+                } else {
+                    record.former.insert(key.clone(), FormerCopy { volumes: remaining, ..former.clone() });
+                }
+            });
+            changed.await?;
+            self.services.standbys.note_changed_copies();
         }
+        Ok(())
+    }
+
+    /// Records that the volumes descend from the last round, or with `is_new_epoch` from all rounds in the
+    /// store: a former standby may have stored a round whose confirmation was lost.
+    async fn note_ancestors(
+        &mut self,
+        record: &Record,
+        names: Vec<String>,
+        is_new_epoch: bool,
+    ) -> Result<()> {
+        let last = record.copy.clone();
+        let ancestors = self.run_on_disk(move |placement| {
+            // Only the store is evidence, because it may be older than the record.
+            let mut rounds = placement.store.list_rounds()?;
+            rounds.retain(|round| is_new_epoch || Some(round) == last.as_ref());
+            Ok(names.iter().map(|name| (name.clone(), placement.note_ancestors(name, &rounds))).collect())
+        });
+        let ancestors = ancestors.await?;
+        self.unit.status.lock().ancestors = ancestors;
+        Ok(())
     }
 
     /// Mounts the store if it exists, and bind-mounts the volumes that this node may use at their `_data`
@@ -224,6 +279,8 @@ impl Duties {
             // An interrupted promotion may have left a `live`. No task has written to it, so it can be
             // deleted.
             delete(&placement.store.live())?;
+            // All rounds in the store of a writer count as ancestors of its data.
+            placement.store.keep_only(Some(copy))?;
             placement.store.create_live(Some(copy))?;
             step_record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             // If this node has a plain volume of the same name, `adopt` keeps its data as this snapshot.
@@ -241,18 +298,29 @@ impl Duties {
     /// volumes that have left, sets the size limit, and sends a round if one is due.
     async fn write(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         let order = record.member.order();
-        if self.seen_epoch != order.epoch {
-            self.seen_epoch = order.epoch;
-            self.seen_volumes.clear();
+        let present: Vec<String> =
+            contained.iter().filter(|name| record.volumes.contains(name)).cloned().collect();
+        if present.iter().any(|name| !record.seen.contains(name)) {
+            let is_wanted = |record: &Record, name: &String| {
+                record.volumes.contains(name) && !record.removed.contains(name)
+            };
+            let noted = self.unit.change(|record| {
+                let names = Vec::from_iter(present.iter().filter(|name| is_wanted(record, name)).cloned());
+                record.seen.extend(names);
+            });
+            noted.await?;
         }
-        self.seen_volumes.extend(contained.iter().cloned());
         let missing: Vec<String> =
             record.volumes.iter().filter(|name| !contained.contains(name)).cloned().collect();
+        // The order that takes a removed volume out of the unit has not arrived yet.
+        if missing.iter().any(|name| record.removed.contains(name)) {
+            return Ok(());
+        }
         // A missing volume is not new, but has vanished, if the leader says that it was copied before
-        // (`was_copied`), or if this loop has seen it. It must not be created again: the next round would
+        // (`was_copied`), or if this node has seen it. It must not be created again: the next round would
         // replace the standby's good copy with an empty volume.
         if let Some(name) =
-            missing.iter().find(|name| record.expects_data(name) || self.seen_volumes.contains(*name))
+            missing.iter().find(|name| record.expects_data(name) || record.seen.contains(*name))
         {
             bail!(
                 "the data of volume {name} is missing on this node; to use its standby: wharf volume use {name} --node NODE"
@@ -260,6 +328,10 @@ impl Duties {
         }
         if !missing.is_empty() {
             return self.attach(missing).await;
+        }
+        if self.seen_epoch != order.epoch {
+            self.note_ancestors(record, present, /* is_new_epoch */ true).await?;
+            self.seen_epoch = order.epoch;
         }
         let leaving: Vec<String> =
             contained.iter().filter(|name| !record.volumes.contains(name)).cloned().collect();
@@ -307,6 +379,13 @@ impl Duties {
         let result = self.rounds.send(&self.services, &self.unit, record, is_last).await;
         self.next_round = Instant::now() + if result.is_ok() { ROUND_PAUSE } else { INTERVAL };
         self.unit.note_failure(&mut self.unit.status.lock().round_error, result.as_ref().err());
+        if self.unit.read().is_outdated() {
+            // Their writes would be lost if a person chooses the standby's data.
+            self.report_users(&record.volumes);
+        } else if result.is_err() {
+            // The next round may have to send everything, and then shows no descent by itself.
+            self.note_ancestors(record, record.volumes.clone(), /* is_new_epoch */ false).await?;
+        }
         if is_last && result.is_ok() {
             self.unit.change(|record| record.member.seal(order.version)).await?;
             self.services.standbys.sync_requested.notify_one();
@@ -378,6 +457,9 @@ impl Duties {
         // A failed move may have unmounted a volume. Without its entry in `bound`, the next step mounts it
         // again.
         self.unit.status.lock().bound.retain(|name| !names.contains(name));
+        if result.is_ok() {
+            self.services.standbys.note_changed_copies();
+        }
         result
     }
 
@@ -420,13 +502,19 @@ impl Duties {
     /// rounds, or removes the unit if it has no role in it.
     async fn step_back(&mut self, record: &Arc<Record>, contained: &[String]) -> Result<()> {
         self.unit.status.lock().left_out.clear();
+        // The data in `live` stays, and has all that the last round has.
+        if !contained.is_empty() && !record.member.is_sealed() {
+            self.unit.change(|record| record.kept_copy.clone_from(&record.copy)).await?;
+        }
         let (own, foreign): (Vec<String>, Vec<String>) =
             contained.iter().cloned().partition(|name| record.own.contains(name));
         self.detach(own).await?;
         self.give_up_volumes(record, foreign).await?;
         if record.leftover.is_some() {
-            return self.remove(record).await;
+            return self.remove().await;
         }
+        let is_behind = !record.member.has_current_copy() && self.unit.read().find_unkept_copy().is_some();
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or_else(Instant::now));
         self.run_on_disk(|placement| {
             placement.store.mount()?;
             placement.store.set_limit(None)?;
@@ -435,6 +523,9 @@ impl Duties {
         })
         .await?;
         self.unit.status.lock().can_receive = true;
+        if self.behind_since.is_some_and(|since| since.elapsed() > FIRST_ROUND_TIME) {
+            self.unit.keep_copy().await?;
+        }
         Ok(())
     }
 
@@ -445,52 +536,38 @@ impl Duties {
             return Ok(());
         }
         let _closed = self.close(&names).await;
-        let record = record.clone();
-        self.run_on_disk(move |placement| {
-            for name in &names {
-                // After a handover, the other node has all writes, so no snapshot is needed.
-                let was_handed_over = record.member.is_sealed() && record.volumes.contains(name);
-                if !was_handed_over {
-                    let snapshot = format_kept_snapshot_name(record.written_epoch);
-                    placement.save(name, &placement.store.live().join(name), &snapshot)?;
-                }
-                placement.give_up(name)?;
-            }
-            Ok(())
-        })
-        .await
+        // After a handover, the other node has all writes, so no snapshot is needed.
+        let was_handed_over = |name: &&String| record.member.is_sealed() && record.volumes.contains(name);
+        let written: Vec<String> = names.iter().filter(|name| !was_handed_over(name)).cloned().collect();
+        let snapshot = format_kept_snapshot_name(record.written_epoch);
+        let time = record.copy.as_deref().and_then(find_round_time);
+        let step_snapshot = snapshot.clone();
+        let saved = self.run_on_disk(move |placement| {
+            written.iter().try_for_each(|name| {
+                placement.save(name, &placement.store.live().join(name), &step_snapshot)?;
+                Snapshots::of(placement.volumes, name).set_time(&step_snapshot, time)
+            })
+        });
+        // A copy on the node's own disk outlives the store. Without the space for it, the data stays there.
+        if let Err(error) = saved.await {
+            tracing::info!(error = format_error(&error), "keeping the data of a former writer in its store");
+            self.run_on_disk(|placement| placement.delete_scratch()).await?;
+            let former = FormerCopy { snapshot: snapshot.clone(), time, volumes: 0 };
+            self.unit.keep(self.unit.store.live(), snapshot, former).await?;
+        }
+        self.run_on_disk(move |placement| names.iter().try_for_each(|name| placement.give_up(name))).await?;
+        self.services.standbys.note_changed_copies();
+        Ok(())
     }
 
-    /// Deletes a unit in which this node has no role any more. If the replicated copy may still matter, the
-    /// leader's verdict decides:
-    ///
-    /// * `Keep`: the leader cannot tell yet, so the unit stays for now.
-    /// * `Save`: the copy becomes a snapshot of each volume, and then the unit is deleted.
-    /// * `Discard`: the unit is deleted.
-    async fn remove(&mut self, record: &Arc<Record>) -> Result<()> {
-        // `step_back` has put a writer's newer data into plain volumes or snapshots, so its copy does not
-        // matter. A writer that has handed its volumes over (is sealed) has made no snapshots.
-        let copy_matters = !record.member.is_writer() || record.member.is_sealed();
-        let needed_copy = if copy_matters { record.copy.clone() } else { None };
-        match (record.leftover, needed_copy) {
-            (Some(Leftover::Keep), Some(_)) => return Ok(()),
-            (Some(Leftover::Save), Some(copy)) => {
-                let record = record.clone();
-                self.run_on_disk(move |placement| {
-                    let source = placement.store.locate_snapshot(&copy);
-                    let snapshot = format_kept_snapshot_name(record.member.order().epoch);
-                    record
-                        .known
-                        .iter()
-                        .try_for_each(|name| placement.save(name, &source.join(name), &snapshot))
-                })
-                .await?;
-            }
-            _ => {}
-        }
+    /// Puts the copy aside that this node has of a unit in which it has no role any more. Deletes the unit
+    /// once its store has no former copy.
+    async fn remove(&mut self) -> Result<()> {
+        self.unit.keep_copy().await?;
         self.is_finished = self.unit.remove().await?;
         if self.is_finished {
             self.services.standbys.units.lock().remove(&self.unit.id);
+            self.services.standbys.note_changed_copies();
         }
         Ok(())
     }

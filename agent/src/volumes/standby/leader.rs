@@ -6,7 +6,8 @@
 //! * an *order* for each unit in which the node has a role: writer, standby, epoch (which rises when a role
 //!   changes) and the phase of a change of roles. It can also renew the *lease*, without which the writer's
 //!   tasks are killed;
-//! * a *leftover* verdict for each unit in which the node has no role any more: what to do with its data;
+//! * a *leftover* verdict for each unit in which the node has no role any more, and the *ancestors* of
+//!   the volumes' data, by which the node knows whether its former copies are still needed;
 //! * the volumes that belong to this node alone (`own_volumes`), and that need no unit (`plain_volumes`).
 //!
 //! This module stores orders and verdicts in the unit's `Record`, and `duties` carries them out. A node
@@ -66,6 +67,8 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
         reports: units.iter().map(|unit| unit.create_report()).collect(),
         volumes: volumes.iter().cloned().collect(),
         port: services.neighbours.port().into(),
+        keeps_copies: true,
+        copies: None,
     };
     let mut client = NeighbourApiClient::new(channel);
     let response = timeout(TIMEOUT, client.sync_standbys(request)).await??.into_inner();
@@ -82,6 +85,9 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
         log_failure(&order.unit, apply_order(services, order, &own).await);
     }
     for unit in &units {
+        let ancestors = response.ancestors.iter().filter(|(name, _)| unit.read().known.contains(*name));
+        let ancestors = ancestors.map(|(name, ancestors)| (name.clone(), ancestors.rounds.clone())).collect();
+        unit.status.lock().safe_ancestors = ancestors;
         let Some(number) = response.leftovers.get(&unit.id) else { continue };
         // An unknown verdict counts as `Keep`, which deletes nothing.
         let leftover = Leftover::from(v1::StandbyLeftover::try_from(*number).unwrap_or_default());
@@ -135,6 +141,7 @@ async fn apply_order(
     }
     if is_new {
         standbys.units.lock().insert(unit.id.clone(), unit.clone());
+        standbys.note_changed_copies();
         tokio::spawn(duties::run(services.clone(), unit));
     }
     Ok(())
@@ -157,6 +164,15 @@ fn store_order(
     // the same.
     let keeps_address = message.address.is_empty() && stored_order.standby == order.standby;
     let had_order = stored_order.version > 0;
+    // A later order that names a removed volume means a new volume of that name.
+    if order.version > stored_order.version {
+        record.removed.retain(|name| !message.volumes.contains(name));
+    }
+    if order.epoch != stored_order.epoch && record.member.has_current_copy() {
+        record.copy_epoch = stored_order.epoch;
+    }
+    record.seen.retain(|name| message.volumes.contains(name));
+    record.standby_has_copy = message.standby_has_copy;
     if !keeps_address {
         record.address.clone_from(&message.address);
     }
@@ -180,13 +196,9 @@ fn store_order(
     update_own(record, own);
 }
 
-/// Records that the node has no role in the unit any more, and what to do with its copy.
+/// Records that the node has no role in the unit any more.
 fn store_leftover(record: &mut Record, leftover: Leftover, own: &BTreeSet<&String>) {
-    // `Save` is final: the copy remains valuable even if the volume has started again elsewhere without its
-    // data.
-    if record.leftover != Some(Leftover::Save) {
-        record.leftover = Some(leftover);
-    }
+    record.leftover = Some(leftover);
     update_own(record, own);
 }
 

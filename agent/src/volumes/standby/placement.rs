@@ -180,7 +180,7 @@ impl Placement<'_> {
     }
 
     /// Returns an empty directory on the node's disk for the work on a volume.
-    fn create_scratch(self, name: &str) -> io::Result<PathBuf> {
+    pub(super) fn create_scratch(self, name: &str) -> io::Result<PathBuf> {
         let path = self.store.directory().join(SCRATCH_DIR).join(name);
         delete(&path)?;
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -244,6 +244,7 @@ impl Placement<'_> {
     pub(super) fn attach(self, name: &str, copy: TreeCopy) -> io::Result<()> {
         copy.finish()?;
         let empty = self.create_scratch(name)?;
+        self.attach_ancestors(name);
         self.mark(name)?;
         // Swap instead of deleting, so that `_data` always exists. Otherwise the node would report that the
         // volume has lost its data.
@@ -272,6 +273,7 @@ impl Placement<'_> {
             unbind(&data)?;
             fs::create_dir_all(&data)?;
             exchange(&copy, &data)?;
+            self.detach_ancestors(name);
             self.unmark(name)
         })
     }

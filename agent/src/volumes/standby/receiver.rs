@@ -140,6 +140,7 @@ async fn store_round(
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {
             receive_snapshot(unit, epoch, &name, base, link).await?;
+            unit.keep_copy_unless_continued(&name).await?;
             name
         }
         _ => bail!("the writer has sent an unexpected message"),

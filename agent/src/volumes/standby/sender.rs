@@ -193,6 +193,7 @@ async fn send_round(
     let (Frame::Offer(offer), stream_version) = unit.run_in_epoch(epoch, start).await? else {
         bail!("the standby has sent an unexpected message")
     };
+    unit.check_offer(epoch, &offer).await?;
     let last = last.filter(|last| last.name == offer);
     let blocking_unit = unit.clone();
     let transaction = last.as_ref().map(|last| last.transaction);

@@ -34,6 +34,8 @@ const IMAGE_FILE: &str = "btrfs.img";
 const MOUNT_DIR: &str = "mount";
 const LIVE: &str = "live";
 const COMPARED: &str = "compared";
+/// Directory with the subvolumes of former copies (`former`).
+pub(super) const KEPT: &str = "kept";
 
 /// `nodiscard`, because the loop device would turn discards into holes in the file.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodiscard";
@@ -166,7 +168,7 @@ impl Store {
         &self.directory
     }
 
-    fn root(&self) -> PathBuf {
+    pub(super) fn root(&self) -> PathBuf {
         self.directory.join(MOUNT_DIR)
     }
 
@@ -311,7 +313,7 @@ impl Store {
     /// Makes a snapshot of `live`. Returns its name, and the number of the transaction up to which it has all
     /// changes.
     pub(super) fn create_snapshot(&self) -> io::Result<(String, u64)> {
-        let name = format!("{:032x}", fastrand::u128(..));
+        let name = self.name_next_round()?;
         let path = self.locate_snapshot(&name);
         run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live(), &path])?;
         // A snapshot has only an empty directory in the place of a nested subvolume. The copy would lack that
@@ -351,13 +353,13 @@ impl Store {
         Ok(None)
     }
 
-    /// Deletes everything at the top of the file system, except for `live`, the given snapshot, and what a
-    /// scan is reading.
+    /// Deletes everything at the top of the file system, except for `live`, `kept`, the given snapshot, and
+    /// what a scan is reading.
     pub(super) fn keep_only(&self, snapshot: Option<&str>) -> io::Result<()> {
         let is_scanning = self.scan.lock().as_ref().is_some_and(|scan| scan.read().is_none());
         for entry in fs::read_dir(self.root())? {
             let entry = entry?;
-            if is_scanning && entry.file_name() == COMPARED {
+            if entry.file_name() == KEPT || (is_scanning && entry.file_name() == COMPARED) {
                 continue;
             }
             if entry.file_name() != LIVE && snapshot.map(OsStr::new) != Some(entry.file_name().as_os_str()) {

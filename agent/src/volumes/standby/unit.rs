@@ -32,6 +32,7 @@ use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_proto::v1::StandbyReport;
 use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 
+use super::former::FormerCopy;
 use super::store::{Store, delete};
 use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
@@ -48,6 +49,9 @@ const MIN_LEASE: Duration = Duration::from_secs(3);
 /// Age that is assumed for a copy whose stored time lies in the future, because the wall clock has been set
 /// back.
 const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 86_400);
+
+/// Longest time after the agent's start for which new tasks wait until the standby has named its copy.
+const CHECK_TIME: Duration = Duration::from_secs(15);
 
 /// Durable state of this node in a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,13 +79,27 @@ pub(super) struct Record {
     pub(super) written_epoch: u64,
     /// True from the promotion of this node until `live` has the data of `copy`.
     pub(super) awaits_promotion: bool,
-    /// Present if this node has no role in the unit any more. It is the leader's verdict on what to do with
-    /// `copy`.
+    /// Present if this node has no role in the unit any more. It tells whether a user has removed the
+    /// volumes.
     pub(super) leftover: Option<Leftover>,
     /// On a standby, the wall-clock time up to which `copy` has all writes.
     pub(super) copied_at: Option<Timestamp>,
     /// On a standby, the wall-clock time of the last contact with the writer.
     pub(super) contacted_at: Option<Timestamp>,
+    /// Last epoch before the present one in which this node has received a copy.
+    pub(super) copy_epoch: u64,
+    /// Value of `copy` when it, or later data, was last put aside.
+    pub(super) kept_copy: Option<String>,
+    /// Data that was put aside in the store, by the name of its subvolume.
+    pub(super) former: BTreeMap<String, FormerCopy>,
+    /// Volumes in `known` that a user has removed.
+    pub(super) removed: BTreeSet<String>,
+    /// Volumes of the order that this node has had in the store as their writer.
+    pub(super) seen: BTreeSet<String>,
+    /// True if the leader has confirmed that the standby has a copy of the present epoch.
+    pub(super) standby_has_copy: bool,
+    /// Epoch in which this writer has found later data on its standby.
+    pub(super) outdated_epoch: Option<u64>,
 }
 
 impl Record {
@@ -117,6 +135,12 @@ pub(super) struct Status {
     pub(super) round_error: String,
     /// On a writer, the epoch in which the last comparison has found that the copy differs.
     pub(super) bad_copy_epoch: Option<u64>,
+    /// Rounds from which the present data of each volume descends: on the writer as it has recorded them, and
+    /// in `safe_ancestors` as the leader has passed them on.
+    pub(super) ancestors: BTreeMap<String, Vec<String>>,
+    pub(super) safe_ancestors: BTreeMap<String, Vec<String>>,
+    /// Time until which new tasks wait for the first comparison with the standby's copy.
+    pub(super) unchecked_until: Option<Duration>,
 }
 
 /// File with the deadline that shims enforce.
@@ -165,6 +189,8 @@ impl Unit {
         // If the wall clock has been set back, the ages are unknown. The copy then counts as very old and the
         // contact as recent, which gives the largest estimate of the writes that a failover would lose.
         let find_age = |time: Timestamp| now().0.checked_sub(time.0).map(Duration::from_millis);
+        // The machine may have come back with an older disk.
+        unit.status.get_mut().unchecked_until = record.member.is_writer().then_some(uptime + CHECK_TIME);
         let observations = &mut unit.status.get_mut().observations;
         if let Some(time) = record.copied_at {
             observations.note_copy(uptime, find_age(time).unwrap_or(UNKNOWN_AGE));
@@ -277,6 +303,7 @@ impl Unit {
                 if status.error.is_empty() { "it is not mounted yet" } else { status.error.as_str() }
             );
         }
+        record.check_is_latest(&status)?;
         drop(status);
         let lease = self.lease.lock();
         ensure!(
@@ -284,6 +311,11 @@ impl Unit {
             "neither the leader nor the standby confirms that this node is its writer"
         );
         Ok(lease.path.clone())
+    }
+
+    /// Returns whether tasks may run on this node at present.
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.lock().written.is_some_and(|deadline| deadline > read_clock())
     }
 
     /// Returns the sum of the size limits of the volumes in the store, if all of them have a limit.
@@ -358,11 +390,12 @@ impl Unit {
         }
     }
 
-    /// Deletes the unit's store, record and lease, unless the node has a role in it again. Returns whether
-    /// they were deleted.
+    /// Deletes the unit's store, record and lease, unless the node has a role in it again, or the store has a
+    /// copy that must stay. Returns whether they were deleted.
     pub(super) async fn remove(self: &Arc<Self>) -> Result<bool> {
         let mut is_removed = self.is_removed.lock().await;
-        if self.read().leftover.is_none() {
+        let record = self.read();
+        if record.leftover.is_none() || record.find_unkept_copy().is_some() || !record.former.is_empty() {
             return Ok(false);
         }
         let unit = self.clone();

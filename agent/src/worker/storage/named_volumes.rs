@@ -15,6 +15,7 @@ use wharf_cluster::local_name::SEPARATOR;
 use wharf_files::if_exists;
 
 use crate::host::mount_table::read_mounts;
+use crate::volumes::snapshots::SNAPSHOTS_DIR;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 /// Prefix of directories whose data is being deleted.
@@ -60,7 +61,7 @@ pub(crate) fn is_volume_name(name: &str) -> bool {
 
 /// Renames a volume's directory, so that the volume disappears at once; [`delete_removed_data`] deletes its
 /// data later. If `moved_by` contains the number of a move, the volume is removed only if that move has
-/// created it. Blocks.
+/// created it. Its snapshots stay, unless [`mark_snapshots_removed`] was called before. Blocks.
 pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) -> io::Result<()> {
     if !is_volume_name(name) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the volume's name is not valid"));
@@ -74,7 +75,34 @@ pub(super) fn mark_removed(volumes: &Path, name: &str, moved_by: Option<u64>) ->
     for mount_point in list_mounts_below(&directory)? {
         umount2(&mount_point, MntFlags::MNT_DETACH)?;
     }
-    move_to_removed(volumes, &directory)
+    if !has_snapshots(&directory)? {
+        return move_to_removed(volumes, &directory);
+    }
+    // The data goes first, so that a crash leaves no data without the files that describe it.
+    move_to_removed(volumes, &directory.join("_data"))?;
+    for entry in fs::read_dir(&directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
+        } else if entry.file_name() != SNAPSHOTS_DIR {
+            move_to_removed(volumes, &entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn has_snapshots(volume: &Path) -> io::Result<bool> {
+    Ok(if_exists(fs::read_dir(volume.join(SNAPSHOTS_DIR)))?
+        .is_some_and(|mut entries| entries.next().is_some()))
+}
+
+/// Renames the snapshots of a volume that a user has removed, so that [`delete_removed_data`] deletes them.
+/// Blocks.
+pub(super) fn mark_snapshots_removed(volumes: &Path, name: &str) -> io::Result<()> {
+    if !is_volume_name(name) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the volume's name is not valid"));
+    }
+    move_to_removed(volumes, &volumes.join(name).join(SNAPSHOTS_DIR))
 }
 
 /// Renames a directory, so that [`delete_removed_data`] deletes it. Blocks.
@@ -143,6 +171,18 @@ impl IncomingVolume {
         // removed. `remove_dir` fails if the volume has data.
         if_exists(fs::remove_dir(target.join("_data")))?;
         if_exists(fs::remove_file(target.join(MOVE_NUMBER_FILE)))?;
+        // The node has had the volume before, and its snapshots of that time stay. The data arrives last, so
+        // that it is never there without the number of its move.
+        if has_snapshots(&target)? {
+            let entries = fs::read_dir(&self.directory)?.map(|entry| Ok(entry?.file_name()));
+            let mut names = entries.collect::<io::Result<Vec<_>>>()?;
+            names.sort_by_key(|name| *name == "_data");
+            for name in names {
+                fs::rename(self.directory.join(&name), target.join(&name))?;
+            }
+            return File::open(&target)?.sync_all();
+        }
+        if_exists(fs::remove_dir(target.join(SNAPSHOTS_DIR)))?;
         if_exists(fs::remove_dir(&target))?;
         renameat2(AT_FDCWD, &self.directory, AT_FDCWD, &target, RenameFlags::RENAME_NOREPLACE)?;
         File::open(&self.volumes)?.sync_all()
@@ -214,6 +254,30 @@ mod tests {
         for name in ["..", "../x", ".anonymous", "a/b", ""] {
             assert!(mark_removed(&volumes, name, None).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn snapshots_outlive_a_move_away_and_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = dir.path();
+        let snapshot = volumes.join("v/snapshots/one/_data");
+        fs::create_dir_all(&snapshot).unwrap();
+        fs::create_dir_all(volume_data_dir(volumes, "v").join("old")).unwrap();
+        mark_removed(volumes, "v", None).unwrap();
+        assert!(snapshot.exists() && !volume_data_dir(volumes, "v").exists());
+
+        let incoming = IncomingVolume::create(volumes, "v").unwrap();
+        incoming.set_move_number(7).unwrap();
+        fs::create_dir_all(incoming.directory().join("_data/new")).unwrap();
+        incoming.rename_to_volume().unwrap();
+        assert!(snapshot.exists() && volume_data_dir(volumes, "v").join("new").exists());
+        mark_removed(volumes, "v", Some(7)).unwrap();
+        assert!(snapshot.exists() && !volume_data_dir(volumes, "v").exists());
+
+        mark_snapshots_removed(volumes, "v").unwrap();
+        mark_removed(volumes, "v", None).unwrap();
+        delete_removed_data(volumes);
+        assert_eq!(fs::read_dir(volumes).unwrap().count(), 0);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use wharf_files::if_exists;
 
 use super::named_volumes::{self, is_volume_name, list_mounts_below};
 use super::new_volumes::VolumeUsers;
+use crate::error::format_error;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::snapshots::Snapshots;
@@ -116,8 +117,32 @@ impl Worker {
     /// not created by the given move. Volumes that tasks still need are left out. The controllers request
     /// their removal again, at the latest in the next session.
     pub async fn remove_volumes(&self, volumes: Vec<(String, Option<u64>)>) -> Vec<String> {
+        self.remove_volume_data(volumes, /* living_on */ &[]).await
+    }
+
+    /// Does the same as [`Worker::remove_volumes`], but keeps the snapshots and former copies of the volumes
+    /// in `living_on`, which no user has removed.
+    pub(crate) async fn remove_volume_data(
+        &self,
+        requested: Vec<(String, Option<u64>)>,
+        living_on: &[String],
+    ) -> Vec<String> {
         let used = self.list_wanted_volumes();
-        let volumes: Vec<_> = volumes.into_iter().filter(|(name, _)| !used.contains(name.as_str())).collect();
+        let mut volumes = Vec::new();
+        let mut with_copies = BTreeSet::new();
+        for (name, moved_by) in requested {
+            if used.contains(name.as_str()) {
+                continue;
+            }
+            if moved_by.is_none() && !living_on.contains(&name) {
+                if let Err(error) = self.standbys().note_removal(&name).await {
+                    tracing::warn!(volume = name, error = format_error(&error), "cannot remove a volume");
+                    continue;
+                }
+                with_copies.insert(name.clone());
+            }
+            volumes.push((name, moved_by));
+        }
         // Data that still arrives for these moves is deleted.
         self.cancelled_moves.lock().extend(volumes.iter().filter_map(|(_, moved_by)| *moved_by));
         let directory = self.components.node_config.volumes_dir.clone();
@@ -125,13 +150,17 @@ impl Worker {
         let removing = tokio::task::spawn_blocking(move || {
             let mut removals = Removals::default();
             for (name, moved_by) in volumes {
-                let removed =
-                    standbys.run_removal(|| named_volumes::mark_removed(&directory, &name, moved_by));
+                let removed = standbys.run_removal(|| {
+                    if with_copies.contains(&name) {
+                        named_volumes::mark_snapshots_removed(&directory, &name)?;
+                    }
+                    named_volumes::mark_removed(&directory, &name, moved_by)
+                });
                 if let Err(error) = removed {
                     tracing::warn!(volume = name, %error, "cannot remove a volume");
                     continue;
                 }
-                if !directory.join(&name).exists() {
+                if !volume_data_dir(&directory, &name).exists() {
                     removals.missing.push(name.clone());
                 }
                 removals.finished.push(name);
@@ -144,6 +173,7 @@ impl Worker {
             tracing::info!(volume = name, "removed a volume");
         }
         self.volumes.remove(&missing);
+        self.standbys().note_changed_copies();
         self.delete_removed_volumes();
         finished
     }

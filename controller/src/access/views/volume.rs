@@ -10,7 +10,7 @@ use wharf_cluster::{
     csi::plan_volume,
     directories::{list_companions, list_inner_volumes},
     model,
-    state::State,
+    state::{KnownCopy, State},
 };
 use wharf_proto::v1;
 
@@ -68,6 +68,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         created: volume.created.0,
         used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
         copies: copies.collect(),
+        all_copies: state.list_copies(volume).iter().map(convert_copy).collect(),
         conflicts: state.list_conflicts(volume),
         inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
         companions: list_companions(state, volume).iter().map(|other| other.name.to_string()).collect(),
@@ -78,6 +79,16 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         csi: convert_csi_status(state, volume),
         moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
         ..convert_backups(state, volume)
+    }
+}
+
+fn convert_copy(copy: &KnownCopy<'_>) -> v1::VolumeCopy {
+    v1::VolumeCopy {
+        node_id: copy.node.id.to_string(),
+        node: copy.node.name.clone(),
+        role: copy.role.as_str().to_owned(),
+        snapshot: copy.snapshot.to_owned(),
+        time: copy.time.unwrap_or_default().0,
     }
 }
 

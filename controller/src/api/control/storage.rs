@@ -172,7 +172,17 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
     }
     check_stored_volume_name(&request.name)?;
     let node = find_node(call, &request.node)?;
-    write(call, &request.request_id, Command::UseVolume { name: request.name, node }).await
+    let command = Command::UseVolume { name: request.name.clone(), node };
+    let state = call.core.published.state();
+    // A caller without the right learns nothing about the copies: `write` refuses it, and records that.
+    if let Some(volume) = state.volume(&request.name)
+        && call.check(&state, &command).is_ok()
+    {
+        let now = call.core.proposer.now();
+        let checked = state.check_copy_choice(volume, node, /* snapshot */ "", request.force, now);
+        checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
+    }
+    write(call, &request.request_id, command).await
 }
 
 /// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no

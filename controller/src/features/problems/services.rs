@@ -105,6 +105,7 @@ pub(super) fn examine_service(
                 explain_stranded_volume(problem, volume, now);
                 // If a standby copy on another node is taking over, this replaces the advice.
                 if volume.absence != NodeAbsence::Drained {
+                    wharf_problems::advise_spare_copy(problem, state, volume.name, now);
                     explain_takeover(problem, state, volume.name);
                 }
                 mentions_backup_age = true;

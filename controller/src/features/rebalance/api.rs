@@ -212,7 +212,15 @@ pub(crate) async fn plan_loss(
 ) -> Result<v1::NodeLossPlan, Status> {
     let state = call.read_latest().await?.state;
     let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
-    let notes = describe_standby_losses(&state, &nodes);
+    let mut notes = describe_standby_losses(&state, &nodes);
+    for volume in state.volumes().filter(|volume| !volume.copies.is_empty()) {
+        let copies = state.list_copies(volume);
+        let lost = copies.iter().filter(|copy| nodes.contains(&copy.node.id) && !copy.snapshot.is_empty());
+        let now = call.core.proposer.now();
+        notes.extend(
+            lost.map(|copy| format!("volume {} would lose its copy on {}", volume.name, copy.describe(now))),
+        );
+    }
     let copy = state.clone();
     let loss = run_preview(move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
     let loss = loss.map_err(WriteError::Rejected)?;

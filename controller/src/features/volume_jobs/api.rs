@@ -31,6 +31,7 @@ use wharf_cluster::{
     command::Command,
     directories::{CopiedVolumes, list_companions, select_copied_volumes},
     ids::NodeId,
+    level::Level,
     model::{BackupPolicy, RUN_STACK, Volume},
     state::State,
     trust::choose_trusted_nodes,
@@ -256,6 +257,15 @@ fn check_operation(
             }
         }
     }
+    if let What::RestoreSnapshot(snapshot) = what {
+        let now = call.core.proposer.now();
+        for volume in volumes.iter().filter(|volume| volume.is_switched) {
+            let Some(known) = state.volume(&volume.name) else { continue };
+            let checked =
+                state.check_copy_choice(known, volume.node, snapshot, request.accepts_older_data, now);
+            checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
+        }
+    }
     if matches!(what, What::RestoreBackup(_)) {
         // These volumes are restored on a node that does not have them.
         for volume in volumes.iter().filter(|volume| volume.is_elsewhere) {
@@ -382,6 +392,9 @@ fn find_volumes(
     let lists_backups = matches!(request.what, Some(What::ListBackups(_)));
     let requested_node = match &request.what {
         _ if request.node.is_empty() => None,
+        Some(What::RestoreSnapshot(_)) if state.level() >= Level::VOLUME_COPIES => {
+            Some(find_node(call, &request.node)?)
+        }
         Some(
             What::ListBackups(_) | What::RestoreBackup(_) | What::ListSnapshots(_) | What::RemoveSnapshot(_),
         ) => Some(find_node(call, &request.node)?),
@@ -407,6 +420,9 @@ fn find_volumes(
         };
         let mut found = found.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         found.is_policy_requested = policy.is_some();
+        found.is_switched = requested_node.is_some()
+            && !found.is_csi
+            && matches!(request.what, Some(What::RestoreSnapshot(_)));
         if let Some(source) = source {
             found.policy =
                 state.volume(source).and_then(|source| source.spec.backup.clone()).or(found.policy);

@@ -44,6 +44,8 @@ pub(crate) struct JobVolume {
     pub(crate) is_elsewhere: bool,
     /// True if the request has only named a directory around the volume.
     pub(crate) is_inner: bool,
+    /// True if the volume goes on with a snapshot on `node`, wherever it is now (`wharf volume use`).
+    pub(crate) is_switched: bool,
 }
 
 /// Returns whether nodes can copy a volume at the cluster's feature level.
@@ -123,6 +125,7 @@ impl JobVolume {
             mode,
             is_elsewhere: false,
             is_inner: false,
+            is_switched: false,
         }
     }
 
@@ -139,6 +142,9 @@ impl JobVolume {
 
     /// Returns the command which declares that the job's node has the right data of the volume.
     pub(super) fn create_acceptance(&self) -> Command {
+        if self.is_switched {
+            return Command::SwitchVolume { name: self.name.clone(), node: self.node };
+        }
         Command::AcceptVolumeData { name: self.name.clone(), node: self.node }
     }
 

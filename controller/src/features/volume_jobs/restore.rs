@@ -154,7 +154,9 @@ pub(super) async fn finish(
     }
     // Declare that the node has the right data. This resumes paused backups, and assigns a volume without a
     // node to this node.
-    if is_backup && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE {
+    if (is_backup || volumes.iter().any(|volume| volume.is_switched))
+        && job.core.published.state().level() >= Level::RESTORED_DATA_ACCEPTANCE
+    {
         for volume in volumes {
             job.core.proposer.propose_with_retry(volume.create_acceptance()).await.map_err(|error| {
                 anyhow!(

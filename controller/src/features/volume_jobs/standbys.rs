@@ -4,6 +4,8 @@
 //! After a restore, the standby still has the old data, and must not take over with it. So the restore begins
 //! a new *epoch*, which invalidates the standby's copy, and then waits until the restored data is copied.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail};
 
 use super::{Job, JobVolume, job::wait_for_state};
@@ -90,8 +92,8 @@ pub(super) async fn wait_for_copies(job: &Job, volumes: &[JobVolume]) -> Result<
     Ok(())
 }
 
-/// Sends the user a note for each other node that has had the volume. Snapshots are not copied to a standby,
-/// so they stay on that node after a failover.
+/// Sends the user a note for each other node that has snapshots of the volume. They stay on their node after
+/// a failover or a move.
 pub(super) fn report_former_nodes(job: &Job, volume: &JobVolume) {
     let state = job.core.published.state();
     // The user has already chosen another node.
@@ -99,11 +101,12 @@ pub(super) fn report_former_nodes(job: &Job, volume: &JobVolume) {
         return;
     }
     let Some(known) = state.volume(&volume.name) else { return };
-    let former = known.standby_history.former_nodes.iter().filter(|id| **id != volume.node);
-    for node in former.filter_map(|id| state.node(*id)) {
+    let copies = state.list_copies(known);
+    let others = copies.iter().filter(|copy| copy.node.id != volume.node && !copy.snapshot.is_empty());
+    for node in BTreeSet::from_iter(others.map(|copy| &copy.node.name)) {
         job.send_note(format!(
-            "{0} was on {1} before, which keeps the snapshots of that time: wharf volume snapshots {0} --node {1}",
-            volume.name, node.name
+            "{node} has snapshots of {0}, too: wharf volume snapshots {0} --node {node}",
+            volume.name
         ));
     }
 }

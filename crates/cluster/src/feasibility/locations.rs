@@ -206,6 +206,12 @@ impl<'a> Locations<'a> {
         self.state.check_writer_known(volume).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         let nodes: Vec<&Node> =
             self.state.nodes_with_relevant_data(name).take(MAX_NAMED_NODES).map(|node| &**node).collect();
+        if nodes.is_empty()
+            && let Err(obstacle) = self.state.check_empty_start(volume)
+        {
+            self.check_missing_data(name)?;
+            return Err(Reason::Volume(obstacle.0));
+        }
         match nodes[..] {
             // The volume had a standby before the restore, so it must not silently start empty.
             [] if volume.standby_history.expects_data => {
@@ -298,6 +304,13 @@ impl<'a> Locations<'a> {
         let nodes: Vec<&str> = volume.nodes.values().take(MAX_NAMED_NODES).map(|name| &**name).collect();
         let name = &volume.name;
         let nodes = nodes.join(", ");
+        if let Some(copy) = self.state.find_spare_copy(volume).filter(|copy| !copy.snapshot.is_empty()) {
+            return Reason::Volume(format!(
+                "volume {name} was on {nodes}, which left the cluster; {} has a copy of it (to start from that: {})",
+                copy.node.name,
+                copy.format_command(name)
+            ));
+        }
         let copies = join_names(self.state.nodes_with_copies(volume).map(|node| &**node));
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         Reason::Volume(if copies.is_empty() {

@@ -116,6 +116,8 @@ impl Command {
             Command::ForgetVolumes { node, names } => volumes::confirm_deletion(*node, names),
             Command::RemoveVolumeCopy { name, node } => volume_data::remove(name, *node),
             Command::UseVolume { name, node } => volume_data::set_node(name, *node),
+            Command::ReportVolumeCopies { node, copies } => volumes::copies::report(*node, copies),
+            Command::SwitchVolume { name, node } => volumes::copies::switch(name, *node),
             Command::ReportVolumes { node, held } => volume_data::report(*node, held.as_deref()),
             Command::MoveVolume { name, to } => volume_moves::start(name, *to),
             Command::EndVolumeMove { name, number, complete } => {

@@ -135,6 +135,7 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
             return Ok(events);
         }
         for volume in state.volumes().filter(|volume| volume.nodes.contains_key(&old)) {
+            super::volumes::copies::check_successor(state, volume, successor)?;
             // If the new node reports no data of the volume, its backups are paused, so that backups of an
             // empty volume do not make the good ones expire.
             if !successor.volumes.has_data_of(&volume.name) {

@@ -11,6 +11,7 @@
 
 mod adoption;
 pub(super) mod backups;
+pub(super) mod copies;
 pub(super) mod csi;
 mod legacy_removal;
 pub(super) mod project_directories;
@@ -133,7 +134,7 @@ pub(crate) fn remove(name: &str, force: bool) -> Handler<'_> {
             return Err(create_in_use_error(name, &services));
         };
         let mut events = remove_everywhere(state, volume, record);
-        // Nodes that had the volume before a failover may still have snapshots of it.
+        // Its standby has a copy, and nodes that had the volume before may still have snapshots of it.
         events.extend(standbys::delete_on_former_nodes(state, volume));
         Ok(events)
     })

@@ -266,3 +266,10 @@ impl Level {
     /// A stack can declare backups for a name with placeholders, which apply to each slot's volume.
     pub const SLOT_BACKUPS: Level = Level::EIGHTH;
 }
+
+/// Copies of volumes.
+impl Level {
+    /// The state has the copies of each volume. They keep it from starting on empty or older data, a move
+    /// leaves snapshots behind, and a unit with a standby continues after a recovery.
+    pub const VOLUME_COPIES: Level = Level::EIGHTH;
+}

@@ -140,10 +140,12 @@ pub struct StandbyHistory {
     /// has been assigned to no node or unit since. It must not start empty.
     #[serde(skip_serializing_if = "is_default")]
     pub expects_data: bool,
-    /// Epochs whose copies may hold data that no other node has. There are two causes:
-    ///
-    /// * The volume has left its writer without a promotion of the standby.
-    /// * The cluster was restored from a backup, and does not know these epochs.
+    /// Order of the unit that a recovery has dissolved, until the volume is in a unit again. (Since feature
+    /// level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub ended_order: Option<Arc<StandbyOrder>>,
+    /// Epochs whose copies controllers of feature level 7 let nodes save. Only they read it, and it does not
+    /// change from level 8 on.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
 }

@@ -148,6 +148,14 @@ pub struct Volume {
     /// Past changes to its standby. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub standby_history: super::StandbyHistory,
+    /// Copies that nodes have reported. `State::list_copies` adds those that follow from other fields. (Since
+    /// feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub copies: BTreeMap<NodeId, Vec<super::VolumeCopy>>,
+    /// True if the volume had data in a state that was recovered, and no node has confirmed that since.
+    /// (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub had_data_at_backup: bool,
     /// Present if the volume has the data at a path that only an image declares. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_mount: Option<Arc<super::ImageMount>>,
@@ -188,6 +196,10 @@ pub struct NodeVolumes {
     // Stored under this name, so that other versions can read the field.
     #[serde(rename = "discarded", skip_serializing_if = "is_default")]
     pub to_delete: BTreeMap<Arc<str>, Option<u64>>,
+    /// Volumes in `to_delete` that live on elsewhere, so that their snapshots stay on this node. (Since
+    /// feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_snapshots: BTreeSet<Arc<str>>,
     /// True if the agent has not reported its volumes since the cluster was restored from a backup. The node
     /// may have volumes that the restored state does not contain. Stored as `unheard`.
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]

@@ -1,28 +1,28 @@
-//! Decides what a node does with its copy of replicated volumes when it is no longer their standby.
+//! The leader's answers to a node that has data of a unit, but no role in it.
 //!
-//! A replicated volume is used on one node, its *writer*, and copied to another, its *standby*. An *epoch* is
-//! a period with the same writer and standby. A *home* is a node that has the volume itself, and not a copy.
+//! A *home* is a node that has the volume itself, and not a copy. The leader tells such a node that its role
+//! has ended, and which ancestors the homes have reported. The node itself then decides whether its copy
+//! goes (`lineage`).
 //!
-//! The copy is only discarded if the volume is known to be safe on another node, or was removed. That is
-//! hardest to know in a *recovered* state, one that was restored from a backup, because the backup may
-//! predate a failover. Each node then `awaits_report` until its agent has reported its volumes.
+//! A *recovered* state, such as one from a backup, may predate a failover. Each node then `awaits_report`
+//! until its agent has reported its volumes.
 
 use crate::{
     ids::NodeId,
-    model::{Node, NodeState, Volume},
+    model::{CopyRole, Node, NodeState, Volume},
     state::State,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Treatment of the copy of a former standby. Later variants are more careful, and compare as greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// End of a node's role in a unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Leftover {
-    /// Newer data is safe elsewhere, or nobody wants the data.
+    /// A user has removed the volumes.
     Discard,
-    /// It may be the last copy, so it becomes a snapshot.
+    /// Means the same as `Keep`. Earlier leaders have sent it, so it may be in the record of a node.
     Save,
-    /// It is too early to tell.
+    /// The volumes exist, or may exist, so the node keeps its copy.
     Keep,
 }
 
@@ -37,66 +37,62 @@ pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     })
 }
 
-/// Returns the treatment of the copy that `node` has of these volumes from `epoch`: the most careful one that
-/// any of the volumes needs.
+/// Returns the answer to a node without a role in the unit of these volumes, or `None` if it has to go on
+/// with its last order for now.
 ///
-/// Returns `None` while a recovered state does not know their last writer. The node then keeps its role as a
-/// standby, so that the real writer still gets its lease from it, and a former writer gets none.
+/// `hears_of_removals` is true if the node learns by name of each volume that a user removes. Otherwise, it
+/// has to be told here about volumes that no longer exist.
 #[must_use]
-pub fn judge_leftover(state: &State, node: NodeId, epoch: u64, names: &[String]) -> Option<Leftover> {
+pub fn judge_leftover(
+    state: &State,
+    node: NodeId,
+    names: &[String],
+    hears_of_removals: bool,
+) -> Option<Leftover> {
     let mut verdict = Leftover::Discard;
     for name in names {
-        verdict = verdict.max(match state.volume(name) {
-            Some(volume) if volume.removing => Leftover::Discard,
-            Some(volume) => judge_copy(state, node, epoch, volume)?,
-            // It was removed, or it is younger than a recovered state.
-            None => judge_by_missing_reports(state).unwrap_or(Leftover::Discard),
-        });
+        match state.volume(name) {
+            Some(volume) if volume.removing => {}
+            Some(volume) if keeps_last_order(state, node, volume) => return None,
+            None if !hears_of_removals && !state.nodes().any(|node| node.volumes.awaits_report) => {}
+            _ => verdict = Leftover::Keep,
+        }
     }
     Some(verdict)
 }
 
-/// Returns the treatment of a copy whose volume may be on a node that has not reported since a recovery:
-///
-/// * `Save` if such a node is down, because its report may never come
-/// * `Keep` if all such nodes may still report
-/// * `None` if all nodes have reported
-fn judge_by_missing_reports(state: &State) -> Option<Leftover> {
-    let unreported = state.nodes().filter(|node| node.volumes.awaits_report);
-    unreported
-        .map(|node| if node.status.state == NodeState::Down { Leftover::Save } else { Leftover::Keep })
-        .min()
+/// Returns whether a node goes on with its last order after a recovery. While the last writer is unknown, the
+/// real one so gets its lease from its standby, and a former one gets none. And a unit that the leader is
+/// about to resume is not taken apart.
+fn keeps_last_order(state: &State, node: NodeId, volume: &Volume) -> bool {
+    let mut homes = volume.nodes.keys().filter_map(|id| state.node(*id));
+    if homes.any(|home| home.volumes.awaits_report) || !state.list_possible_writers(volume).is_empty() {
+        return true;
+    }
+    let has_data = |node: &Arc<Node>| node.volumes.has_data_of(&volume.name);
+    // The last writer is gone. Its standby puts its copy aside, so that a person can choose it.
+    if volume.standby_history.expects_data && state.find_newer_copy(volume).is_some() {
+        return state.node(node).is_some_and(has_data);
+    }
+    let writer = state.find_standby_writer(volume).and_then(|id| state.node(id));
+    let resumes = volume.standby_history.ended_order.is_some()
+        && writer.is_some_and(|writer| writer.status.state == NodeState::Ready && has_data(writer));
+    resumes || state.check_writer_known(volume).is_err()
 }
 
-/// Returns the treatment of the copy of one volume that the state knows, or `None` while the volume's last
-/// writer is not known.
-fn judge_copy(state: &State, node: NodeId, epoch: u64, volume: &Volume) -> Option<Leftover> {
-    state.check_writer_known(volume).ok()?;
-    // If the state assigns the volume to no node, the nodes that have reported its data are its homes.
-    let homes: Vec<&Arc<Node>> = if volume.nodes.is_empty() {
-        state.nodes_with_volume_data(&volume.name).collect()
-    } else {
-        volume.nodes.keys().filter_map(|home| state.node(*home)).collect()
+/// Returns the ancestors of a volume's data, as its only home has reported them. Returns none while an old
+/// copy is still a safeguard: the home may be lost, or its present standby has no copy yet.
+#[must_use]
+pub fn list_safe_ancestors<'a>(state: &State, volume: &'a Volume) -> &'a [String] {
+    let is_protected = match &volume.standby {
+        Some(record) => record.has_copy && record.delay.is_none(),
+        None => volume.spec.standby.is_none(),
     };
-    if homes.iter().any(|home| home.volumes.awaits_report) {
-        return None;
+    let home = volume.nodes.keys().next().and_then(|id| state.node(*id));
+    let home =
+        home.filter(|home| home.status.state == NodeState::Ready && home.volumes.has_data_of(&volume.name));
+    match home.and_then(|home| volume.find_reported_copy(home.id, CopyRole::Live)) {
+        Some(live) if is_protected && volume.nodes.len() == 1 && !live.is_outdated => &live.ancestors,
+        _ => &[],
     }
-    // The state assigns the volume to this node, but the node has only its copy.
-    let is_home_without_data = volume.nodes.contains_key(&node)
-        && state.node(node).is_some_and(|own| !own.volumes.has_data_of(&volume.name));
-    // A copy from an abandoned epoch may have writes that the present writer never got.
-    let is_from_abandoned_epoch = volume.standby_history.abandoned_epochs.contains(&epoch);
-    if state.is_volume_lost(volume) || is_home_without_data || is_from_abandoned_epoch {
-        return Some(Leftover::Save);
-    }
-    if homes.is_empty() {
-        return Some(judge_by_missing_reports(state).unwrap_or(Leftover::Save));
-    }
-    // The old copy is still a safeguard while the new standby has none, or while a home may be lost.
-    let new_standby_lacks_copy =
-        volume.standby.as_ref().is_some_and(|unit| unit.order.standby.is_some() && !unit.has_copy);
-    if new_standby_lacks_copy || homes.iter().any(|home| home.status.state != NodeState::Ready) {
-        return Some(Leftover::Keep);
-    }
-    Some(Leftover::Discard)
 }

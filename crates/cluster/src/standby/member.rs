@@ -145,6 +145,12 @@ impl Member {
         self.needs_lease
     }
 
+    /// Returns whether this node has received a copy in the epoch of its order.
+    #[must_use]
+    pub fn has_current_copy(&self) -> bool {
+        self.has_copy
+    }
+
     /// Returns whether the standby has got all that this node has written.
     #[must_use]
     pub fn is_sealed(&self) -> bool {

@@ -179,6 +179,7 @@ impl Event {
             | Event::UnfinishedWorkChanged { .. }
             | Event::RepositoryUsed { .. }
             | Event::RepositoryChecked { .. }
+            | Event::VolumeCopiesReported { .. }
             | Event::BackupsPaused { .. } => &Volumes,
             Event::StandbyChanged { .. } | Event::StandbyPromoted { .. } => {
                 &crate::state::volumes::standby_events::Standbys

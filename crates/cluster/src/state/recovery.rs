@@ -44,6 +44,7 @@ impl State {
         self.now = self.now.max(at);
         self.skip_ids(at);
         self.await_volume_reports();
+        super::volumes::copies::expect_present_data(self);
         // Replicated volumes and registries may have failed over since this state was written, so what it
         // says about their standbys cannot be trusted.
         crate::state::volumes::standby_events::forget_units(self);

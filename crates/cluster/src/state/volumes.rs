@@ -1,5 +1,6 @@
 //! Queries about volumes, their users, and the nodes with their data.
 
+pub(super) mod copies;
 pub(super) mod events;
 mod image_volumes;
 mod project_directories;

@@ -67,6 +67,7 @@ fn a_volume_that_has_lost_its_data_gets_no_backup_until_somebody_decides() {
             for node in [node, other] {
                 world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();
             }
+            world.request(Command::UseVolume { name: VOLUME.to_owned(), node }).unwrap();
         },
     ];
     for (way, lose_data) in ways.into_iter().enumerate() {

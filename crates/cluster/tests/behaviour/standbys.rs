@@ -8,10 +8,16 @@ use crate::world::{
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
-    ids::{Millis, NodeId},
-    model::{NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, VolumeSpec},
+    ids::{Millis, NodeId, Timestamp},
+    model::{
+        CopyRole, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep, VolumeCopy,
+        VolumeSpec,
+    },
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
-    standby::{Leftover, Planner, Report, is_home, judge_leftover},
+    standby::{
+        Leftover, Planner, Report, find_former_epoch, find_round_time, format_standby_snapshot_name, is_home,
+        is_writer_outdated, judge_leftover, list_safe_ancestors, name_round,
+    },
     state::RecoveryController,
 };
 
@@ -110,7 +116,7 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     }
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
     assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));
-    assert_eq!(judge(&world, writer, DATA), Some(Leftover::Discard));
+    assert_eq!(judge(&world, writer, DATA), Some(Leftover::Keep));
 }
 
 #[test]
@@ -163,8 +169,7 @@ fn report_no_volumes(world: &mut World, except: &[NodeId]) {
 }
 
 fn judge(world: &World, node: NodeId, name: &str) -> Option<Leftover> {
-    let first_epoch = 1;
-    judge_leftover(&world.state, node, first_epoch, &[name.to_owned()])
+    judge_leftover(&world.state, node, &[name.to_owned()], /* hears_of_removals */ true)
 }
 
 #[test]
@@ -179,26 +184,116 @@ fn the_last_copy_outlives_a_recovery_without_its_writer() {
 
     world.lose_node(writer);
     assert_eq!(judge(&world, standby, DATA), None);
-    assert_eq!(judge(&world, standby, "younger"), Some(Leftover::Save));
+    assert_eq!(judge(&world, standby, "younger"), Some(Leftover::Keep));
     world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
-    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep));
     assert!(is_home(&world.state, standby, DATA), "it may have become the writer");
 
     let node = find_third_node(&world, [writer, standby]);
     world.request(Command::UseVolume { name: DATA.to_owned(), node }).unwrap();
-    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save), "the empty volume replaces no copy");
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep), "the empty volume replaces no copy");
+}
+
+/// Reports the same copy of both volumes.
+fn report_copy(world: &mut World, node: NodeId, copy: &VolumeCopy) {
+    let copies = [DATA, LOGS].map(|name| (Arc::from(name), vec![copy.clone()])).into();
+    world.propose(Command::ReportVolumeCopies { node, copies }).unwrap();
+}
+
+fn create_live_copy(record: &Standby) -> VolumeCopy {
+    let unit = record.order.unit.to_string();
+    VolumeCopy { epoch: record.order.epoch, unit, ancestors: vec!["a".repeat(32)], ..VolumeCopy::default() }
+}
+
+fn create_former_copy(epoch: u64) -> VolumeCopy {
+    let snapshot = format_standby_snapshot_name(epoch, &"a".repeat(32));
+    VolumeCopy { role: CopyRole::Former, snapshot, epoch, ..VolumeCopy::default() }
+}
+
+fn check_choice(world: &World, node: NodeId, snapshot: &str) -> Result<(), String> {
+    let volume = world.state.volume(DATA).unwrap();
+    world.state.check_copy_choice(volume, node, snapshot, false, world.now).map_err(|obstacle| obstacle.0)
 }
 
 #[test]
-fn a_copy_that_is_younger_than_a_recovered_state_is_saved() {
+fn a_healthy_unit_continues_after_a_recovery() {
     let (mut world, writer, standby) = start();
-    let epoch = read_record(&world).order.epoch;
+    let before = read_record(&world);
     recover(&mut world);
     report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_copy(&mut world, writer, &create_live_copy(&before));
     report_no_volumes(&mut world, &[writer]);
-    let verdicts =
-        [epoch, epoch + 1].map(|epoch| judge_leftover(&world.state, standby, epoch, &[DATA.to_owned()]));
-    assert_eq!(verdicts, [Some(Leftover::Discard), Some(Leftover::Save)]);
+    assert_eq!([writer, standby].map(|node| judge(&world, node, DATA)), [None, None]);
+    lead(&mut world, Duration::ZERO);
+    let after = read_record(&world).order;
+    assert_eq!((&after.unit, after.writer, after.standby), (&before.order.unit, writer, Some(standby)));
+    assert!(after.epoch > before.order.epoch);
+}
+
+#[test]
+fn a_former_writer_waits_while_the_standby_of_its_lost_successor_has_later_data() {
+    let (mut world, former, successor) = start();
+    let third = find_third_node(&world, [former, successor]);
+    let before = read_record(&world);
+    recover(&mut world);
+    report_volumes(&mut world, former, &[DATA, LOGS]);
+    report_copy(&mut world, former, &create_live_copy(&before));
+    report_volumes(&mut world, third, &[]);
+    let copy = create_former_copy(before.order.epoch + 9);
+    report_copy(&mut world, third, &copy);
+    world.propose(Command::RemoveNode { node: successor, force: true }).unwrap();
+
+    assert_eq!([former, third].map(|node| judge(&world, node, DATA)), [None, Some(Leftover::Keep)]);
+    assert!(Planner::new(world.now).decide(&world.state, world.now).is_empty());
+    let refusal = check_choice(&world, former, "").unwrap_err();
+    assert!(refusal.contains("older data") && refusal.contains(&copy.snapshot), "{refusal}");
+    assert_eq!(check_choice(&world, third, &copy.snapshot), Ok(()));
+}
+
+#[test]
+fn a_former_copy_prevents_an_empty_start_and_goes_with_its_volume() {
+    let (mut world, writer, standby) = start();
+    let third = find_third_node(&world, [writer, standby]);
+    let before = read_record(&world);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_copy(&mut world, writer, &create_live_copy(&before));
+    let count_ancestors =
+        |world: &World| list_safe_ancestors(&world.state, world.state.volume(DATA).unwrap()).len();
+    assert_eq!(count_ancestors(&world), 1);
+    let replace = Command::ReplaceNode { node: writer, by: third, volumes: true };
+
+    let change = world.state.list_standby_units()[0].create_change(StandbyStep::Choose(third));
+    world.propose(Command::Standby { change }).unwrap();
+    let copy = create_former_copy(before.order.epoch);
+    report_copy(&mut world, standby, &copy);
+    assert_eq!(count_ancestors(&world), 0, "the new standby has no copy yet");
+    world.lose_node(writer);
+    let refusal = world.request(replace).unwrap_err().to_string();
+    assert!(refusal.contains(&copy.snapshot), "{refusal}");
+    let switch = Command::SwitchVolume { name: DATA.to_owned(), node: standby };
+    assert!(world.propose(switch).unwrap_err().to_string().contains("wharf node rm"));
+
+    world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
+    assert!(check_choice(&world, third, "").unwrap_err().contains("would start empty"));
+    assert_eq!(check_choice(&world, standby, &copy.snapshot), Ok(()));
+    world.request(Command::RemoveVolume { name: DATA.to_owned(), force: false }).unwrap();
+    let pending = &world.state.node(standby).unwrap().volumes;
+    assert!(pending.to_delete.contains_key(DATA) && pending.keeps_snapshots.is_empty(), "{pending:?}");
+}
+
+#[test]
+fn the_names_of_rounds_tell_which_node_has_the_older_disk() {
+    let first = name_round(Timestamp(5_000), &[], 7);
+    // The clock has been set back.
+    let second = name_round(Timestamp(1_000), std::slice::from_ref(&first), 3);
+    assert_eq!((second.len(), find_round_time(&second)), (32, Some(Timestamp(5_001))));
+    assert!(is_writer_outdated(std::slice::from_ref(&first), &second));
+    for offered in [first.as_str(), second.as_str(), "", "ffffffffffffffffffffffffffffffff"] {
+        assert!(!is_writer_outdated(std::slice::from_ref(&second), offered), "{offered}");
+    }
+    let names =
+        [format_standby_snapshot_name(9, &first), "before-failover-8".to_owned(), "nightly-7".to_owned()];
+    assert_eq!(names.map(|name| find_former_epoch(&name)), [Some(9), Some(8), None]);
 }
 
 #[test]
@@ -222,6 +317,7 @@ fn a_writer_that_has_missed_a_failover_gets_no_lease_after_a_recovery() {
         for name in [DATA, LOGS] {
             world.request(Command::UseVolume { name: name.to_owned(), node }).unwrap();
         }
+        lead(&mut world, Duration::ZERO);
         assert!(judge(&world, other, DATA).is_some() && !is_home(&world.state, other, DATA));
         world.run_for(60_000);
         assert_eq!(list_wanted_nodes(&world), [Some(node)]);
@@ -251,7 +347,7 @@ fn a_volume_that_no_node_has_after_a_recovery_starts_empty_only_on_request() {
     report_volumes(&mut world, writer, &[]);
     assert_eq!(judge(&world, standby, DATA), None);
     report_no_volumes(&mut world, &[writer]);
-    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Save));
+    assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep));
     world.run_for(60_000);
     assert_eq!(list_wanted_nodes(&world), [None]);
 

@@ -96,6 +96,25 @@ fn a_volume_moved_after_the_backup_is_found_on_its_new_node() {
 }
 
 #[test]
+fn a_volume_whose_data_is_missing_after_a_restore_starts_empty_only_on_request() {
+    let mut world = World::at_newest_level(3);
+    apply(&mut world);
+    world.run_until_idle();
+    let node = find_running_node(&world).unwrap();
+    report(&mut world, node, &[VOLUME]);
+    world.restore_backup(world.state.clone());
+    for node in list_nodes(&world) {
+        report(&mut world, node, &[]);
+    }
+    world.run_until_idle();
+    let reason = world.unplaced_reason("shop/db");
+    assert!(reason.contains("had data when the cluster's backup was made"), "{reason}");
+    world.request(Command::UseVolume { name: VOLUME.to_owned(), node }).unwrap();
+    world.run_until_idle();
+    assert_eq!(find_running_node(&world), Some(node));
+}
+
+#[test]
 fn a_service_waits_only_for_nodes_that_may_have_its_data() {
     let mut world = World::at_newest_level(3);
     let [first, second, third] = list_nodes(&world);

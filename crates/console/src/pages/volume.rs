@@ -71,6 +71,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 @if volume.homes.is_empty() { span .muted { "none yet" } }
                 @if !volume.moving_to.is_empty() { "moving to " (volume.moving_to) }
             }
+            (render_other_copies(&volume))
             dt { "Used by" }
             dd {
                 (link_services(&volume.used_by))
@@ -91,6 +92,26 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         (render_events("Events", volume_events))
     };
     Ok(View { watches: vec![list_request(Kind::Volume)], ..View::new(name, "volumes", content) })
+}
+
+/// Renders the copies on other nodes. The snapshots on the volume's own node have a list of their own.
+fn render_other_copies(volume: &Volume) -> Markup {
+    let is_elsewhere = |node: &str| volume.homes.iter().all(|home| home.node != node);
+    let copies = Vec::from_iter(volume.all_copies.iter().filter(|copy| is_elsewhere(&copy.node)));
+    html! {
+        @if !copies.is_empty() {
+            dt { "Copies" }
+            dd {
+                @for copy in copies {
+                    div {
+                        (link_node(&copy.node)) " " (copy.role) " "
+                        @if !copy.snapshot.is_empty() { code { (copy.snapshot) } " " }
+                        @if copy.time > 0 { (render_age(copy.time)) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 fn render_backup_policy(policy: &BackupPolicy) -> Markup {

@@ -17,7 +17,7 @@ use std::{
 };
 use tokio::time::timeout;
 use wharf_cluster::{
-    model::{NodeState, RUN_STACK},
+    model::{CopyRole, NodeState, RUN_STACK},
     trust::{TRUST_LABEL, is_labelled_trusted},
 };
 use wharf_problems::find_unshared_warning;
@@ -205,7 +205,10 @@ fn has_data_elsewhere(volume: &Volume, node: &str) -> bool {
     // name.
     let mut locations = volume.homes.iter().chain(&volume.copies);
     // A location is "gone" if its node has left the cluster.
+    let mut former = volume.all_copies.iter().filter(|copy| copy.role == CopyRole::Former.as_str());
     locations.any(|location| location.node != node && location.node_id != node && location.state != "gone")
+        || (volume.homes.iter().all(|home| home.state() != Some(NodeState::Ready))
+            && former.any(|copy| copy.node != node && copy.node_id != node))
 }
 
 /// Says how to keep the data of volumes whose only node will be removed. While that node is ready, they can

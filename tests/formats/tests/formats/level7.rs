@@ -61,7 +61,7 @@ fn the_stores_of_a_writer_and_its_standby_give_their_data() {
         fs::read_dir(standby.join("shop_orders/snapshots"))
             .ok()?
             .flatten()
-            .find(|entry| entry.file_name().to_string_lossy().starts_with("before-failover"))
+            .find(|entry| entry.file_name().to_string_lossy().starts_with("standby-"))
     };
     wait_for_file(
         &wait_for("the copy is a snapshot", TIMEOUT, find_snapshot).path().join("_data/file"),

@@ -149,7 +149,7 @@ impl JobFiles {
 
     /// On the source of a move: checks that the volume can leave this node, and returns its size.
     pub(super) fn prepare_move(&mut self) -> io::Result<u64> {
-        self.snapshots().check_movable()?;
+        self.worker.standbys.check_movable(&self.name)?;
         self.check_is_directory()?;
         // A volume that was never used has no directory. It is not created here, because a task that is just
         // starting copies the files of its image into a volume that it creates itself.
@@ -163,7 +163,7 @@ impl JobFiles {
         is_last: bool,
     ) -> io::Result<VolumeReply> {
         if is_last {
-            self.snapshots().check_movable()?;
+            self.worker.standbys.check_movable(&self.name)?;
         }
         // The volume had no directory in `prepare_move`. The last round needs one, even if it is empty, to
         // compute a digest.
@@ -279,7 +279,7 @@ impl JobFiles {
     }
 
     pub(super) fn load_snapshot(&mut self, name: &str) -> io::Result<()> {
-        self.start_local_copy(self.snapshots().find(name)?.join("_data"), Purpose::Data)?;
+        self.start_local_copy(self.snapshots().find_data(name)?, Purpose::Data)?;
         let is_last = true;
         let digest = self.copy_changes(is_last)?.digest;
         // Fails if the snapshot was removed during the copy, in which case the copy may lack files.
@@ -366,6 +366,13 @@ impl JobFiles {
         })?;
         File::open(&directory)?.sync_all()?;
         move_to_removed(self.worker.volumes_dir(), &directory)
+    }
+}
+
+impl Drop for JobFiles {
+    fn drop(&mut self) {
+        // The job may have made or removed a snapshot.
+        self.worker.standbys.note_changed_copies();
     }
 }
 

@@ -160,6 +160,7 @@ impl DispatcherState {
             | Event::VolumeConflictsChanged { .. }
             | Event::VolumeMoving { .. }
             | Event::VolumeHeld { .. }
+            | Event::VolumeCopiesReported { .. }
             | Event::StandbyChanged { .. }
             | Event::StandbyPromoted { .. }
             | Event::CsiVolumeChanged { .. }

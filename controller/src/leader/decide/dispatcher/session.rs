@@ -278,6 +278,8 @@ impl Session {
                 None => remove.names.push(name.to_string()),
             }
         }
+        let moved = node.iter().flat_map(|node| &node.volumes.keeps_snapshots);
+        remove.keep_snapshots.extend(moved.map(ToString::to_string));
         (remove != RemoveVolumes::default()).then_some(remove)
     }
 

@@ -89,7 +89,8 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
         Some(existing) => (existing.record.order.unit.clone(), existing.record.order.standby),
         // A new unit has no standby yet. Its id contains the time, so that it differs from the ids that a
         // node has kept from another cluster.
-        None => (format!("{}-{}", state.next_id(), state.now().0).into(), None),
+        None => super::copies::find_unit_to_resume(state, &volumes, writer)
+            .unwrap_or_else(|| (format!("{}-{}", state.next_id(), state.now().0).into(), None)),
     };
     // `names` lacks the unit's volumes that are no longer to be replicated. A separate `Leave` removes each
     // of them (`standby/grouping.rs`). Until then, they need the same record as the rest of the unit.
@@ -200,9 +201,8 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
         });
         events.extend([
             // The record is cleared first, and set again below. Otherwise, `VolumeUnplaced` would see a
-            // volume that leaves its writer, and would mark the unit's copies as abandoned
-            // (`abandon_copies`). Nodes only keep such copies as snapshots, but the new writer has to
-            // continue with its copy.
+            // volume that leaves its writer, and would count the standby as a former node
+            // (`abandon_copies`).
             Event::StandbyChanged { name: name(), standby: None },
             Event::VolumeUnplaced { name: name(), node: from },
             Event::VolumePlaced { name: name(), node: to.id },
@@ -273,12 +273,20 @@ pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<()
     )))
 }
 
-/// Returns the events that delete the snapshots of a volume on its former writers.
+/// Returns the events that delete the copies of a volume on its standby and its former nodes. Only this
+/// request of a user makes a node delete a copy from which no other data descends.
 pub(super) fn delete_on_former_nodes<'a>(
     state: &'a State,
     volume: &'a Volume,
 ) -> impl Iterator<Item = Event> + 'a {
-    let nodes = volume.standby_history.former_nodes.iter().filter_map(|id| state.node(*id));
+    let mut ids = volume.standby_history.former_nodes.clone();
+    if state.level() >= Level::VOLUME_COPIES {
+        ids.extend(volume.copies.keys());
+        ids.extend(volume.standby.as_ref().and_then(|record| record.order.standby));
+        let leaving = state.nodes().filter(|node| node.volumes.keeps_snapshots.contains(&volume.name));
+        ids.extend(leaving.map(|node| node.id));
+    }
+    let nodes = ids.into_iter().filter_map(|id| state.node(id));
     // The deletion of the volume reaches the other nodes anyway.
     let nodes =
         nodes.filter(|node| !volume.nodes.contains_key(&node.id) && !node.volumes.has_data_of(&volume.name));

@@ -198,6 +198,9 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
             return result;
         }
         check_not_busy(state, volume)?;
+        if let Some(result) = super::copies::accept_outdated_writer(state, volume, id) {
+            return result;
+        }
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }

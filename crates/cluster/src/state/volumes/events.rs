@@ -40,6 +40,7 @@ impl Domain for Volumes {
                     volume.global |= scope == Some(PluginScope::Global);
                     volume.nodes.insert(*node, node_name.into());
                     volume.standby_history.expects_data = false;
+                    volume.had_data_at_backup = false;
                 }
             }
             // A task has been placed on the node, but has not used the volume there yet.
@@ -76,7 +77,21 @@ impl Domain for Volumes {
             }
             Event::ImageMountChanged { name, mount } => state.set_image_mount(name, mount.as_ref()),
             // `held` has the names of the volumes of which the node has data.
-            Event::VolumesReported { node, held } => set_reported_volumes(state, *node, held.as_ref()),
+            Event::VolumesReported { node, held } => {
+                set_reported_volumes(state, *node, held.as_ref());
+                if let Some(held) = held {
+                    super::copies::confirm_present_data(state, *node, held);
+                }
+            }
+            Event::VolumeCopiesReported { name, node, copies } => {
+                if let Some(volume) = get_mut(&mut state.volumes, name) {
+                    if copies.is_empty() {
+                        volume.copies.remove(node);
+                    } else {
+                        volume.copies.insert(*node, copies.clone());
+                    }
+                }
+            }
             // A node has reported data of a volume that the state does not know.
             Event::VolumeFound { name, .. } => {
                 let found =
@@ -85,6 +100,7 @@ impl Domain for Volumes {
             }
             Event::VolumeUnplaced { name, node } => unplace_volume(state, name, *node),
             Event::VolumeDeletionRequested { name, node, copied_by_move } => {
+                super::copies::note_deletion(state, name, *node);
                 if let Some(node) = get_mut(&mut state.nodes, node) {
                     node.volumes.to_delete.insert(name.clone(), *copied_by_move);
                 }
@@ -224,6 +240,7 @@ impl Domain for Volumes {
             | Event::VolumeDeletedOnNode { .. }
             | Event::VolumeRemoved { .. }
             | Event::VolumesReported { .. }
+            | Event::VolumeCopiesReported { .. }
             | Event::VolumeFound { .. }
             | Event::VolumeUnplaced { .. }
             | Event::VolumeDeletionConfirmed { .. }
@@ -247,6 +264,7 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
         volume.backups.failure = None;
         // A user has given up the lost data, or has chosen other data, so the volume no longer waits for it.
         volume.standby_history.expects_data = false;
+        volume.had_data_at_backup = false;
     }
     volume.nodes.remove(&node);
     volume.unused_on.remove(&node);
@@ -323,6 +341,7 @@ fn clear_volume_data(state: &mut State, name: &Arc<str>, id: NodeId) {
     state.volume_holders.remove(&(name.clone(), id));
     if let Some(node) = get_mut(&mut state.nodes, &id) {
         node.volumes.to_delete.remove(name);
+        node.volumes.keeps_snapshots.remove(name);
         if let Some(held) = &mut node.volumes.held {
             Arc::make_mut(held).remove(name);
         }

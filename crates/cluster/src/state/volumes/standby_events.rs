@@ -3,13 +3,12 @@
 //! A volume with a standby is used on one node, its *writer*, which sends copies to a second node, the
 //! *standby*. The standby becomes the writer by a planned *handover*, or by a *failover* after the writer was
 //! lost. Volumes that are copied together form a *unit*, and an *order* tells both nodes their roles. Copies
-//! are marked with the *epoch* of their order; copies of *abandoned* epochs may have data that no other node
-//! has, so their nodes save them as snapshots (`standby/leftovers.rs`). Epochs are taken from the sequence of
-//! the state's ids.
+//! are marked with the *epoch* of their order. Epochs are taken from the sequence of the state's ids.
 
 use crate::{
     event::Event,
     ids::NodeId,
+    level::Level,
     model::{Failover, StandbyPhase, find_volume_owner},
     state::{
         ReconcileQueue, State,
@@ -22,16 +21,18 @@ use std::sync::Arc;
 /// Largest number of failovers that a volume records.
 const MAX_FAILOVERS: usize = 10;
 
-/// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The copies of all
-/// epochs so far are then abandoned. They are also abandoned if the volume's writer is unknown since a
-/// recovery (`expects_data`).
+/// Removes a volume from its unit if `node`, which the volume is leaving, is its writer. The standby then
+/// keeps its copy as a former one.
 pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
     let next_epoch = state.next_id;
+    let lists_epochs = state.level() < Level::VOLUME_COPIES;
     domain::change(&mut state.volumes, name, |volume| {
         let ended_record = volume.standby.take_if(|record| record.order.writer == node);
         let history = &mut volume.standby_history;
         if ended_record.is_some() || history.expects_data {
-            history.abandoned_epochs = 0..next_epoch;
+            if lists_epochs {
+                history.abandoned_epochs = 0..next_epoch;
+            }
             if let Some(standby) = ended_record.and_then(|record| record.order.standby) {
                 history.former_nodes.insert(standby);
             }
@@ -40,9 +41,10 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
 }
 
 /// Ends all units of a *recovered* state, such as one from a backup, whose roles may be out of date. The
-/// reports of the nodes show where the volumes are, and the leader then forms new units.
+/// reports of the nodes show where the volumes are, and the leader then resumes or replaces the units.
 pub(crate) fn forget_units(state: &mut State) {
     let next_epoch = state.next_id;
+    let can_resume = state.level() >= Level::VOLUME_COPIES;
     let in_units = state
         .volumes()
         .filter_map(|volume| Some((volume.name.clone(), volume.standby.as_ref()?.order.clone())));
@@ -50,12 +52,16 @@ pub(crate) fn forget_units(state: &mut State) {
         domain::change(&mut state.volumes, &name, |volume| {
             volume.standby = None;
             volume.standby_history.expects_data = true;
+            volume.standby_history.former_nodes.extend(order.standby);
+            if can_resume {
+                volume.standby_history.ended_order = Some(Arc::new(order.clone()));
+                return;
+            }
             let epochs = &mut volume.standby_history.abandoned_epochs;
             // The state knows nothing about the epochs after its last one, so these are abandoned. A range of
             // abandoned epochs that exists already is extended.
             let first = if epochs.end == 0 { order.epoch.saturating_add(1) } else { epochs.start };
             *epochs = first..next_epoch;
-            volume.standby_history.former_nodes.extend(order.standby);
         });
         // These nodes may have swapped their roles since, so their reports are needed even if they were down.
         for id in order.standby.into_iter().chain([order.writer]) {
@@ -79,6 +85,7 @@ impl Domain for Standbys {
                 domain::change(&mut state.volumes, name, |volume| {
                     volume.standby.clone_from(standby);
                     volume.standby_history.expects_data = false;
+                    volume.standby_history.ended_order = None;
                 });
             }
             Event::StandbyPromoted { name, from, failover } => {

@@ -177,6 +177,13 @@ impl State {
                 holders.join(", ")
             )));
         }
+        if let Some(copy) = self.find_newer_copy(volume) {
+            return Err(Obstacle(format!(
+                "{} has a copy of volume {name} with later data than any other node (to use it: {})",
+                copy.node.name,
+                copy.format_command(name)
+            )));
+        }
         Ok(())
     }
 

@@ -1,0 +1,149 @@
+//! Records from which *rounds* (snapshots for the standby) the data of a volume descends, and notices a
+//! writer whose disk is older than its standby. The rules are in `wharf_cluster::standby`.
+//!
+//! ```text
+//! STORE/live/.ancestors-NAME   while the volume is in a unit, so that rounds and promotions take it along
+//! VOLUMES/NAME/ancestors       while it is a plain volume
+//! ```
+//!
+//! A lost list is harmless: a former standby then keeps its copy until a user removes it.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use wharf_cluster::standby::{MAX_ANCESTORS, add_ancestors, is_writer_outdated, name_round};
+use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_runtime::lease::read_clock;
+
+use super::placement::Placement;
+use super::run_blocking;
+use super::store::{Store, is_snapshot_name};
+use super::unit::{Record, Status, Unit};
+use crate::tasks::task::now;
+
+/// Name of the list of a plain volume. It is stored on the disks of nodes.
+const PLAIN_FILE: &str = "ancestors";
+/// Largest number of bytes that are read of a list.
+const MAX_BYTES: u64 = 4096;
+
+const OUTDATED: &str =
+    "its standby has later data than this node, whose disk is older; to choose the data: wharf status";
+
+/// Reads a list. It may come from another node, which could have made it any kind of file. Blocks.
+fn read_list(path: &Path) -> Vec<String> {
+    let mut text = String::new();
+    if fs::symlink_metadata(path).is_ok_and(|found| found.is_file())
+        && let Ok(file) = File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(path)
+    {
+        // After an error, the list is empty or shorter.
+        let _ = file.take(MAX_BYTES).read_to_string(&mut text);
+    }
+    text.lines().filter(|line| is_snapshot_name(line)).take(MAX_ANCESTORS).map(str::to_owned).collect()
+}
+
+/// Stores a list, or deletes an empty one. Blocks.
+fn write_list(path: &Path, rounds: &[String]) {
+    let result = if rounds.is_empty() {
+        if_exists(fs::remove_file(path)).map(drop)
+    } else {
+        write_atomically(path, rounds.join("\n").as_bytes(), 0o600, Durability::Full)
+    };
+    // A full volume must still be copied.
+    if let Err(error) = result {
+        tracing::debug!(path = %path.display(), %error, "cannot record the earlier copies of a volume");
+    }
+}
+
+/// Returns the ancestors of a plain volume. Blocks.
+pub(super) fn read_plain_ancestors(volumes: &Path, name: &str) -> Vec<String> {
+    read_list(&volumes.join(name).join(PLAIN_FILE))
+}
+
+impl Store {
+    /// Returns the names of the rounds in the store. Blocks.
+    pub(super) fn list_rounds(&self) -> io::Result<Vec<String>> {
+        let names =
+            fs::read_dir(self.root())?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let mut rounds = names.collect::<io::Result<Vec<String>>>()?;
+        rounds.retain(|name| is_snapshot_name(name));
+        Ok(rounds)
+    }
+
+    /// Returns a name for the next round. Blocks.
+    pub(super) fn name_next_round(&self) -> io::Result<String> {
+        Ok(name_round(now(), &self.list_rounds()?, fastrand::u64(..)))
+    }
+}
+
+impl Placement<'_> {
+    fn locate_ancestors(self, name: &str) -> PathBuf {
+        self.store.live().join(format!(".ancestors-{name}"))
+    }
+
+    /// Records that the data of a volume in `live` descends from these rounds. Returns all its ancestors.
+    pub(super) fn note_ancestors(self, name: &str, rounds: &[String]) -> Vec<String> {
+        let stored = read_list(&self.locate_ancestors(name));
+        let mut ancestors = stored.clone();
+        add_ancestors(&mut ancestors, rounds);
+        if ancestors != stored {
+            write_list(&self.locate_ancestors(name), &ancestors);
+        }
+        ancestors
+    }
+
+    /// Takes the list along with a volume that moves into the store.
+    pub(super) fn attach_ancestors(self, name: &str) {
+        write_list(&self.locate_ancestors(name), &read_plain_ancestors(self.volumes, name));
+        write_list(&self.volumes.join(name).join(PLAIN_FILE), &[]);
+    }
+
+    /// Takes the list along with a volume that moves out of the store.
+    pub(super) fn detach_ancestors(self, name: &str) {
+        let mut ancestors = read_list(&self.locate_ancestors(name));
+        add_ancestors(&mut ancestors, &self.store.list_rounds().unwrap_or_default());
+        write_list(&self.volumes.join(name).join(PLAIN_FILE), &ancestors);
+        write_list(&self.locate_ancestors(name), &[]);
+    }
+}
+
+impl Record {
+    /// Returns whether this node is the writer, and has found later data on its standby. A new epoch ends
+    /// that, because the standby then puts its copy aside.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.is_active_writer() && self.outdated_epoch == Some(self.member.order().epoch)
+    }
+
+    /// Checks that a task would not start on older data than the standby has.
+    pub(super) fn check_is_latest(&self, status: &Status) -> Result<()> {
+        ensure!(!self.is_outdated(), OUTDATED);
+        let is_unchecked = status.unchecked_until.is_some_and(|time| read_clock() < time);
+        ensure!(
+            !is_unchecked || !self.is_active_writer() || self.member.order().standby.is_none(),
+            "its data is being compared with the copy of its standby"
+        );
+        Ok(())
+    }
+}
+
+impl Unit {
+    /// Fails if the copy that the standby has `offered` in `epoch` has writes that this node lacks.
+    pub(super) async fn check_offer(self: &Arc<Self>, epoch: u64, offered: &str) -> Result<()> {
+        let unit = self.clone();
+        let own = run_blocking(move || unit.store.list_rounds()).await?;
+        let is_behind = is_writer_outdated(&own, offered);
+        // A copy from an earlier epoch may be another writer's. The standby keeps it by itself.
+        let is_outdated = self.change(|record| {
+            let is_outdated = is_behind && record.standby_has_copy && record.member.order().epoch == epoch;
+            record.outdated_epoch = is_outdated.then_some(epoch);
+            is_outdated
+        });
+        let is_outdated = is_outdated.await?;
+        self.status.lock().unchecked_until = None;
+        ensure!(!is_outdated, OUTDATED);
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! Reports the copies of volumes on this node to the leader: snapshots, what former writers and standbys have
+//! kept, and the data of units. It has requests of its own, so that a slow disk delays no lease.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tokio::time::timeout;
+use wharf_cluster::model::CopyRole;
+use wharf_cluster::standby::{find_former_epoch, find_round_time};
+use wharf_files::if_exists;
+use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
+use wharf_proto::v1::{CopyReport, CopyReports, SyncStandbysRequest};
+
+use super::ancestors::read_plain_ancestors;
+use super::unit::Unit;
+use super::{Services, Standbys, run_blocking};
+use crate::error::format_error;
+use crate::tasks::task::now;
+use crate::volumes::snapshots::Snapshots;
+
+/// Time between two looks at the records of the units.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time until a report is repeated after a failure, and after the leader has not recorded all of it.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+const REPEAT_DELAY: Duration = Duration::from_secs(60);
+/// Longest wait for the leader's response.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Age up to which a standby's copy is reported without a time, so that rounds do not change the state.
+const CURRENT_AGE: Duration = Duration::from_secs(30);
+
+impl Standbys {
+    /// Lets the node list its snapshots again, and report all its copies.
+    pub(crate) fn note_changed_copies(&self) {
+        self.copies_changed.notify_one();
+    }
+
+    /// Fails if a move would delete the snapshots of a volume, because the cluster does not record copies
+    /// yet. Blocks.
+    pub(crate) fn check_movable(&self, name: &str) -> io::Result<()> {
+        if self.records_copies.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Snapshots::of(&self.volumes, name).check_movable()
+    }
+}
+
+/// Reports the copies whenever they change, until the process ends.
+pub(super) async fn run(services: Arc<Services>) {
+    let standbys = &services.standbys;
+    let list_in_units =
+        || Vec::from_iter(standbys.list_units().iter().flat_map(|unit| list_unit_copies(unit)));
+    loop {
+        let in_units = list_in_units();
+        let delay = match report(&services, in_units.clone()).await {
+            Ok(true) => Duration::MAX,
+            Ok(false) => REPEAT_DELAY,
+            Err(error) => {
+                tracing::debug!(error = format_error(&error), "cannot report the copies of volumes");
+                RETRY_DELAY
+            }
+        };
+        let changed = async {
+            loop {
+                let pause = if standbys.list_units().is_empty() { Duration::MAX } else { INTERVAL };
+                if timeout(pause, standbys.copies_changed.notified()).await.is_ok()
+                    || list_in_units() != in_units
+                {
+                    break;
+                }
+            }
+        };
+        // The next report follows a change or the timeout, whichever comes first.
+        let _ = timeout(delay, changed).await;
+    }
+}
+
+/// Sends `copies` and the copies in the directories of the volumes. Returns whether all were recorded.
+async fn report(services: &Services, mut copies: Vec<CopyReport>) -> Result<bool> {
+    let standbys = &services.standbys;
+    let channel = standbys.leader.lock().clone().context("there is no session")?;
+    let volumes = standbys.volumes.clone();
+    copies.extend(run_blocking(move || list_stored_copies(&volumes)).await?);
+    // The leader records a limited number, so the snapshots of users come last.
+    copies.sort_by_key(|copy| copy.role == CopyRole::Snapshot.as_str());
+    let request = SyncStandbysRequest {
+        copies: Some(CopyReports { copies }),
+        port: services.neighbours.port().into(),
+        ..SyncStandbysRequest::default()
+    };
+    let mut client = NeighbourApiClient::new(channel);
+    let response = timeout(TIMEOUT, client.sync_standbys(request)).await??.into_inner();
+    standbys.records_copies.store(response.records_copies, Ordering::Relaxed);
+    Ok(response.has_all_copies)
+}
+
+fn create_report(volume: &str, role: CopyRole) -> CopyReport {
+    CopyReport { volume: volume.to_owned(), role: role.as_str().to_owned(), ..CopyReport::default() }
+}
+
+/// Returns the data that this node has as the writer or the standby of a unit.
+fn list_unit_copies(unit: &Unit) -> Vec<CopyReport> {
+    let record = unit.read();
+    let names = record.volumes.iter().filter(|name| !record.removed.contains(*name));
+    if record.is_active_writer() {
+        let is_outdated = record.is_outdated();
+        let is_stopped = is_outdated || !unit.has_lease();
+        let time = record.copy.as_deref().and_then(find_round_time).filter(|_| is_stopped);
+        let status = unit.status.lock();
+        let reports = names.filter(|name| status.bound.contains(*name)).map(|name| CopyReport {
+            time: time.map(|time| time.0),
+            epoch: record.member.order().epoch,
+            unit: unit.id.clone(),
+            is_outdated,
+            ancestors: status.ancestors.get(name).cloned().unwrap_or_default(),
+            ..create_report(name, CopyRole::Live)
+        });
+        return reports.collect();
+    }
+    // The last round of a dismissed writer is older than the data that it is putting aside.
+    if record.find_unkept_copy().is_none() || (record.member.is_writer() && !record.member.is_sealed()) {
+        return Vec::new();
+    }
+    let time = record.find_copy_time().filter(|time| now().duration_since(*time) > CURRENT_AGE);
+    let create = |name: &String| CopyReport {
+        time: time.map(|time| time.0),
+        epoch: record.find_copy_epoch(),
+        ..create_report(name, CopyRole::Standby)
+    };
+    names.map(create).collect()
+}
+
+/// Returns the snapshots of all volumes, and the plain volumes that have ancestors. Blocks.
+fn list_stored_copies(volumes: &Path) -> io::Result<Vec<CopyReport>> {
+    let mut copies = Vec::new();
+    for entry in if_exists(fs::read_dir(volumes))?.into_iter().flatten() {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // The names of the agent's own directories begin with a dot.
+        if name.starts_with('.') || entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            continue;
+        }
+        let ancestors = read_plain_ancestors(volumes, &name);
+        if !ancestors.is_empty() {
+            copies.push(CopyReport { ancestors, ..create_report(&name, CopyRole::Live) });
+        }
+        // A directory that cannot be read, such as `lost+found`, must not hide the other volumes.
+        for snapshot in Snapshots::of(volumes, &name).list().unwrap_or_default() {
+            let epoch = find_former_epoch(&snapshot.id);
+            copies.push(CopyReport {
+                snapshot: snapshot.id,
+                time: Some(snapshot.created),
+                epoch: epoch.unwrap_or_default(),
+                ..create_report(&name, if epoch.is_some() { CopyRole::Former } else { CopyRole::Snapshot })
+            });
+        }
+    }
+    Ok(copies)
+}

@@ -1,0 +1,281 @@
+//! Lists the copies of a volume, and keeps it from starting on empty or older data while a better copy is
+//! known.
+//!
+//! A *home* is a node whose data the volume's tasks use. What nodes report about their copies can only make a
+//! volume wait, or give advice to a person. It never places a volume, and never deletes anything.
+
+use crate::{
+    error::Obstacle,
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{CopyRole, Node, NodeState, Volume},
+    state::{
+        State,
+        domain::{change, get_mut},
+    },
+};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+
+/// Largest number of copies that a message names.
+const MAX_NAMED_COPIES: usize = 5;
+
+/// Complete copy of a volume on a node of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownCopy<'a> {
+    /// Node that has it.
+    pub node: &'a Node,
+    /// Purpose. Data that a node has under the name of a volume that is elsewhere counts as `Former`.
+    pub role: CopyRole,
+    /// Name of the snapshot that has the data; empty if it is in none.
+    pub snapshot: &'a str,
+    /// Time of the data; `None` if it follows the writes, or if the time is unknown.
+    pub time: Option<Timestamp>,
+    /// Epoch in which the data was last written or received; 0 if it is unknown.
+    pub epoch: u64,
+    /// True for a writer whose standby has later data.
+    pub is_outdated: bool,
+}
+
+impl KnownCopy<'_> {
+    /// Describes the copy for users: `a2 (former, 5 min old)`.
+    #[must_use]
+    pub fn describe(&self, now: Timestamp) -> String {
+        let age = match self.time.map(|time| now.duration_since(time).as_secs()) {
+            Some(seconds) if seconds < 120 => format!("{seconds} s old"),
+            Some(seconds) if seconds < 7200 => format!("{} min old", seconds / 60),
+            Some(seconds) if seconds < 172_800 => format!("{} h old", seconds / 3600),
+            Some(seconds) => format!("{} days old", seconds / 86_400),
+            None if self.role == CopyRole::Former => "of unknown age".to_owned(),
+            None => "current".to_owned(),
+        };
+        let kind = format!("{} {}", self.role.as_str(), self.snapshot);
+        format!("{} ({}, {age})", self.node.name, kind.trim_end())
+    }
+
+    /// Returns the command that starts the volume `name` from this copy.
+    #[must_use]
+    pub fn format_command(&self, name: &str) -> String {
+        let command = format!("wharf volume use {name} --node {}", self.node.name);
+        if self.snapshot.is_empty() { command } else { format!("{command} --snapshot {}", self.snapshot) }
+    }
+
+    /// Returns whether this is what its node has in the volume's own directory.
+    fn is_in_place(&self) -> bool {
+        self.snapshot.is_empty() && self.role != CopyRole::Standby
+    }
+
+    /// Returns whether this copy is known to have later data than `other`.
+    fn is_newer_than(&self, other: &KnownCopy<'_>) -> bool {
+        if self.role == CopyRole::Snapshot || other.role == CopyRole::Snapshot {
+            return self.role != CopyRole::Snapshot;
+        }
+        if self.epoch > 0 && other.epoch > 0 && self.epoch != other.epoch {
+            return self.epoch > other.epoch;
+        }
+        match self.role {
+            CopyRole::Live => !self.is_outdated && !other.snapshot.is_empty(),
+            CopyRole::Standby => other.is_outdated,
+            CopyRole::Former | CopyRole::Snapshot => false,
+        }
+    }
+}
+
+impl State {
+    /// Returns all copies of a volume: those of its homes, then the best other ones, and snapshots last.
+    #[must_use]
+    pub fn list_copies<'a>(&'a self, volume: &'a Volume) -> Vec<KnownCopy<'a>> {
+        let create = |node: &'a Node, role: CopyRole| {
+            // The data of a node that does not answer is as old as its last sign of life.
+            let is_silent = role != CopyRole::Former && node.status.state != NodeState::Ready;
+            let time = is_silent.then_some(node.status.since);
+            KnownCopy { node, role, snapshot: "", time, epoch: 0, is_outdated: false }
+        };
+        let copied = volume.standby.as_deref().filter(|record| record.has_copy);
+        let mut copies = Vec::new();
+        let homes = volume.nodes.keys().filter_map(|id| self.node(*id));
+        // An old agent does not report its volumes.
+        let homes =
+            homes.filter(|node| node.volumes.held.is_none() || node.volumes.has_data_of(&volume.name));
+        for node in homes.chain(self.nodes_with_copies(volume)) {
+            let is_home = volume.nodes.contains_key(&node.id);
+            let mut copy = create(node, if is_home { CopyRole::Live } else { CopyRole::Former });
+            if let Some(reported) = volume.find_reported_copy(node.id, CopyRole::Live) {
+                copy.time = reported.time.or(copy.time);
+                copy.epoch = reported.epoch;
+                let is_current = copied.is_some_and(|record| record.order.epoch == reported.epoch);
+                copy.is_outdated = is_home && is_current && reported.is_outdated;
+            }
+            copies.push(copy);
+        }
+        let standby = copied.and_then(|record| self.node(record.order.standby?));
+        if let Some((record, node)) = copied.zip(standby) {
+            let copy = create(node, CopyRole::Standby);
+            let reported = volume.find_reported_copy(node.id, CopyRole::Standby).and_then(|copy| copy.time);
+            let time = reported.or(record.delay.as_ref().and_then(|delay| delay.copied)).or(copy.time);
+            copies.push(KnownCopy { time, epoch: record.order.epoch, ..copy });
+        }
+        for (node, reported) in volume.copies.iter().filter_map(|(id, all)| Some((self.node(*id)?, all))) {
+            for copy in reported {
+                let is_standby = standby.is_some_and(|standby| standby.id == node.id);
+                if copy.role == CopyRole::Live || (copy.role == CopyRole::Standby && is_standby) {
+                    continue;
+                }
+                // A returned writer only knows the time of its last round, but the failover that of its end.
+                let mut failovers = volume.standby_history.failovers.iter();
+                let failover = failovers.find(|failover| failover.snapshot == copy.snapshot);
+                let end = failover.map(|failover| failover.copied.plus_millis(failover.loss.0));
+                let known = create(node, copy.role);
+                let time = end.or(copy.time).or(known.time);
+                copies.push(KnownCopy { snapshot: &copy.snapshot, time, epoch: copy.epoch, ..known });
+            }
+        }
+        copies.sort_by_key(|copy| {
+            Reverse((copy.role == CopyRole::Live, copy.role != CopyRole::Snapshot, copy.epoch, copy.time))
+        });
+        copies
+    }
+
+    /// Returns the best copy with which a volume could go on without its homes.
+    #[must_use]
+    pub fn find_spare_copy<'a>(&'a self, volume: &'a Volume) -> Option<KnownCopy<'a>> {
+        let is_spare = |copy: &KnownCopy<'_>| copy.role != CopyRole::Snapshot && !copy.is_in_place();
+        self.list_copies(volume).into_iter().find(is_spare)
+    }
+
+    /// Returns a copy with later data than the volume would start with. That happens if its writer has an
+    /// older disk, or if a recovered state has missed a failover whose new writer is gone.
+    #[must_use]
+    pub fn find_newer_copy<'a>(&'a self, volume: &'a Volume) -> Option<KnownCopy<'a>> {
+        if volume.copies.is_empty() {
+            return None;
+        }
+        let in_place = self.list_copies(volume).into_iter().filter(KnownCopy::is_in_place);
+        let best = in_place.max_by_key(|copy| (copy.is_outdated, copy.epoch))?;
+        let may_have_missed_failover = volume.standby_history.expects_data && best.epoch > 0;
+        self.find_spare_copy(volume)
+            .filter(|spare| best.is_outdated || (may_have_missed_failover && spare.epoch > best.epoch))
+    }
+
+    /// Checks that a volume of which no node has data may be created empty, without asking anybody.
+    pub(crate) fn check_empty_start(&self, volume: &Volume) -> Result<(), Obstacle> {
+        let name = &volume.name;
+        if !volume.copies.is_empty()
+            && let Some(copy) = self.find_spare_copy(volume)
+        {
+            return Err(Obstacle(format!(
+                "volume {name} is on no node, but {} has a copy of it (to start from that: {}; to start with \
+                 an empty volume: wharf volume use {name} --node OTHER --force)",
+                copy.node.name,
+                copy.format_command(name)
+            )));
+        }
+        if volume.had_data_at_backup {
+            return Err(Obstacle(format!(
+                "volume {name} had data when the cluster's backup was made, but no node has it now (join its \
+                 machine again, or restore a backup of it; to start with an empty volume: wharf volume use \
+                 {name} --node NODE)"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks a person's choice to start a volume with the data on `node`, or with its `snapshot`. With
+    /// `is_forced`, that person has accepted empty or older data.
+    ///
+    /// # Errors
+    /// With the better copies and their ages.
+    pub fn check_copy_choice(
+        &self,
+        volume: &Volume,
+        node: NodeId,
+        snapshot: &str,
+        is_forced: bool,
+        now: Timestamp,
+    ) -> Result<(), Obstacle> {
+        // The data of other volumes is outside of the agents' directories, where they do not see it.
+        if !volume.spec.is_directory() || volume.find_origin().is_some() {
+            return Ok(());
+        }
+        let name = &volume.name;
+        let copies = self.list_copies(volume);
+        let matching = || copies.iter().filter(|copy| copy.node.id == node && copy.snapshot == snapshot);
+        let mut copied = volume.standby.iter().filter(|record| record.has_copy);
+        let takes_over = copied.any(|record| record.order.standby == Some(node));
+        let chosen = matching().find(|copy| (copy.role == CopyRole::Standby) == takes_over);
+        let chosen = chosen.or_else(|| matching().next());
+        // Without a takeover, the node would not use its copy, and would start empty.
+        if chosen.is_some_and(|copy| copy.role == CopyRole::Standby) && !takes_over {
+            self.check_writer_known(volume)?;
+            let node = self.node_name(node);
+            return Err(Obstacle(format!(
+                "{node} is still putting its copy of {name} aside; try again later"
+            )));
+        }
+        let is_better = |copy: &&KnownCopy<'_>| match chosen {
+            Some(chosen) => copy.is_newer_than(chosen),
+            None => copy.role != CopyRole::Snapshot,
+        };
+        let Some(best) = copies.iter().find(is_better).filter(|_| !is_forced) else { return Ok(()) };
+        let better = copies.iter().filter(is_better).take(MAX_NAMED_COPIES).map(|copy| copy.describe(now));
+        let better = Vec::from_iter(better).join(", ");
+        let start = match chosen {
+            Some(chosen) => format!("start with the older data on {}", chosen.describe(now)),
+            None if snapshot.is_empty() => format!("start empty on {}", self.node_name(node)),
+            None => format!("need the snapshot {snapshot}, which {} has not reported", self.node_name(node)),
+        };
+        let advice = match best.role {
+            CopyRole::Live => String::new(),
+            _ => format!("; to use the best copy: {}", best.format_command(name)),
+        };
+        Err(Obstacle(format!(
+            "volume {name} would {start}, although there is better data on {better}{advice}; to go on \
+             nevertheless, add --force"
+        )))
+    }
+}
+
+/// Marks the volumes that have data in a state which is being recovered. If their nodes report none later,
+/// the data may be on a node that this state does not know.
+pub(crate) fn expect_present_data(state: &mut State) {
+    if state.level() < Level::VOLUME_COPIES {
+        return;
+    }
+    let has_data = |volume: &&Arc<Volume>| {
+        let mut homes = volume.nodes.keys().filter_map(|id| state.node(*id));
+        volume.spec.is_directory() && homes.any(|node| node.volumes.has_data_of(&volume.name))
+    };
+    let names = Vec::from_iter(state.volumes().filter(has_data).map(|volume| volume.name.clone()));
+    for name in names {
+        change(&mut state.volumes, &name, |volume| volume.had_data_at_backup = true);
+    }
+}
+
+/// Ends the wait for the volumes in `held` of which `node` is a home.
+pub(super) fn confirm_present_data(state: &mut State, node: NodeId, held: &BTreeSet<Arc<str>>) {
+    for name in held {
+        if state.volume(name).is_some_and(|found| found.had_data_at_backup && found.nodes.contains_key(&node))
+        {
+            change(&mut state.volumes, name, |volume| volume.had_data_at_backup = false);
+        }
+    }
+}
+
+/// Records what a node keeps when it deletes its data of a volume. If the volume lives on elsewhere, as after
+/// a move, its snapshots stay. Otherwise a user has removed the volume, and all its copies go.
+pub(super) fn note_deletion(state: &mut State, name: &Arc<str>, id: NodeId) {
+    if state.level() < Level::VOLUME_COPIES {
+        return;
+    }
+    let lives_on = state.volume(name).is_some_and(|volume| {
+        !volume.removing && !volume.nodes.is_empty() && !volume.nodes.contains_key(&id)
+    });
+    if !lives_on {
+        change(&mut state.volumes, name, |volume| drop(volume.copies.remove(&id)));
+    }
+    let Some(node) = get_mut(&mut state.nodes, &id) else { return };
+    if lives_on {
+        node.volumes.keeps_snapshots.insert(name.clone());
+    } else {
+        node.volumes.keeps_snapshots.remove(name);
+    }
+}

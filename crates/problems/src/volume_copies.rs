@@ -1,0 +1,73 @@
+//! Problems of volumes that wait until a person chooses one of their copies.
+
+use wharf_cluster::{
+    ids::Timestamp,
+    model::{CopyRole, NodeState, Volume},
+    state::{KnownCopy, State},
+};
+use wharf_proto::v1::Problem;
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, create_problem},
+};
+
+/// Returns a problem if the volume does not go on by itself, although a copy of it is known: its node has
+/// older data than that copy, or its node is lost and no standby can take over.
+pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
+    if volume.copies.is_empty() || volume.removing {
+        return None;
+    }
+    let name = &volume.name;
+    let create = |title: String, reason: String, remedies| {
+        Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
+    };
+    if let Some(newer) = state.find_newer_copy(volume) {
+        let copies = state.list_copies(volume);
+        let older = copies.iter().find(|copy| copy.snapshot.is_empty() && copy.role != CopyRole::Standby)?;
+        let reason = format!(
+            "The data on {} is older than the copy on {}. The tasks wait until you choose one. The other is kept.",
+            older.describe(now),
+            newer.describe(now)
+        );
+        let remedies = vec![
+            advise("To go on with the later data:", newer.format_command(name)),
+            advise("To go on with the older data:", older.format_command(name) + " --force"),
+        ];
+        return create(format!("Volume {name} has later data on {}", newer.node.name), reason, remedies);
+    }
+    let copy = find_former_copy(state, volume)?;
+    let home = volume.nodes.keys().find_map(|id| state.node(*id));
+    let is_stranded = match home {
+        Some(home) => home.status.state == NodeState::Down && volume.spec.standby.is_some(),
+        None => state.nodes_with_volume_data(name).next().is_none(),
+    };
+    if !is_stranded || state.services_using_volume(name).is_empty() {
+        return None;
+    }
+    let mut remedies = Vec::new();
+    if let Some(home) = home {
+        let text = format!("To lose nothing, bring {} back. On its machine, check:", home.name);
+        remedies.push(advise(&text, "systemctl status wharf-agent"));
+        remedies.push(advise("If the machine is gone:", format!("wharf node rm {}", home.name)));
+    }
+    remedies.push(advise("Start from the copy:", copy.format_command(name)));
+    let reason =
+        format!("Its node is lost, and no standby can take over. There is a copy on {}.", copy.describe(now));
+    create(format!("The failover of {name} waits"), reason, remedies)
+}
+
+/// Returns the best copy of a volume apart from its nodes, unless that is the copy of a standby.
+fn find_former_copy<'a>(state: &'a State, volume: &'a Volume) -> Option<KnownCopy<'a>> {
+    state.find_spare_copy(volume).filter(|copy| copy.role == CopyRole::Former)
+}
+
+/// Names a copy of the volume `name` in the problem of a service that has lost the volume's node. It replaces
+/// the advice to start empty.
+pub fn advise_spare_copy(problem: &mut Problem, state: &State, name: &str, now: Timestamp) {
+    let Some(copy) = state.volume(name).and_then(|volume| state.find_spare_copy(volume)) else { return };
+    let start_empty = format!("wharf volume rm {name}");
+    problem.remedies.retain(|remedy| remedy.command != start_empty);
+    let text = format!("To start from the copy on {}:", copy.describe(now));
+    problem.remedies.push(advise(&text, copy.format_command(name)));
+}

@@ -1,0 +1,115 @@
+//! `wharf volume use`: starts a volume from one of its copies.
+//!
+//! Data that a node has in the volume's own directory, and the copy of a standby, only need a decision of the
+//! leader. A snapshot has to be copied into that directory first, which a volume job does. A *former* copy is
+//! a snapshot that a former writer or standby has kept.
+
+use super::{copies, is_task};
+use crate::{
+    client::{Client, into_volumes, list_request, request_id},
+    failure::{Failure, Result},
+    output::{print_line, sanitize, time::format_age},
+};
+use wharf_cluster::model::CopyRole;
+use wharf_proto::v1::{
+    Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
+};
+
+fn is_former(copy: &VolumeCopy) -> bool {
+    copy.role == CopyRole::Former.as_str() && !copy.snapshot.is_empty()
+}
+
+/// Returns the copies of a volume on a node, the best first. `node` is a name or an ID.
+fn list_on_node<'a>(volume: &'a Volume, node: &str) -> Vec<&'a VolumeCopy> {
+    volume.all_copies.iter().filter(|copy| copy.node == node || copy.node_id == node).collect()
+}
+
+/// Returns the best former copy on a node that has the volume's data only in snapshots.
+fn choose_snapshot(volume: &Volume, node: &str) -> Option<String> {
+    let copies = list_on_node(volume, node);
+    if copies.iter().any(|copy| copy.snapshot.is_empty()) {
+        return None;
+    }
+    copies.into_iter().find(|copy| is_former(copy)).map(|copy| copy.snapshot.clone())
+}
+
+/// Returns the volumes that have to start from a former copy together with `volume`, because a service uses
+/// them with it, and they were copied at the same moment.
+fn list_companions(volumes: &[Volume], volume: &Volume, node: &str, snapshot: &str) -> Vec<String> {
+    let companions = volumes.iter().filter(|other| {
+        other.name != volume.name
+            && other.homes == volume.homes
+            && other.used_by.iter().any(|service| volume.used_by.contains(service))
+            && list_on_node(other, node).iter().any(|copy| is_former(copy) && copy.snapshot == snapshot)
+    });
+    companions.map(|other| other.name.clone()).collect()
+}
+
+/// Starts the volume `name` from its data or its `snapshot` on `node`, or ties the task `name` to that node.
+pub(super) async fn use_copy(
+    client: &Client,
+    name: String,
+    node: String,
+    snapshot: Option<String>,
+    force: bool,
+) -> Result<()> {
+    let request =
+        UseVolumeRequest { request_id: request_id(), name: name.clone(), node: node.clone(), force };
+    if is_task(&name) {
+        if snapshot.is_some() {
+            return Err(Failure::usage(format!(
+                "{name} is a task, and has no snapshots: leave out --snapshot"
+            )));
+        }
+        client.write(request, async |mut api, request| api.use_volume(request).await).await?;
+        return print_line(&format!("{name} now uses its directories on {node}"));
+    }
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    let volume = volumes.iter().find(|volume| volume.name == name);
+    let mut names = vec![name.clone()];
+    if let Some(snapshot) = snapshot.or_else(|| choose_snapshot(volume?, &node)) {
+        names.extend(volume.iter().flat_map(|volume| list_companions(&volumes, volume, &node, &snapshot)));
+        let job = VolumeJobRequest {
+            names: names.clone(),
+            node: node.clone(),
+            accepts_older_data: force,
+            what: Some(What::RestoreSnapshot(snapshot.clone())),
+            ..VolumeJobRequest::default()
+        };
+        copies::run_job(client, job).await?;
+        for name in &names {
+            print_line(&format!("volume {name} is now on {node}, with the data of {snapshot}"))?;
+        }
+    } else {
+        client.write(request, async |mut api, request| api.use_volume(request).await).await?;
+        let standby = volume.and_then(|volume| volume.standby.as_ref());
+        let takes_over = standby.is_some_and(|standby| {
+            (standby.node == node || standby.node_id == node) && standby.state != "copying"
+        });
+        print_line(&if takes_over {
+            format!("{node} takes volume {name} over as soon as the lease of its present node has ended")
+        } else {
+            format!("volume {name} is now on {node}")
+        })?;
+    }
+    copies::report_backup_trouble(client, &names).await;
+    Ok(())
+}
+
+/// Returns a sentence for each former copy that the removal of these volumes would delete.
+pub(super) async fn warn_of_former_copies(client: &Client, names: &[String]) -> String {
+    // An error is ignored, because the request for the removal follows, and reports it.
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
+    let mut sentences = Vec::new();
+    for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
+        for copy in volume.all_copies.iter().filter(|copy| is_former(copy)) {
+            let age = format_age(copy.time);
+            sentences.push(format!(
+                "{} has a copy of {} that is {age} old. ",
+                sanitize(&copy.node),
+                volume.name
+            ));
+        }
+    }
+    sentences.concat()
+}
