@@ -29,7 +29,7 @@ const PAUSE_FACTOR: u32 = 200;
 const MIN_PAUSE: Duration = Duration::from_secs(60);
 const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// Longest time for the comparison of a handover, and the time between its requests.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(120);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Result of a comparison.
@@ -51,11 +51,19 @@ pub(super) struct Comparisons {
     /// True from a failed comparison until a full stream begins. If that fails, rounds go on as usual, and
     /// the next comparison asks for another.
     pub(super) needs_repair: bool,
+    /// True if a repair has arrived since the last failed comparison.
+    pub(super) is_repaired: bool,
 }
 
 impl Comparisons {
     pub(super) fn new(epoch: u64) -> Self {
-        Comparisons { epoch, due: Instant::now() + MIN_PAUSE, running: None, needs_repair: false }
+        Comparisons {
+            epoch,
+            due: Instant::now() + MIN_PAUSE,
+            running: None,
+            needs_repair: false,
+            is_repaired: false,
+        }
     }
 
     /// Returns whether a comparison should begin. It needs a new snapshot, which also checks that no round
@@ -95,7 +103,11 @@ impl Comparisons {
                 ensure!(!self.needs_repair, BAD_COPY);
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "the comparison with the standby takes too long");
+            // Each further attempt would take as long, so a node with a slow disk could never be drained.
+            if Instant::now() >= deadline {
+                tracing::warn!(unit = unit.id, "the handover goes on, because its comparison takes too long");
+                return Ok(());
+            }
             sleep(HANDOVER_INTERVAL).await;
         }
     }
@@ -112,6 +124,7 @@ impl Comparisons {
             Verdict::Different(duration) => {
                 tracing::warn!(unit = unit.id, "{BAD_COPY}");
                 self.needs_repair = true;
+                self.is_repaired = false;
                 // The first repair is checked at once. If it has not helped, full streams must not follow
                 // each other without a pause.
                 let is_repeated = status.bad_copy_epoch.replace(self.epoch) == Some(self.epoch);

@@ -117,6 +117,11 @@ impl Rounds {
         }
         let comparisons = self.comparisons.get_or_insert_with(|| Comparisons::new(epoch));
         let is_due = comparisons.is_due();
+        // The sample of a handover can miss a known difference whose repair has failed.
+        if is_last && !comparisons.is_repaired && unit.status.lock().bad_copy_epoch == Some(epoch) {
+            comparisons.needs_repair = true;
+        }
+        let is_repair = comparisons.needs_repair;
         // Without `last`, the round sends a new snapshot even if nothing seems to have changed.
         let last = self.last.take().filter(|last| {
             let needs_snapshot = is_last || comparisons.needs_repair || (is_due && last.can_compare);
@@ -126,6 +131,7 @@ impl Rounds {
             let link = self.link.open(services, record).await?;
             let sent = send_round(unit, link, epoch, last, &mut self.failures, &mut comparisons.needs_repair)
                 .await?;
+            comparisons.is_repaired |= is_repair;
             if sent.can_compare && is_last {
                 comparisons.check_last(unit, link, &sent.name).await?;
             } else if sent.can_compare

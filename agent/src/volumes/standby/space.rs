@@ -172,16 +172,17 @@ impl Space {
             set_length(&image, device, needed)?;
             layout = Layout::read(&image, root)?;
         }
-        if let Some(size) = layout.choose_size() {
-            resize(&image, device, root, size)?;
-            layout.size = size;
-        }
         // `fstrim` punches holes into the file, whatever the options of the mount are. A loop device can be
         // told to refuse that, but would go on refusing it to its later users.
         if layout.held + MIN_TRIM < self.held {
             self.reserved = 0;
         }
-        self.reserve(&image, needed.min(layout.size).min(layout.find_capacity()))
+        // The reservation is urgent, and a resize can be slow or fail. Neither failure prevents the other step.
+        let wanted = needed.min(layout.find_capacity());
+        let reserved = self.reserve(&image, wanted.min(layout.size));
+        let Some(size) = layout.choose_size() else { return reserved };
+        resize(&image, device, root, size)?;
+        self.reserve(&image, wanted.min(size))
     }
 
     fn reserve(&mut self, image: &File, length: u64) -> io::Result<()> {

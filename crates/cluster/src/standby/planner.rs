@@ -51,6 +51,8 @@ const DELAY_INTERVAL: Duration = Duration::from_secs(10);
 const HANDOVER_ERROR_TIME: Duration = Duration::from_secs(20);
 /// Time after which a handover is given up in any case.
 const HANDOVER_TIME: Duration = Duration::from_secs(10 * 60);
+/// Part of the reason of a delay, from which a later leader learns that the copy is bad.
+const BAD_COPY: &str = "the copy on the standby differs from the data";
 
 /// Reports of the nodes during one term, and the decisions that follow from them.
 #[derive(Debug)]
@@ -158,6 +160,15 @@ impl Planner {
         (report.version == order.version && now.duration_since(*time) < FRESH_TIME).then_some(report)
     }
 
+    /// Returns whether the writer has last said that the copy differs from its data, also to an earlier leader.
+    fn has_bad_copy(&self, unit: &Unit<'_>) -> bool {
+        let order = &unit.record.order;
+        match self.find_latest(order, Some(order.writer)) {
+            Some((_, report)) => report.epoch == order.epoch && report.has_bad_copy,
+            None => unit.record.delay.as_ref().is_some_and(|delay| delay.reason.contains(BAD_COPY)),
+        }
+    }
+
     /// Returns the time of the data in the standby's copy.
     fn find_copy_time(&self, order: &StandbyOrder) -> Option<Timestamp> {
         let (time, report) = self.find_latest(order, order.standby)?;
@@ -201,7 +212,9 @@ impl Planner {
         let order = &unit.record.order;
         let standby = order.standby?;
         let failure = self.find_fresh(order, Some(standby), now).filter(|report| report.lacks_data);
+        let is_bad = self.has_bad_copy(unit);
         if failure.is_none()
+            && !is_bad
             && is_loss_allowed(unit, estimate.loss)
             && unit.check_promotable(state).is_ok()
             && find_failover_obstacle(state, unit).is_none()
@@ -217,6 +230,7 @@ impl Planner {
             }
             None => format!("{writer} {cause}"),
         };
+        let reason = if is_bad { format!("{reason}, and {BAD_COPY}") } else { reason };
         let is_known = unit.record.delay.as_ref().is_some_and(|stored| {
             let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
             stored.loss.is_some() && is_same
@@ -318,8 +332,7 @@ impl Planner {
         let standby = state.node(order.standby?)?;
         let copied = self.find_copy_time(order);
         let age = now.duration_since(copied.unwrap_or(record.since.max(self.started)));
-        let is_bad =
-            self.find_fresh(order, Some(order.writer), now).is_some_and(|report| report.has_bad_copy);
+        let is_bad = self.has_bad_copy(unit);
         if !is_bad && age <= find_max_age(unit) {
             // A stored delay is only cleared when a report shows a recent copy. A new leader has no such
             // report yet.
@@ -335,7 +348,11 @@ impl Planner {
         };
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
-        let reason = reason.unwrap_or_else(|| slow.to_owned());
+        let reason = match reason {
+            Some(reason) if is_bad && !reason.contains(BAD_COPY) => format!("{BAD_COPY}; {reason}"),
+            Some(reason) => reason,
+            None => (if is_bad { BAD_COPY } else { slow }).to_owned(),
+        };
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
         // gives a slightly different time for the same copy, so a small difference does not count as a
         // change.

@@ -435,6 +435,20 @@ fn a_copy_that_differs_is_recorded_although_it_is_recent() {
 }
 
 #[test]
+fn a_copy_that_differs_takes_over_only_on_request() {
+    let (mut world, writer, standby) = start();
+    lead_without_standby(&mut world, Report { has_bad_copy: true, ..Report::default() });
+    world.lose_node(writer);
+    (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
+    let record = read_record(&world);
+    assert_eq!((record.order.phase, record.order.writer), (StandbyPhase::Steady, writer));
+    assert!(record.delay.is_some_and(|delay| delay.loss.is_some() && delay.reason.contains("differs")));
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    lead(&mut world, Duration::ZERO);
+    assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
+}
+
+#[test]
 fn only_joining_volumes_may_start_empty() {
     let (mut world, ..) = start();
     for names in [&["shop_a"][..], &["shop_a", "shop_b"]] {
