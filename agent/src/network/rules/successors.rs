@@ -70,8 +70,13 @@ impl FormerAddresses {
                 healthy.entry(task.service).or_default().insert(task.slot, attachment);
             }
         }
-        self.0.retain(|(_, address), former| {
-            view.services.contains_key(&former.service)
+        self.0.retain(|(vni, address), former| {
+            // A container with a fixed address, or one that has moved, can have it on another node.
+            let is_lent = view.networks.get(vni).is_some_and(|network| {
+                network.peers.values().any(|peer| peer.fixed_addresses.contains(address))
+            });
+            !is_lent
+                && view.services.contains_key(&former.service)
                 && users.get(address).is_none_or(|id| *id == former.id)
         });
         // A task that is still attached finishes its connections.

@@ -177,7 +177,7 @@ impl Space {
         if layout.held + MIN_TRIM < self.held {
             self.reserved = 0;
         }
-        // The reservation is urgent, and a resize can be slow or fail. Neither failure prevents the other step.
+        // The reservation is urgent, and a resize can be slow or fail. A resize may cure its failure.
         let wanted = needed.min(layout.find_capacity());
         let reserved = self.reserve(&image, wanted.min(layout.size));
         let Some(size) = layout.choose_size() else { return reserved };

@@ -160,7 +160,7 @@ impl Planner {
         (report.version == order.version && now.duration_since(*time) < FRESH_TIME).then_some(report)
     }
 
-    /// Returns whether the writer has last said that the copy differs from its data, also to an earlier leader.
+    /// Returns whether the writer has last said that the copy differs, to this leader or an earlier one.
     fn has_bad_copy(&self, unit: &Unit<'_>) -> bool {
         let order = &unit.record.order;
         match self.find_latest(order, Some(order.writer)) {
