@@ -69,6 +69,7 @@ const PASSWORD_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
 const LOGIN_NEEDED: &str = "this registry needs a login: use a token or a certificate of its cluster, the password that \
                             `wharf registry password` prints, or an account (see wharf registry user --help)";
 const REVOKED: &str = "the certificate was revoked: ask an admin for a new one";
+const RESET_TOKEN: &str = "the token was reset: log in with its new text";
 const EXPIRED_PASSWORD: &str =
     "the password is invalid or has expired: get a new one with `wharf registry password`";
 const PASSWORD_NEEDS_CERTIFICATE: &str =
@@ -228,6 +229,13 @@ impl Access {
                 .check(User::Account(user.id.clone()), checked_repository.as_deref().unwrap_or_default())
                 .await?
         };
+        // Older controllers issue certificates without a mark, and name none.
+        if !user.token_mark.is_empty()
+            && !rights.token_mark.is_empty()
+            && user.token_mark != rights.token_mark
+        {
+            return Err(reject(RESET_TOKEN));
+        }
         Ok(Sender::User { rights, checked_repository, scopes })
     }
 
@@ -307,7 +315,8 @@ impl Access {
         }
         // The repository is empty, because this only asks to whom the token belongs.
         let rights = self.users.check(User::Token(password.to_owned()), "").await?;
-        Ok(Some(ClusterUser { id: rights.account.clone(), has_admin_certificate: false }))
+        let token_mark = rights.token_mark.clone();
+        Ok(Some(ClusterUser { id: rights.account.clone(), has_admin_certificate: false, token_mark }))
     }
 
     /// Returns the account with these credentials.
@@ -377,7 +386,8 @@ fn find_change(needed: Permission<'_>) -> Option<(Action, &str)> {
 
 fn describe_holder(certificate: &Leaf) -> ClusterUser {
     let has_admin_certificate = certificate.identity.role == Role::Admin;
-    ClusterUser { id: certificate.identity.id.clone(), has_admin_certificate }
+    let token_mark = certificate.names.first().map(ToString::to_string).unwrap_or_default();
+    ClusterUser { id: certificate.identity.id.clone(), has_admin_certificate, token_mark }
 }
 
 /// Returns an identifier of an account's password, which changes with it and does not reveal its hash.

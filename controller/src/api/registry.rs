@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    access::gate::Caller,
+    access::{gate::Caller, holders::find_token_mark},
     base::clock,
     core::Core,
     features::{login::find_token_account, registry_replicas::handle_report},
@@ -164,5 +164,6 @@ fn find_rights(
         name: name.to_string(),
         is_admin: rights.is_admin(),
         refusal: refusal.map(|refusal| refusal.0).unwrap_or_default(),
+        token_mark: find_token_mark(account).map(|mark| mark.to_string()).unwrap_or_default(),
     })
 }

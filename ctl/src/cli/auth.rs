@@ -79,7 +79,7 @@ Example:
     /// Give a token a new text and print it, as after a rotation of the authority; the old text ends at once
     ///
     /// The token keeps its roles, and containers keep the rights that it has given them. Certificates from
-    /// the old text end too, but the registry accepts them for up to 12 hours.
+    /// the old text end too.
     #[command(after_help = "\
 Example:
   wharf auth token reset ci")]

@@ -47,6 +47,9 @@ pub(super) struct ClusterUser {
     pub(super) id: String,
     /// Set for the holder of an admin's certificate, who has no account.
     pub(super) has_admin_certificate: bool,
+    /// Mark of the text of a cluster token, if the user has logged in with one. A reset changes the mark.
+    #[serde(default)]
+    pub(super) token_mark: String,
 }
 
 /// Account of a token.

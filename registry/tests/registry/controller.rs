@@ -29,6 +29,8 @@ pub struct Controller {
     /// Ids of the accounts by the id itself and by their tokens. An account may write the repository whose
     /// name is its id.
     pub users: Arc<Mutex<HashMap<String, String>>>,
+    /// Mark of the current text of all tokens.
+    pub token_mark: Arc<Mutex<String>>,
 }
 
 impl Controller {
@@ -79,8 +81,13 @@ impl RegistryApi for Controller {
             own if repository.is_empty() || repository == own => "",
             _ => "not your stack",
         };
-        let rights =
-            RegistryRights { name: account.clone(), account, is_admin: false, refusal: refusal.to_owned() };
+        let rights = RegistryRights {
+            name: account.clone(),
+            account,
+            is_admin: false,
+            refusal: refusal.to_owned(),
+            token_mark: self.token_mark.lock().clone(),
+        };
         Ok(Response::new(rights))
     }
 

@@ -66,7 +66,9 @@ impl Setup {
     /// Returns the holder of a certificate with the password that it gets, and the token that `docker` gets
     /// for this.
     async fn log_in(&self, role: Role, id: &str) -> [Login; 3] {
-        let credentials = issue_credentials(&self.authority, role, id, &[]);
+        let mark = self.controller.token_mark.lock().clone();
+        let names = Vec::from_iter(Some(mark.as_str()).filter(|mark| !mark.is_empty()));
+        let credentials = issue_credentials(&self.authority, role, id, &names);
         let certificate = Login::Certificate(cluster_client(&self.authority, Some(&credentials)));
         let issued: Value =
             self.post(&certificate, "/wharf/v1/password").send().await.unwrap().json().await.unwrap();
@@ -170,4 +172,25 @@ async fn wrong_tokens_reach_the_controllers_at_a_limited_rate() {
     }
     // An address may fail 16 times in a second.
     assert!(started.elapsed() >= Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn the_reset_of_a_token_ends_its_certificates_passwords_and_bearer_tokens() {
+    let setup = Setup::start().await;
+    *setup.controller.token_mark.lock() = "first.token.invalid".to_owned();
+    let cluster = format!("wharf://127.0.0.1:1/{}", "0".repeat(64));
+    let token = AccessToken::generate(cluster.parse().unwrap()).unwrap().to_string();
+    setup.controller.users.lock().insert(token.clone(), "shop".to_owned());
+    let mut logins = Vec::from(setup.log_in(Role::User, "shop").await);
+    logins.push(setup.request_token(&Login::Password(token)).await);
+    for login in &logins {
+        setup.wait_for_status(login, StatusCode::OK).await;
+    }
+    *setup.controller.token_mark.lock() = "second.token.invalid".to_owned();
+    for login in &logins {
+        setup.wait_for_status(login, StatusCode::UNAUTHORIZED).await;
+    }
+    for login in &setup.log_in(Role::User, "shop").await {
+        setup.wait_for_status(login, StatusCode::OK).await;
+    }
 }

@@ -85,9 +85,7 @@ async fn reset_token(client: &Client, name: &str, expires: Option<Expiry>) -> Re
     account.secret = Some(AccountSecret { hash: token.hash_secret(), expires: None });
     let end = describe_end(&account);
     records::store(client, AccessRecord { value: Some(Value::Account(account)), ..record }).await?;
-    eprintln!(
-        "The old text and its certificates no longer work, except for up to 12 hours at the registry. To end that too: wharf auth token rm {name}"
-    );
+    eprintln!("The old text and its certificates no longer work.");
     print_token(&token, &end)
 }
 
