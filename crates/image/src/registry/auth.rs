@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::formats::digest::Digest;
 use crate::formats::reference::ImageName;
 use crate::registry::error::{Failure, PermanentFailure};
-use crate::registry::http::{check_response, read_body};
+use crate::registry::http::{check_response, is_loopback, read_body};
 
 /// Maximum size of a token server's response, in bytes.
 const MAX_TOKEN_BODY: u64 = 256 * 1024;
@@ -152,6 +152,14 @@ struct CacheKey {
 #[derive(Default)]
 pub(super) struct Tokens(Mutex<HashMap<CacheKey, (Authorization, Instant)>>);
 
+/// Settings that allow a token server without TLS.
+pub(super) struct PlainHttp {
+    /// Set if the registry itself is accessed over plain HTTP.
+    pub is_used_by_registry: bool,
+    /// Servers that are configured as plain HTTP.
+    pub hosts: Vec<String>,
+}
+
 #[derive(Deserialize)]
 struct TokenResponse {
     token: Option<String>,
@@ -175,7 +183,7 @@ impl Tokens {
     /// Responds to the challenge in the headers of a 401 response, and caches the result. Returns `None` if
     /// there is no `Bearer` challenge, and either no `Basic` challenge or no password for it.
     ///
-    /// Credentials are sent to a token server over plain HTTP only if `allow_plain_http` is set, or if the
+    /// Credentials are sent to a token server over plain HTTP only if the registry uses that too, or if the
     /// server is on this machine.
     pub(super) async fn authorize(
         &self,
@@ -184,14 +192,14 @@ impl Tokens {
         access: &Access,
         credentials: Option<&Credentials>,
         headers: &HeaderMap,
-        allow_plain_http: bool,
+        plain_http: &PlainHttp,
     ) -> Result<Option<Authorization>, Failure> {
         let values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|h| h.to_str().ok());
         let challenges: Vec<ChallengeRef<'_>> =
             values.filter_map(|h| http_auth::parse_challenges(h).ok()).flatten().collect();
         let find_challenge = |scheme: &str| challenges.iter().find(|c| c.scheme.eq_ignore_ascii_case(scheme));
         let (authorization, lifetime) = if let Some(bearer) = find_challenge("Bearer") {
-            fetch_token(client, name, access, credentials, bearer, allow_plain_http).await?
+            fetch_token(client, name, access, credentials, bearer, plain_http).await?
         } else if find_challenge("Basic").is_some()
             && let Some(credentials) = credentials
             && credentials.identity_token().is_none()
@@ -217,6 +225,16 @@ impl Tokens {
     }
 }
 
+/// Returns whether a registry may send this machine to a token server. Anybody can run a registry, and gets
+/// the token from the response. Only a certificate shows that the server is not a container, a local service
+/// or a cloud's metadata service.
+fn may_request_token(realm: &Url, registry: &str, plain_http: &PlainHttp) -> bool {
+    realm.scheme() == "https"
+        || plain_http.is_used_by_registry
+        || is_loopback(registry)
+        || plain_http.hosts.iter().any(|host| host == realm.authority())
+}
+
 /// Requests a token from the server that the challenge names. Returns the token and the time for which it can
 /// be cached.
 async fn fetch_token(
@@ -225,7 +243,7 @@ async fn fetch_token(
     access: &Access,
     credentials: Option<&Credentials>,
     challenge: &ChallengeRef<'_>,
-    allow_plain_http: bool,
+    plain_http: &PlainHttp,
 ) -> Result<(Authorization, Duration), Failure> {
     let protocol_error = |cause: &str| Failure::Permanent(PermanentFailure::Protocol(cause.to_owned()));
     let parameter = |key: &str| {
@@ -236,7 +254,12 @@ async fn fetch_token(
     let mut url =
         Url::parse(&realm).map_err(|_| protocol_error("its token challenge has an invalid realm"))?;
     let loopback = url.host_str().is_some_and(|h| matches!(h, "localhost" | "127.0.0.1" | "[::1]"));
-    let may_send_credentials = url.scheme() == "https" || loopback || allow_plain_http;
+    if !may_request_token(&url, name.registry(), plain_http) {
+        return Err(protocol_error(
+            "its token server has no TLS; if that is intended, configure that server as plain HTTP",
+        ));
+    }
+    let may_send_credentials = url.scheme() == "https" || loopback || plain_http.is_used_by_registry;
     if credentials.is_some() && !may_send_credentials {
         return Err(protocol_error("it requests credentials over plain HTTP"));
     }
@@ -314,5 +337,25 @@ fn build_cache_key(name: &ImageName, access: &Access, credentials: Option<&Crede
         repository: name.repository().to_owned(),
         access: access.clone(),
         credentials: credentials.map(Credentials::fingerprint),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_with_tls_names_no_token_server_without_it() {
+        let allows = |realm: &str, registry: &str, is_used_by_registry: bool| {
+            let plain_http = PlainHttp { is_used_by_registry, hosts: vec!["auth.test:5001".to_owned()] };
+            may_request_token(&Url::parse(realm).unwrap(), registry, &plain_http)
+        };
+        for realm in ["http://127.0.0.1:9100/", "http://r.test/token", "http://auth.test:5001@other.test/"] {
+            assert!(!allows(realm, "r.test", false), "{realm}");
+            assert!(allows(realm, "r.test", true) && allows(realm, "localhost:5000", false), "{realm}");
+        }
+        for realm in ["https://other.test/token", "http://auth.test:5001/token"] {
+            assert!(allows(realm, "r.test", false), "{realm}");
+        }
     }
 }

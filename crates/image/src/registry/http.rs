@@ -24,7 +24,7 @@ use reqwest::{Client, Method, Response, StatusCode};
 use tokio::sync::OnceCell;
 
 use crate::formats::reference::ImageName;
-use crate::registry::auth::{Access, Authorization, Credentials, Tokens};
+use crate::registry::auth::{Access, Authorization, Credentials, PlainHttp, Tokens};
 use crate::registry::body::RequestBody;
 use crate::registry::clients::{Clients, build_clients};
 use crate::registry::error::{Failure, NO_TLS, PermanentFailure, RegistryError, parse_error_message};
@@ -279,10 +279,12 @@ impl Http {
         let mut response = self.transmit(spec, Some(name), cached.as_ref()).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
             // If a registry is accessed over plain HTTP, its token server may use plain HTTP too.
-            let uses_plain_http = self.base_url(name.registry()).await.starts_with("http:");
+            let is_used_by_registry = self.base_url(name.registry()).await.starts_with("http:");
+            let hosts = self.options.plain_http.union(&self.settings.read().plain_http).cloned().collect();
+            let plain_http = PlainHttp { is_used_by_registry, hosts };
             let renewed = self
                 .tokens
-                .authorize(client, name, &spec.access, credentials, response.headers(), uses_plain_http)
+                .authorize(client, name, &spec.access, credentials, response.headers(), &plain_http)
                 .await?;
             // Repeating the request with the authorization that was just refused would be useless.
             if let Some(renewed) = renewed
