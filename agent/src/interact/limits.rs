@@ -48,6 +48,7 @@ impl Limits<'_> {
         self.0.map(|limits| UserLimits {
             cache_scope: limits.cache_scope.clone(),
             host_network: limits.host_network,
+            local_registries: limits.local_registries.clone(),
         })
     }
 }

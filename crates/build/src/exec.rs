@@ -317,7 +317,11 @@ impl Builder {
     ) -> remote::RemoteRecords {
         let mut remote_records = remote::RemoteRecords::new();
         for name in &spec.cache_from {
-            match remote::read_cache(&self.images, name, &spec.credentials, pins).await {
+            let read = match spec.check_registry(name) {
+                Ok(()) => remote::read_cache(&self.images, name, &spec.credentials, pins).await,
+                Err(refusal) => Err(refusal),
+            };
+            match read {
                 Ok(records) => {
                     let records = records.into_iter().map(|(key, record)| (key, (record, name.clone())));
                     remote_records.extend(records);

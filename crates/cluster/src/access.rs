@@ -46,7 +46,10 @@ pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
-pub use images::{ImageWrite, check_image_write, find_image_store, is_own_registry, may_refresh_image};
+pub use images::{
+    ImageWrite, check_image_write, check_registry_call, find_image_store, is_own_registry,
+    list_local_registries, may_refresh_image,
+};
 pub use metadata::{MetadataService, list_metadata_services};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};

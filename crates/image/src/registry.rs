@@ -31,6 +31,7 @@ pub use reqwest::{Method, StatusCode};
 pub use crate::distribution::transfer::RawManifest;
 pub use crate::registry::auth::Credentials;
 pub use crate::registry::error::RegistryError;
+pub use crate::registry::http::is_loopback;
 pub use crate::registry::inspect::{ImageDetails, ImageVariant};
 pub use crate::registry::mirrors::PullSource;
 pub use crate::registry::node_rights::{LOGIN_PROOF_HEADER, NODE_USER_HEADER};

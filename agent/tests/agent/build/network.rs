@@ -48,7 +48,11 @@ fn commands_resolve_names_through_the_stub_of_the_node_and_need_a_permit_for_met
         // service.
         let server = TcpListener::bind((router.gateway(), 8000)).await.unwrap();
         let of_user = |host_network: bool| {
-            Some(UserLimits { cache_scope: format!("user-{host_network}"), host_network })
+            Some(UserLimits {
+                cache_scope: format!("user-{host_network}"),
+                host_network,
+                ..UserLimits::default()
+            })
         };
         for (limits, is_blocked) in [(None, false), (of_user(false), true), (of_user(true), false)] {
             test.limits = limits;

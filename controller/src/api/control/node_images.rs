@@ -21,9 +21,9 @@ use crate::{
     },
 };
 use wharf_cluster::{
-    access::Action,
+    access::{Action, check_registry_call},
     ids::NodeId,
-    model::{Node, NodeState},
+    model::{Node, NodeState, image_registry},
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::{
@@ -42,7 +42,13 @@ pub(super) async fn send_to_nodes(
     request: &NodeImagesRequest,
 ) -> Result<ResponseStream<NodeImagesReply>, Status> {
     let action = find_required_action(request)?;
-    let decision = call.rights().check_anywhere(action).map_err(refuse);
+    let host = match &request.what {
+        Some(What::Pull(image)) => image_registry(&image.name),
+        Some(What::Resolve(image) | What::Volumes(image)) => image_registry(&image.name),
+        _ => "",
+    };
+    let check_host = |()| check_registry_call(&call.core.published.state(), call.rights(), host);
+    let decision = call.rights().check_anywhere(action).and_then(check_host).map_err(refuse);
     match crate::access::audit::describe_node_images(request) {
         Some(entry) => call.record_decision(entry, decision).await?,
         None => decision?,

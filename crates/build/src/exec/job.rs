@@ -134,8 +134,16 @@ impl BuildState {
             credentials: self.spec.credentials.get(image_name.registry()).cloned(),
             ..PullOptions::default()
         };
-        let image_name = self.choose_stored_name(image_name, platform, &options).await?;
-        let image = images.pull(&image_name, platform, &options).await?;
+        let (image_name, image) = if let Err(refusal) = self.spec.check_registry(&image_name) {
+            // An image that the node has already needs no request.
+            let options = PullOptions { policy: PullPolicy::Never, ..options };
+            let image = images.pull(&image_name, platform, &options).await.ok().ok_or(refusal)?;
+            (image_name, image)
+        } else {
+            let image_name = self.choose_stored_name(image_name, platform, &options).await?;
+            let image = images.pull(&image_name, platform, &options).await?;
+            (image_name, image)
+        };
         self.pins.add(image.blobs().chain(image.chain_ids.iter().copied()));
         let content = images.content().clone();
         let digest = image.config_digest;

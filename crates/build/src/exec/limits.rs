@@ -2,7 +2,8 @@
 //! caches for users who do not trust each other.
 
 use anyhow::{Result, bail, ensure};
-use wharf_image::Digest;
+use wharf_image::registry::is_loopback;
+use wharf_image::{Digest, ImageName};
 
 use super::BuildSpec;
 use crate::dockerfile::RunNetwork;
@@ -14,6 +15,8 @@ pub struct UserLimits {
     pub cache_scope: String,
     /// Set if an admin has permitted the user to use the node's network.
     pub host_network: bool,
+    /// Registries at a loopback address that an admin has configured.
+    pub local_registries: Vec<String>,
 }
 
 impl BuildSpec {
@@ -43,6 +46,21 @@ impl BuildSpec {
     /// Returns whether the user of the build has the right to reach the node's local services.
     pub(super) fn may_use_host_network(&self) -> bool {
         self.limits.as_ref().is_none_or(|limits| limits.host_network)
+    }
+
+    /// Checks that the build may call the registry of an image. Loopback addresses need no TLS, so any local
+    /// service of the node would get the request.
+    pub(super) fn check_registry(&self, name: &ImageName) -> Result<()> {
+        let host = name.registry();
+        let is_configured = |limits: &UserLimits| limits.local_registries.iter().any(|known| known == host);
+        ensure!(
+            !is_loopback(host)
+                || self.may_use_host_network()
+                || self.limits.as_ref().is_some_and(is_configured),
+            "the registry {host} is on the node itself; an admin can configure it with wharf registry set, or \
+             allow it: wharf permit add STACK host-network"
+        );
+        Ok(())
     }
 
     /// Checks that the commands of a non-admin user cannot get a higher scheduling priority than the

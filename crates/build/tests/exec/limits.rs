@@ -9,7 +9,14 @@ use super::git_server::GitServer;
 use super::support::{BuildTest, new_spec, text};
 
 fn limit(spec: BuildSpec, cache_scope: &str, host_network: bool) -> BuildSpec {
-    BuildSpec { limits: Some(UserLimits { cache_scope: cache_scope.to_owned(), host_network }), ..spec }
+    BuildSpec {
+        limits: Some(UserLimits {
+            cache_scope: cache_scope.to_owned(),
+            host_network,
+            ..UserLimits::default()
+        }),
+        ..spec
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,6 +58,23 @@ async fn users_get_neither_local_downloads_nor_a_higher_priority() {
     urgent.command_settings.ulimits.insert("rtprio".to_owned(), (99, 99));
     test.build(urgent.clone()).await.unwrap();
     assert!(test.build(limit(urgent, "a", true)).await.map(drop).unwrap_err().contains("rtprio"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn base_images_and_caches_of_users_come_from_no_local_service() {
+    let test = BuildTest::new(|_| 0);
+    let server = GitServer::start(true).await;
+    let url = server.url("app");
+    let host = url.split('/').nth(2).unwrap();
+    let mut spec = limit(new_spec(&format!("FROM {host}/base:1\n")), "a", false);
+    spec.cache_from = vec![format!("{host}/cache:1").parse().unwrap()];
+    let refused = test.build(spec.clone()).await.map(drop).unwrap_err();
+    assert!(refused.contains("on the node itself"), "{refused}");
+    assert!(server.requests.lock().is_empty());
+    // The server is no registry, so the build fails for another reason.
+    spec.limits.as_mut().unwrap().local_registries = vec![host.to_owned()];
+    let failed = test.build(spec).await.map(drop).unwrap_err();
+    assert!(!failed.contains("on the node itself"), "{failed}");
 }
 
 /// Adds the text of the command to a file in the cache mount, and copies this file into the image.

@@ -5,7 +5,7 @@
 //! setting, and the user may use all objects that the spec names.
 
 use super::{
-    Action, Privilege, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
+    Action, Privilege, Refusal, Rights, Subject, check_registry_call, find_service_owner, find_socket_rights,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
     privileges::{HIGH_PRIORITY, list_container_privileges},
@@ -15,7 +15,7 @@ use crate::{
     ids::TaskId,
     model::{
         ContainerSpec, FileKind, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, StackSpec,
-        expand::list_used_labels, find_owner,
+        expand::list_used_labels, find_owner, image_registry,
     },
     state::State,
 };
@@ -156,6 +156,9 @@ impl<'a> User<'a> {
         let stack = find_service_owner(name, spec);
         let kind = if spec.run.is_some() { "container" } else { "service" };
         check_privileges(state, stack, &format!("{kind} {name}"), &list_container_privileges(container))?;
+        container
+            .list_images()
+            .try_for_each(|image| check_registry_call(state, rights, image_registry(image)))?;
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal(format!(
                 "{kind} {name} would have {gained} through Docker's socket, and you have {rights}"

@@ -12,6 +12,7 @@ use crate::{
     model::{DOCKER_HUB, RUN_STACK, explicit_registry, image_registry},
     state::State,
 };
+use std::net::IpAddr;
 
 /// Change of a repository: a push, a new tag, a removal, or the export of a build cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,48 @@ pub enum ImageWrite<'a> {
     Store(&'a str),
     /// A client changes this repository in the cluster's registry.
     Repository(&'a str),
+}
+
+/// Checks that a caller may make a node call a registry. Nodes call other machines only with TLS, unless an
+/// admin has configured plain HTTP, so only a registry's own certificate lets a request through. Their
+/// loopback addresses need no TLS, and have the node's local services.
+///
+/// # Errors
+/// When the host is the node itself, and neither a setting nor a permit allows it.
+pub fn check_registry_call(state: &State, rights: &Rights, host: &str) -> Result<(), Refusal> {
+    // The host of a login can be a URL.
+    let host = host.trim().trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+    if !is_local_registry(host)
+        || state.registry(host).is_some()
+        || is_permitted_for(state, rights, Action::Deploy, &Privilege::new("host-network", ""))
+    {
+        return Ok(());
+    }
+    Err(Refusal(format!(
+        "the registry {host:.200?} is on the node itself; an admin can configure it with wharf registry set, or \
+         allow it: wharf permit add STACK host-network"
+    )))
+}
+
+/// Returns the registries at a loopback address that admins have configured.
+#[must_use]
+pub fn list_local_registries(state: &State) -> Vec<String> {
+    state
+        .registries()
+        .map(|registry| registry.host.to_string())
+        .filter(|host| is_local_registry(host))
+        .collect()
+}
+
+/// Returns whether a text begins with a host that means the machine itself.
+fn is_local_registry(host: &str) -> bool {
+    let name = match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => host.split([':', '/']).next(),
+    };
+    let name = name.unwrap_or_default();
+    name.eq_ignore_ascii_case("localhost")
+        || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Checks that a caller may write an image.

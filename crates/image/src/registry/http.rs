@@ -408,7 +408,8 @@ pub(super) async fn read_body(mut response: Response, limit: u64) -> Result<Byte
 }
 
 /// Returns whether `HOST` or `HOST:PORT` is this machine.
-pub(super) fn is_loopback(registry: &str) -> bool {
+#[must_use]
+pub fn is_loopback(registry: &str) -> bool {
     let host = match registry.strip_prefix('[').and_then(|r| r.split_once(']')) {
         Some((host, _)) => host,
         None => registry.rsplit_once(':').map_or(registry, |(host, _)| host),

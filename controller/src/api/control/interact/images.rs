@@ -15,11 +15,13 @@ use tonic::Status;
 use crate::access::refuse;
 use wharf_cluster::{
     access::{
-        Action, ImageWrite, Privilege, Refusal, Rights, check_image_write, find_image_store,
-        is_permitted_for, may_refresh_image,
+        Action, ImageWrite, Privilege, Refusal, Rights, check_image_write, check_registry_call,
+        find_image_store, is_permitted_for, list_local_registries, may_refresh_image,
     },
+    model::image_registry,
     state::State,
 };
+use wharf_proto::interact::find_remote_image;
 use wharf_proto::v1::{
     Build, BuildOutput, ImageAction, ImageLimits, Interaction, TaskInteraction, image_action,
     interaction::What, open_stream,
@@ -32,6 +34,13 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
     }
     let RequiredRights { action, store, writes } = find_required_rights(what);
     rights.check_anywhere(action).map_err(refuse)?;
+    if let What::Image(request) = what {
+        let host = match &request.what {
+            Some(image_action::What::Check(login)) => login.registry.as_str(),
+            _ => find_remote_image(request).map_or("", image_registry),
+        };
+        check_registry_call(state, rights, host).map_err(refuse)?;
+    }
     // Non-admin users may use only the store of the cluster's own endpoint of Docker's API.
     if store.is_some_and(|store| Some(store) != find_image_store(state)) {
         let message = "only admins use the images of a node, or of another registry than that of the cluster's endpoint";
@@ -166,6 +175,7 @@ fn limit_build(state: &State, rights: &Rights) -> ImageLimits {
     ImageLimits {
         host_network: is_permitted_for(state, rights, Action::Deploy, &Privilege::new("host-network", "")),
         cache_scope: Vec::from_iter(stacks).join(","),
+        local_registries: list_local_registries(state),
         ..ImageLimits::default()
     }
 }
@@ -243,6 +253,16 @@ mod tests {
                 assert!(!allows("deploy:*", &what), "{what:?}");
             }
         }
+    }
+
+    #[test]
+    fn users_pull_from_no_local_service_of_a_node() {
+        let state = create_state();
+        let name = "localhost:9100/app".to_owned();
+        let pull = in_store(STORE, Image::Pull(PullImage { name, ..PullImage::default() }));
+        let refusal = check_image_interaction(&state, &parse_rights("deploy:shop"), &pull).unwrap_err();
+        assert!(refusal.message().contains("on the node itself"), "{refusal}");
+        assert!(check_image_interaction(&state, &parse_rights("admin"), &pull).is_ok());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::{add_user, parse_rights, permit};
 use crate::world::World;
 use wharf_cluster::{
-    access::{Privilege, Reach, Rights, check_connection, list_metadata_services},
+    access::{Privilege, Reach, Rights, check_connection, check_registry_call, list_metadata_services},
     command::Command,
     ids::ControllerId,
     model::AccessKind,
@@ -80,5 +80,24 @@ fn no_metadata_service_is_public() {
     assert_eq!(list_metadata_services().count(), 9, "an entry is not an address");
     for service in list_metadata_services() {
         assert!(!Reach::Public.includes(&world.state, service.addresses.first()), "{service:?}");
+    }
+}
+
+#[test]
+fn a_registry_on_the_node_itself_needs_a_setting_or_a_permit() {
+    let mut world = World::at_newest_level(0);
+    let host = "localhost:5000".to_owned();
+    let set =
+        Command::SetRegistry { host, mirrors: None, plain_http: Some(true), default: None, cache: None };
+    world.request(set).unwrap();
+    permit(&mut world, "blog", &["host-network"]);
+    let allows =
+        |roles: &str, host: &str| check_registry_call(&world.state, &parse_rights(roles), host).is_ok();
+    for host in ["localhost", "127.0.0.2:9100", "[::1]:5000", "http://localhost:80/", "localhost:1@a.test"] {
+        assert!(!allows("deploy:shop", host), "{host}");
+        assert!(allows("deploy:blog", host) && allows("admin", host), "{host}");
+    }
+    for host in ["localhost:5000", "10.0.0.20:5000", "registry.lan", "localhost.example.org"] {
+        assert!(allows("deploy:shop", host), "{host}");
     }
 }
