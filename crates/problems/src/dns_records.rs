@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use wharf_cluster::{
     model::RecordStatus,
-    routing::addresses::{MAX_STACK_NAMES, ManagedHost, PUBLIC_ADDRESS_LABEL},
+    routing::addresses::{MAX_STACK_NAMES, MAX_USER_NAMES, ManagedHost, PUBLIC_ADDRESS_LABEL},
 };
 use wharf_proto::v1::Problem;
 
@@ -51,7 +51,8 @@ pub fn find_excess_names(hosts: &[ManagedHost]) -> Vec<Problem> {
         let name = &host.name;
         let title = format!("The name {name} gets no DNS records");
         let reason = format!(
-            "stack {stack} already has {MAX_STACK_NAMES} names with records, including those of recent routes"
+            "stack {stack} already has {MAX_STACK_NAMES} names with records, or the stacks of its user have \
+             {MAX_USER_NAMES}, including those of recent routes"
         );
         let remedy =
             advise("Use fewer names, or a wildcard. An admin sees all names in:", "wharf proxy show");

@@ -309,8 +309,11 @@ pub(crate) fn list_dns_records(state: &State, routing: &Routing) -> Vec<v1::DnsR
     let mut listed = Vec::new();
     for host in list_managed_hosts(state, routing) {
         let stored = state.host_records(&host.name);
-        let why_missing =
-            if host.exceeds_limit { "its stack has too many names" } else { "it was not checked yet" };
+        let why_missing = if host.exceeds_limit {
+            "its stack or user has too many names"
+        } else {
+            "it was not checked yet"
+        };
         listed.push(v1::DnsRecords {
             host: host.name,
             stack: host.stack.unwrap_or_default(),

@@ -9,7 +9,7 @@
 
 use super::Routing;
 use crate::{
-    access::{has_limited_routes, is_public},
+    access::{Action, Rights, has_limited_routes, is_public},
     ids::{NodeId, Timestamp},
     level::Level,
     model::{HostRecords, Node, NodeState, RecordOwner, RecordStatus},
@@ -31,6 +31,8 @@ const MAX_RECORDS: usize = 8;
 /// Largest number of names with records for the routes of users in one stack. All stacks share the
 /// zone and the provider's rate limit.
 pub const MAX_STACK_NAMES: usize = 50;
+/// The same for all stacks that the author of a route may deploy, unless these are all stacks.
+pub const MAX_USER_NAMES: usize = 200;
 /// Time for which the records of a user's route outlast it. A route that returns soon finds them in place.
 const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -47,7 +49,7 @@ pub struct ManagedHost {
     pub takes_over: bool,
     /// Owner to store with the records; `None` for the names of admins, which never end.
     pub owner: Option<RecordOwner>,
-    /// True if the name gets no records, because its stack has `MAX_STACK_NAMES` others.
+    /// True if the name gets no records, because its stack or its author has too many others.
     pub exceeds_limit: bool,
 }
 
@@ -143,7 +145,7 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
             })
         })
         .collect();
-    mark_excess(state, &mut hosts);
+    mark_excess(state, routing, &mut hosts);
     if state.level() < Level::RECORD_OWNERS {
         for host in &mut hosts {
             host.owner = None;
@@ -152,9 +154,18 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
     hosts
 }
 
-/// Marks the new names beyond the limit of their stack. Stored names always stay, and they count even without
-/// a route. Otherwise, a user could fill the zone by changing the names again and again.
-fn mark_excess(state: &State, hosts: &mut [ManagedHost]) {
+/// Marks the new names beyond the limit of their stack or author. Stored names always stay, and they count
+/// even without a route. Otherwise, a user could fill the zone by changing the names again and again.
+fn mark_excess(state: &State, routing: &Routing, hosts: &mut [ManagedHost]) {
+    let mut authors: BTreeMap<&str, Rights> = BTreeMap::new();
+    for source in &routing.sources {
+        let author = state.service_named(&source.service).and_then(|service| service.spec.author.as_ref());
+        let Some(author) = author else { continue };
+        let rights = author.to_rights();
+        if rights.list_patterns(Action::Deploy).all(|pattern| pattern.to_string() != "*") {
+            authors.extend(source.router.rule.list_hosts().into_iter().map(|host| (host, rights.clone())));
+        }
+    }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let (stored, new): (Vec<_>, Vec<_>) =
         hosts.iter_mut().partition(|host| state.host_records(&host.name).is_some());
@@ -163,9 +174,13 @@ fn mark_excess(state: &State, hosts: &mut [ManagedHost]) {
     }
     for host in new {
         let Some(owner) = &host.owner else { continue };
+        let of_author: usize = authors.get(host.name.as_str()).map_or(0, |rights| {
+            let own = counts.iter().filter(|(stack, _)| rights.allows(Action::Deploy, stack));
+            own.map(|(_, count)| *count).sum()
+        });
         let count = counts.entry(owner.stack.clone()).or_default();
-        *count += 1;
-        host.exceeds_limit = *count > MAX_STACK_NAMES;
+        host.exceeds_limit = *count >= MAX_STACK_NAMES || of_author >= MAX_USER_NAMES;
+        *count += usize::from(!host.exceeds_limit);
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     access::permit,
     route_settings::change_settings,
-    routes::{apply, create_stack_of_user},
+    routes::{apply, change_services, create_stack_of_user},
     world::World,
 };
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
@@ -12,13 +12,14 @@ use wharf_cluster::{
     ids::NodeId,
     level::Level,
     model::{
-        Availability, HostRecords, NodeDescription, NodeState, ProxyRecord, ProxySettings, RecordStatus,
+        Author, Availability, HostRecords, NodeDescription, NodeState, ProxyRecord, ProxySettings,
+        RecordStatus,
     },
     routing::{
         Routing,
         addresses::{
-            FoundRecords, MAX_STACK_NAMES, ManagedHost, NodeAddresses, PUBLIC_ADDRESS_LABEL, ProxyReport,
-            RecordPlan, find_mark, list_managed_hosts, list_public_addresses, plan_records,
+            FoundRecords, MAX_STACK_NAMES, MAX_USER_NAMES, ManagedHost, NodeAddresses, PUBLIC_ADDRESS_LABEL,
+            ProxyReport, RecordPlan, find_mark, list_managed_hosts, list_public_addresses, plan_records,
         },
     },
 };
@@ -214,6 +215,23 @@ fn a_stack_has_a_limited_number_of_names_including_its_former_ones() {
     assert_eq!(list_excess(&world), [Some("blog".to_owned())]);
     check_name(&mut world, "old.shop.test", 8);
     assert!(list_excess(&world).is_empty());
+}
+
+#[test]
+fn more_stacks_give_a_user_no_more_names() {
+    let mut world = create_world(1);
+    let author = Author { grants: vec!["deploy:team-*".parse().unwrap()] };
+    for stack in 0..=MAX_USER_NAMES / MAX_STACK_NAMES {
+        let hosts = Vec::from_iter((0..MAX_STACK_NAMES).map(|number| format!("s{stack}n{number}.shop.test")));
+        let create =
+            create_stack_of_user(&format!("team-{stack}"), &format!("wharf.route={}", hosts.join(",")));
+        world.request(change_services(create, |spec| spec.author = Some(author.clone()))).unwrap();
+    }
+    permit(&mut world, "team-*", &["host:*.shop.test"]);
+    route_as_user(&mut world, "wiki", &["wiki".to_owned()]);
+    let excess = Vec::from_iter(list_hosts(&world).into_iter().filter(|host| host.exceeds_limit));
+    assert_eq!(excess.len(), MAX_STACK_NAMES);
+    assert!(excess.iter().all(|host| host.name != "wiki.shop.test"));
 }
 
 #[test]
