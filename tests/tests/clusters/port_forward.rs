@@ -47,9 +47,19 @@ fn connect(cluster: &Cluster, address: &str) -> TcpStream {
 }
 
 /// A user holds all streams that it can get. Other users and admins still reach the node.
-fn check_shares(cluster: &Cluster) {
-    let [ann, bob] =
-        ["ann", "bob"].map(|name| cluster.run_line(&format!("auth token add {name} --role operate:shop")));
+fn check_shares(cluster: &Cluster, image: &str) {
+    let repository = tempfile::tempdir().expect("create a directory");
+    let location = repository.path().display();
+    let password = cluster.write_file("password", "a password for the test");
+    cluster.apply(&format!(
+        "name: saved\nservices:\n  db:\n    image: {image}\n    command: [sh, -c, 'date >/data/rows; exec sleep 9999']\n    \
+         stop_signal: SIGKILL\n    volumes: ['data:/data']\n    deploy: {{update_config: {{monitor: 1s}}}}\n\
+         volumes:\n  data:\n    x-wharf-backup: {{repository: {location}, secrets: {{password: word}}}}\n\
+         secrets: {{word: {{file: {password}}}}}\n"
+    ));
+    let [ann, bob] = ["ann", "bob"].map(|name| {
+        cluster.run_line(&format!("auth token add {name} --role operate:shop --role deploy:saved"))
+    });
     let create_command = |token: &str, args: &[&str]| {
         let mut command = cluster.client_command(args);
         command.env("WHARF_TOKEN", token.trim());
@@ -74,6 +84,11 @@ fn check_shares(cluster: &Cluster) {
     }
     let (has_run, errors) = exec(&ann);
     assert!(!has_run && errors.contains("your account holds 192"), "{errors}");
+    let job =
+        create_command(&ann, &["volume", "snapshots", "saved_data"]).output().expect("start the client");
+    let errors = String::from_utf8_lossy(&job.stderr);
+    assert!(errors.contains("your account holds 192"), "{errors}");
+    cluster.run_line("volume backup saved_data");
     let (has_run, errors) = exec(&bob);
     assert!(has_run, "{errors}");
     cluster.run_line("exec shop/db true");
@@ -122,7 +137,7 @@ fn local_ports_reach_a_task_without_published_ports() {
     streams.drain(..40);
     streams.iter_mut().for_each(exchange);
     drop(streams);
-    check_shares(&cluster);
+    check_shares(&cluster, &image);
 
     // New connections go to the next task.
     cluster.run_line("restart shop/db");

@@ -76,9 +76,11 @@ pub(super) async fn start(
     let mut entry = audit::describe("volume.upload", name.as_str());
     entry.stack = stack;
     call.record_decision(entry, Ok(())).await?;
+    let place = sessions.reserve_stream(node.id, &call.to_holder())?;
     let uploader = Uploader { core: call.core.clone(), sessions, name, node: node.id, bytes };
     Ok(Box::pin(futures::stream::once(async move {
         let uploaded = uploader.run(requests).await;
+        drop(place);
         uploaded
             .map(|()| UploadDirectoryResponse {})
             .map_err(|error| Status::failed_precondition(format!("cannot store the data: {error:#}")))

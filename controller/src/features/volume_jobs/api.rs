@@ -67,6 +67,10 @@ pub(crate) async fn move_volume(
             /* stack */ None,
         ),
     };
+    let homes = state.volume(&request.name).into_iter().flat_map(|volume| volume.nodes.keys().copied());
+    for node in homes.chain([to]) {
+        client.running.hold(sessions.reserve_stream(node, &call.to_holder())?);
+    }
     VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
@@ -121,6 +125,9 @@ pub(crate) async fn move_task(
         .map_or(RUN_STACK, |service| find_service_owner(&service.name, &service.spec));
     let volumes = state.volumes_of(task).into_iter().map(String::from).collect();
     let running = core.extension::<RunningJobs>().add(&state, "task move", volumes, Some(stack));
+    for node in std::iter::once(from).chain(to) {
+        running.hold(sessions.reserve_stream(node, &call.to_holder())?);
+    }
     let name = state.task_name(task);
     let client = MoveClient { sender, running };
     let mover = TaskMover { core: core.clone(), sessions, task: task.id, name, from, request_id, client };
@@ -179,6 +186,9 @@ pub(crate) async fn start_job(
         names,
         /* stack */ None,
     );
+    for volume in volumes.iter().filter(|volume| !volume.is_csi) {
+        running.hold(sessions.reserve_stream(volume.node, &call.to_holder())?);
+    }
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(run_request(job, volumes, request));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))

@@ -11,7 +11,10 @@ use anyhow::{Error, Result, anyhow, bail};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::{Core, Extension};
+use crate::{
+    base::shared_limit::Place,
+    core::{Core, Extension},
+};
 use wharf_cluster::{
     access::{Action, Rights, Subject},
     ids::Timestamp,
@@ -53,6 +56,8 @@ pub(crate) struct RunningJob {
     started: Timestamp,
     status: Mutex<JobStatus>,
     cancelled: CancellationToken,
+    /// Places in the client's share of the nodes' streams. The cluster's own jobs need none.
+    places: Mutex<Vec<Place>>,
 }
 
 #[derive(Default)]
@@ -95,6 +100,7 @@ impl RunningJobs {
             started,
             status,
             cancelled: CancellationToken::new(),
+            places: Mutex::default(),
         });
         jobs.push(Arc::downgrade(&job));
         job
@@ -142,6 +148,11 @@ fn allows_job(rights: &Rights, action: Action, stacks: &[String]) -> bool {
 }
 
 impl RunningJob {
+    /// Keeps a place until the job ends, which can be after its client has left.
+    pub(super) fn hold(&self, place: Place) {
+        self.places.lock().push(place);
+    }
+
     pub(crate) fn is_allowed(&self, rights: &Rights, action: Action) -> bool {
         allows_job(rights, action, &self.stacks)
     }
