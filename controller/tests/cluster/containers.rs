@@ -21,9 +21,9 @@ use wharf_proto::v1::{
     CreateVolumeRequest, EngineData, FileUse, GetRequest, Interaction, Kind, Lifecycle, Mount, NetworkSpec,
     NetworkUse, Port, RemoveNetworkRequest, RemoveNodeRequest, RemoveServiceRequest, RemoveVolumeRequest,
     RenameContainerRequest, RestartServiceRequest, RestartTasksRequest, Run, ServerFrame, Service,
-    SetAvailabilityRequest, Task, TaskTemplate, TransferLeadershipRequest, client_frame,
-    engine_api_client::EngineApiClient, interaction, mount, node_api_client::NodeApiClient, object,
-    server_frame,
+    SetAvailabilityRequest, StandbyPolicy, Task, TaskTemplate, TransferLeadershipRequest, VolumeSpec,
+    client_frame, engine_api_client::EngineApiClient, interaction, mount, node_api_client::NodeApiClient,
+    object, server_frame,
 };
 
 /// Starts a cluster that supports standalone containers.
@@ -325,6 +325,21 @@ async fn an_agent_cannot_join_networks_of_the_clusters_compose_projects() {
     }
     let remove = RemoveNetworkRequest { request_id: new_request_id(), name: "shop_local".to_owned() };
     assert_eq!(node.remove_network(remove).await.unwrap_err().code(), Code::PermissionDenied);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_gets_no_standby_on_another_node() {
+    let cluster = start(1).await;
+    let agent = Agent::start(&cluster, "one").await;
+    let mut node = NodeApiClient::new(connect(&cluster.address(0), &agent.cell).await.unwrap());
+    let spec = Some(VolumeSpec { standby: Some(StandbyPolicy::default()), ..VolumeSpec::default() });
+    let create = CreateVolumeRequest {
+        request_id: new_request_id(),
+        name: "data".to_owned(),
+        spec,
+        node: String::new(),
+    };
+    assert_eq!(node.create_volume(create).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 async fn create_at_node(

@@ -120,6 +120,12 @@ impl NodeApi for NodeService {
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> ApiResult<WriteResponse> {
         let (scope, call, request) = self.identify_scope(request)?;
         check_volume_name(&request.name)?;
+        // A standby would store the node's data on another node, and a directory belongs to a stack.
+        if request.spec.as_ref().is_some_and(|spec| spec.standby.is_some() || spec.directory.is_some()) {
+            return Err(Status::permission_denied(
+                "a node may create neither standbys nor directories of projects",
+            ));
+        }
         let name = find_volume_name(&self.core.published.state(), scope.node(), &request.name);
         let request = CreateVolumeRequest { name, node: scope.node().to_string(), ..request };
         storage::create_volume(&call, request).await.map(Response::new)
