@@ -3,16 +3,21 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, UdpSocket};
 use std::sync::mpsc;
+use std::time::Duration;
 
 use hickory_resolver::proto::op::{Message, MessageType, OpCode};
 use hickory_resolver::proto::rr::rdata::A;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use tokio::net::TcpListener;
-use wharf_agent::network::Network;
+use wharf_agent::network::{AttachOptions, Network};
 use wharf_build::exec::UserLimits;
+use wharf_cluster::ids::TaskId;
+use wharf_proto::v1::NetworkNews;
 
+use crate::nodes::networks;
 use crate::support::build_test::{BuildTest, read_text};
 use crate::support::real_node::Node;
+use crate::support::traffic::inside;
 use crate::support::{in_own_network, run, with_deadline};
 
 /// Listens like the stub of systemd-resolved, and resolves every name to this address.
@@ -71,10 +76,14 @@ fn commands_resolve_names_through_the_stub_of_the_node_and_need_a_permit_for_met
     });
 }
 
-/// Serves `/page` at port 8000 of all addresses, and redirects `/moved` to the loopback address. Returns the
-/// address of each request's client, and whether the rules keep that address from metadata services.
-fn start_web_server() -> mpsc::Receiver<(IpAddr, bool)> {
-    let listener = std::net::TcpListener::bind("0.0.0.0:8000").unwrap();
+fn listen() -> std::net::TcpListener {
+    std::net::TcpListener::bind("0.0.0.0:8000").unwrap()
+}
+
+/// Serves `/page`, and redirects `/moved` to that page at the address `other`. Returns the address of each
+/// request's client, and whether the rules keep that address from metadata services.
+fn start_web_server(listener: std::net::TcpListener, other: &str) -> mpsc::Receiver<(IpAddr, bool)> {
+    let redirect = format!("302 Found\r\nLocation: http://{other}:8000/page");
     let (report, clients) = mpsc::channel();
     std::thread::spawn(move || {
         while let Ok((mut stream, client)) = listener.accept() {
@@ -82,7 +91,7 @@ fn start_web_server() -> mpsc::Receiver<(IpAddr, bool)> {
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let status = match head[0].split(' ').nth(1) {
                 Some("/page") => "200 OK",
-                Some("/moved") => "302 Found\r\nLocation: http://127.0.0.1:8000/page",
+                Some("/moved") => redirect.as_str(),
                 _ => "404 Not Found",
             };
             let blocked = run("nft", &["list set inet wharf0 no_metadata"]);
@@ -101,7 +110,7 @@ fn downloads_of_users_come_from_the_network_of_commands() {
         let (builder, router) = node.builder_with_dns("nameserver 127.0.0.53\n").await;
         let mut test = BuildTest::with_builder(node, builder);
         start_stub_resolver(A(router.gateway()));
-        let clients = start_web_server();
+        let clients = start_web_server(listen(), "127.0.0.1");
         let add = |url: &str| format!("FROM scratch\nADD {url} /added\n");
         test.build(&add("http://127.0.0.1:8000/moved")).await.expect("an admin uses the node's network");
         assert_eq!(clients.try_iter().count(), 2);
@@ -125,10 +134,50 @@ fn downloads_of_users_come_from_the_network_of_commands() {
         }
         let detach = async {
             while !router.attachments().is_empty() {
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         with_deadline("the networks of the downloads are removed", detach).await;
+        router.remove().await.unwrap();
+    });
+}
+
+#[test]
+fn downloads_of_users_reach_no_container_of_another_stack() {
+    in_own_network(|| async {
+        let node = Node::new().await;
+        let (builder, router) = node.builder_with_dns("").await;
+        let mut test = BuildTest::with_builder(node, builder);
+        let news = NetworkNews { full: true, networks: networks(1), ..NetworkNews::default() };
+        router.apply_update(news).await.unwrap();
+        let options = AttachOptions { networks: &[("shop", None)], ..AttachOptions::default() };
+        let container = router.attach(TaskId(1), options).await.unwrap();
+        let private = start_web_server(inside(&container.netns, listen), "127.0.0.1");
+        let public = start_web_server(listen(), &container.address.to_string());
+        let dockerfile = format!("FROM scratch\nADD http://{}:8000/moved /added\n", router.gateway());
+        test.build(&dockerfile).await.expect("an admin uses the node's network");
+        assert_eq!((public.try_iter().count(), private.try_iter().count()), (1, 1));
+
+        // The rules drop packets, so the download would fail only after its timeout.
+        test.limits = Some(UserLimits::default());
+        let follow_redirect = async {
+            while public.try_recv().is_err() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        };
+        tokio::select! {
+            built = test.build(&dockerfile) => assert!(built.is_err(), "the user has got the page"),
+            () = with_deadline("the download starts", follow_redirect) => {}
+        }
+        assert_eq!(private.try_iter().count(), 0);
+        let detach = async {
+            while router.attachments().len() > 1 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        with_deadline("the network of the download is removed", detach).await;
+        router.detach(TaskId(1)).await.unwrap();
         router.remove().await.unwrap();
     });
 }

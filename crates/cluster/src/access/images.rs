@@ -62,9 +62,11 @@ fn is_local_registry(host: &str) -> bool {
         Some(rest) => rest.split(']').next(),
         None => host.split([':', '/']).next(),
     };
-    let name = name.unwrap_or_default();
-    name.eq_ignore_ascii_case("localhost")
-        || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    // Nodes take what precedes the last colon for the host.
+    let before_port = host.rsplit_once(':').map(|(name, _)| name);
+    [name, before_port].into_iter().flatten().any(|name| {
+        name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    })
 }
 
 /// Checks that a caller may write an image.

@@ -9,8 +9,8 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
-use wharf_image::registry::{ClientIdentity, RegistryClient, RegistryError};
-use wharf_image::{Images, PullError, PullOptions, RegistryOptions};
+use wharf_image::registry::{ClientIdentity, RegistryClient, RegistryError, RevokedServers};
+use wharf_image::{Images, PullError, PullOptions, RegistryOptions, RegistrySettings};
 
 use crate::support::{Archive, Registry, TestDirectory, TestImage, amd64, new_options};
 
@@ -188,4 +188,23 @@ async fn reports_a_registry_without_tls() {
     let images = Images::open(new_options(&directory)).unwrap();
     let error = images.pull(&name, &amd64(), &PullOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("the registry does not seem to support TLS"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_a_registry_that_its_cluster_has_revoked() {
+    let registry = start_registry().await;
+    let ca = Authority::new("own");
+    let port = start_tls_proxy(registry.address, &ca, ClientCertificates::Optional(&ca)).await;
+    let name = format!("127.0.0.1:{port}/app").parse().unwrap();
+    for (revoked_id, is_refused) in [("other", false), ("this", true)] {
+        let identity = Some(ca.identity());
+        let client =
+            RegistryClient::new(RegistryOptions { identity, attempts: 1, ..RegistryOptions::default() });
+        let revoked =
+            Some(RevokedServers { ids: vec![revoked_id.to_owned()], read_id: |_| Some("this".to_owned()) });
+        client.update_settings(RegistrySettings { revoked, ..RegistrySettings::default() });
+        let error = client.resolve(&name, None).await.err().map(|error| error.to_string());
+        assert_eq!(error.is_some(), is_refused, "{error:?}");
+        assert!(error.as_ref().is_none_or(|text| text.to_lowercase().contains("revoked")), "{error:?}");
+    }
 }

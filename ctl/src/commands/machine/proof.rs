@@ -44,12 +44,7 @@ pub(super) async fn prove_node(client: &Client, shell: &Shell, facts: &Facts) ->
 pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &Credentials) -> Result<()> {
     let fail = |text: &str| Failure::failed(format!("{}: {text} its {role}", shell.name));
     let certificate = STANDARD.decode(facts.get(&format!("{role}.certificate"))).unwrap_or_default();
-    let key = trusted.find_member_key(&certificate);
-    let key = key.ok_or_else(|| fail("the CA of the cluster has not signed the certificate of"))?;
-    // Ids are unique only within a role, and a registry chooses its own.
-    if !Leaf::from_der(&certificate).is_ok_and(|leaf| leaf.identity.role.as_str() == role) {
-        return Err(fail("it shows the certificate of another role for"));
-    }
+    let key = find_key(&certificate, role, trusted).map_err(fail)?;
     let text = uuid::Uuid::new_v4().to_string();
     let signature = shell.call(&["sign_text", role, &text]).await?;
     if is_signed(&text, &signature, &key) {
@@ -57,6 +52,22 @@ pub(super) async fn verify(shell: &Shell, facts: &Facts, role: &str, trusted: &C
     } else {
         Err(fail("it lacks the key for the certificate of"))
     }
+}
+
+/// Returns the public key of a certificate that the cluster has issued for `role`.
+fn find_key(
+    certificate: &[u8],
+    role: &str,
+    trusted: &Credentials,
+) -> std::result::Result<Vec<u8>, &'static str> {
+    let key = trusted
+        .find_member_key(certificate)
+        .ok_or("the CA of the cluster has not signed the certificate of")?;
+    // Ids are unique only within a role, and a registry chooses its own.
+    if !Leaf::from_der(certificate).is_ok_and(|leaf| leaf.identity.role.as_str() == role) {
+        return Err("it shows the certificate of another role for");
+    }
+    Ok(key)
 }
 
 fn is_signed(text: &str, signature: &str, key: &[u8]) -> bool {
@@ -95,4 +106,65 @@ fn split_fields(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
         bytes = rest;
         Some(field)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::{
+        rand::SystemRandom,
+        signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
+    };
+    use std::time::{Duration, SystemTime};
+    use wharf_identity::{Authority, Identity, KeyAndRequest, Role};
+
+    fn issue(authority: &Authority, role: Role) -> Credentials {
+        let key = KeyAndRequest::generate().unwrap();
+        let identity = Identity::new(authority.cluster(), role, "7").unwrap();
+        let lifetime = Duration::from_secs(3600);
+        let certificate = authority.issue(&key.csr_pem, &identity, &[], SystemTime::now(), lifetime).unwrap();
+        Credentials::from_pem(authority.certificate_pem(), &certificate, &key.key_pem).unwrap()
+    }
+
+    fn decode_pem(text: &str) -> Vec<u8> {
+        let lines = text.lines().skip(1).take_while(|line| !line.starts_with("-----"));
+        STANDARD.decode(lines.collect::<String>()).unwrap()
+    }
+
+    fn join_fields(fields: &[&[u8]]) -> Vec<u8> {
+        fields.iter().flat_map(|field| [&(field.len() as u32).to_be_bytes()[..], *field].concat()).collect()
+    }
+
+    /// Signs as `ssh-keygen -Y sign` does.
+    fn sign(holder: &Credentials, text: &str) -> String {
+        let random = SystemRandom::new();
+        let key = EcdsaKeyPair::from_pkcs8(
+            &ECDSA_P256_SHA256_FIXED_SIGNING,
+            &decode_pem(holder.key_pem()),
+            &random,
+        )
+        .unwrap();
+        let hash = digest(&SHA512, text.as_bytes());
+        let signed = [MAGIC.to_vec(), join_fields(&[NAMESPACE, b"", b"sha512", hash.as_ref()])].concat();
+        let numbers = key.sign(&random, &signed).unwrap();
+        let (first, second) = numbers.as_ref().split_at(SCALAR_BYTES);
+        let signature = join_fields(&[b"ecdsa-sha2-nistp256", &join_fields(&[first, second])]);
+        let fields = join_fields(&[b"key", NAMESPACE, b"", b"sha512", &signature]);
+        STANDARD.encode([MAGIC.to_vec(), vec![0, 0, 0, 1], fields].concat())
+    }
+
+    #[test]
+    fn a_borrowed_certificate_proves_no_node() {
+        let authority = Authority::create("c1", SystemTime::now()).unwrap();
+        let admin = issue(&authority, Role::Admin);
+        let find = |shown: &Credentials| find_key(&decode_pem(shown.cert_pem()), AGENT, &admin);
+        let [owner, borrower] = [issue(&authority, Role::Agent), issue(&authority, Role::Agent)];
+        let key = find(&owner).unwrap();
+        assert!(is_signed("challenge", &sign(&owner, "challenge"), &key));
+        assert!(!is_signed("challenge", &sign(&borrower, "challenge"), &key));
+        assert!(!is_signed("challenge", &sign(&owner, "earlier challenge"), &key));
+        assert!(find(&issue(&authority, Role::Registry)).unwrap_err().contains("another role"));
+        let forger = Authority::create("c1", SystemTime::now()).unwrap();
+        assert!(find(&issue(&forger, Role::Agent)).unwrap_err().contains("has not signed"));
+    }
 }

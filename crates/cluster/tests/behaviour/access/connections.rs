@@ -93,7 +93,7 @@ fn a_registry_on_the_node_itself_needs_a_setting_or_a_permit() {
     permit(&mut world, "blog", &["host-network"]);
     let allows =
         |roles: &str, host: &str| check_registry_call(&world.state, &parse_rights(roles), host).is_ok();
-    for host in ["localhost", "127.0.0.2:9100", "[::1]:5000", "http://localhost:80/", "localhost:1@a.test"] {
+    for host in ["localhost", "127.0.0.2:9100", "[::1]:5000", "http://localhost:80/", "::1:1@a.test"] {
         assert!(!allows("deploy:shop", host), "{host}");
         assert!(allows("deploy:blog", host) && allows("admin", host), "{host}");
     }
