@@ -15,6 +15,8 @@ use crate::tasks::task::to_timestamp;
 
 /// Directory of the snapshots in the directory of their volume. This name is stored on the disks of nodes.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
+/// File beside it that names the latest restore, its phase and its snapshot. This name is stored, too.
+pub(crate) const RESTORE_FILE: &str = "restore";
 
 /// Snapshots of one volume. All methods block.
 pub(crate) struct Snapshots {

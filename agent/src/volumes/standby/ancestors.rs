@@ -77,15 +77,13 @@ impl Store {
     pub(super) fn name_next_round(&self) -> io::Result<String> {
         Ok(name_round(now(), &self.list_rounds()?, fastrand::u64(..)))
     }
-}
 
-impl Placement<'_> {
-    fn locate_ancestors(self, name: &str) -> PathBuf {
-        self.store.live().join(format!(".ancestors-{name}"))
+    fn locate_ancestors(&self, name: &str) -> PathBuf {
+        self.live().join(format!(".ancestors-{name}"))
     }
 
     /// Records that the data of a volume in `live` descends from these rounds. Returns all its ancestors.
-    pub(super) fn note_ancestors(self, name: &str, rounds: &[String]) -> Vec<String> {
+    fn note_ancestors(&self, name: &str, rounds: &[String]) -> Vec<String> {
         let stored = read_list(&self.locate_ancestors(name));
         let mut ancestors = stored.clone();
         add_ancestors(&mut ancestors, rounds);
@@ -94,19 +92,21 @@ impl Placement<'_> {
         }
         ancestors
     }
+}
 
+impl Placement<'_> {
     /// Takes the list along with a volume that moves into the store.
     pub(super) fn attach_ancestors(self, name: &str) {
-        write_list(&self.locate_ancestors(name), &read_plain_ancestors(self.volumes, name));
+        write_list(&self.store.locate_ancestors(name), &read_plain_ancestors(self.volumes, name));
         write_list(&self.volumes.join(name).join(PLAIN_FILE), &[]);
     }
 
     /// Takes the list along with a volume that moves out of the store.
     pub(super) fn detach_ancestors(self, name: &str) {
-        let mut ancestors = read_list(&self.locate_ancestors(name));
+        let mut ancestors = read_list(&self.store.locate_ancestors(name));
         add_ancestors(&mut ancestors, &self.store.list_rounds().unwrap_or_default());
         write_list(&self.volumes.join(name).join(PLAIN_FILE), &ancestors);
-        write_list(&self.locate_ancestors(name), &[]);
+        write_list(&self.store.locate_ancestors(name), &[]);
     }
 }
 
@@ -130,6 +130,19 @@ impl Record {
 }
 
 impl Unit {
+    /// Records that the data of these volumes descends from all rounds in the writer's store. Only the store
+    /// is evidence, because it may be older than the record. The caller holds `disk`.
+    pub(super) async fn note_ancestors(self: &Arc<Self>, names: Vec<String>) -> Result<()> {
+        let unit = self.clone();
+        let ancestors = run_blocking(move || {
+            let rounds = unit.store.list_rounds()?;
+            Ok(names.iter().map(|name| (name.clone(), unit.store.note_ancestors(name, &rounds))).collect())
+        })
+        .await?;
+        self.status.lock().ancestors = ancestors;
+        Ok(())
+    }
+
     /// Fails if the copy that the standby has `offered` in `epoch` has writes that this node lacks.
     pub(super) async fn check_offer(self: &Arc<Self>, epoch: u64, offered: &str) -> Result<()> {
         let unit = self.clone();

@@ -195,26 +195,6 @@ impl Duties {
         Ok(())
     }
 
-    /// Records that the volumes descend from the last round, or with `is_new_epoch` from all rounds in the
-    /// store: a former standby may have stored a round whose confirmation was lost.
-    async fn note_ancestors(
-        &mut self,
-        record: &Record,
-        names: Vec<String>,
-        is_new_epoch: bool,
-    ) -> Result<()> {
-        let last = record.copy.clone();
-        let ancestors = self.run_on_disk(move |placement| {
-            // Only the store is evidence, because it may be older than the record.
-            let mut rounds = placement.store.list_rounds()?;
-            rounds.retain(|round| is_new_epoch || Some(round) == last.as_ref());
-            Ok(names.iter().map(|name| (name.clone(), placement.note_ancestors(name, &rounds))).collect())
-        });
-        let ancestors = ancestors.await?;
-        self.unit.status.lock().ancestors = ancestors;
-        Ok(())
-    }
-
     /// Mounts the store if it exists, and bind-mounts the volumes that this node may use at their `_data`
     /// directories. Returns all volumes that have their data in the store.
     async fn mount(&mut self, record: &Arc<Record>) -> Result<Vec<String>> {
@@ -330,7 +310,8 @@ impl Duties {
             return self.attach(missing).await;
         }
         if self.seen_epoch != order.epoch {
-            self.note_ancestors(record, present, /* is_new_epoch */ true).await?;
+            // A former standby may also have stored a round whose confirmation was lost.
+            self.unit.note_ancestors(present).await?;
             self.seen_epoch = order.epoch;
         }
         let leaving: Vec<String> =
@@ -382,9 +363,6 @@ impl Duties {
         if self.unit.read().is_outdated() {
             // Their writes would be lost if a person chooses the standby's data.
             self.report_users(&record.volumes);
-        } else if result.is_err() {
-            // The next round may have to send everything, and then shows no descent by itself.
-            self.note_ancestors(record, record.volumes.clone(), /* is_new_epoch */ false).await?;
         }
         if is_last && result.is_ok() {
             self.unit.change(|record| record.member.seal(order.version)).await?;

@@ -121,8 +121,12 @@ fn list_unit_copies(unit: &Unit) -> Vec<CopyReport> {
         });
         return reports.collect();
     }
+    // A copy that was put aside is listed here until it has its links. If one report lacked it, a recovered
+    // state could start older data.
+    let former = record.copy.as_ref().and_then(|round| record.former.get(round));
+    let has_copy = record.find_unkept_copy().is_some() || former.is_some_and(|former| former.volumes == 0);
     // The last round of a dismissed writer is older than the data that it is putting aside.
-    if record.find_unkept_copy().is_none() || (record.member.is_writer() && !record.member.is_sealed()) {
+    if !has_copy || (record.member.is_writer() && !record.member.is_sealed()) {
         return Vec::new();
     }
     let time = record.find_copy_time().filter(|time| now().duration_since(*time) > CURRENT_AGE);

@@ -31,7 +31,7 @@ use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::mirror::{Replica, Scanner};
 use crate::volumes::quota::{self, QuotaError};
-use crate::volumes::snapshots::Snapshots;
+use crate::volumes::snapshots::{RESTORE_FILE, Snapshots};
 
 /// Name of the marker. It is stored on the disks of nodes.
 const MARKER_FILE: &str = "standby-unit";
@@ -303,6 +303,8 @@ impl Placement<'_> {
         self.change_contained(name, || {
             unbind(&self.data(name))?;
             delete(&self.data(name))?;
+            // A move back to this node needs a directory that has nothing but snapshots.
+            delete(&self.volumes.join(name).join(RESTORE_FILE))?;
             self.unmark(name)?;
             // This fails if there are snapshots.
             let _ = fs::remove_dir(self.volumes.join(name));

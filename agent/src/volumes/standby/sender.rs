@@ -210,11 +210,18 @@ async fn send_round(
         unit.run_in_epoch(epoch, receive_done(link)).await?;
         return Ok(last);
     }
+    let is_replacement = *needs_repair || failures.needs_full_stream(Instant::now());
+    // A full stream shows no descent, so the standby puts `base` aside until it is named as an ancestor. The
+    // snapshot must have that list, because it may be the last one of a handover.
+    if is_replacement && base.is_some() {
+        let names = unit.read().volumes.clone();
+        unit.note_ancestors(names).await?;
+    }
     let blocking_unit = unit.clone();
     let (name, transaction) = run_blocking(move || blocking_unit.store.create_snapshot()).await?;
+    *needs_repair = false;
     // Both nodes keep `base` until a full stream has arrived. That stream has version 1, in case the newer
     // version is what fails.
-    let is_replacement = std::mem::take(needs_repair) || failures.needs_full_stream(Instant::now());
     let (parent, version) = if is_replacement { (None, 1) } else { (base.as_deref(), stream_version) };
     let transfer = async {
         unit.run_in_epoch(epoch, send_stream(unit, link, &name, parent, version)).await?;

@@ -126,8 +126,12 @@ async fn record_restore(
     };
     let mut volumes = Vec::new();
     for OpenVolume { volume, .. } in &prepared.agents {
-        let restore =
-            UnfinishedRestore { node: Some(volume.node), is_new_node: volume.is_elsewhere, ..common.clone() };
+        let restore = UnfinishedRestore {
+            node: Some(volume.node),
+            is_new_node: volume.is_elsewhere,
+            is_switched: volume.is_switched,
+            ..common.clone()
+        };
         volumes.push((volume.name.clone(), Some(Arc::new(UnfinishedWork::Restore(restore)))));
     }
     for (volume, copy) in &prepared.in_drivers {

@@ -116,7 +116,8 @@ fn list_restores(state: &State, names: &[Arc<str>]) -> Vec<(Arc<Volume>, Unfinis
 fn find_volume(state: &State, volume: &Volume, restore: &UnfinishedRestore) -> Option<JobVolume> {
     let Some(node) = restore.node else { return JobVolume::find(state, volume).ok() };
     let found = JobVolume::find_for_node(state, volume, state.node(node)?.id).ok()?;
-    (restore.is_new_node || !found.is_elsewhere).then_some(found)
+    (restore.is_new_node || !found.is_elsewhere)
+        .then_some(JobVolume { is_switched: restore.is_switched, ..found })
 }
 
 /// Returns whether a CSI volume has swapped its data, which has then become the snapshot of the restore.

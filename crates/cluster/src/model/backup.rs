@@ -193,6 +193,8 @@ pub struct UnfinishedRestore {
     pub node: Option<NodeId>,
     /// True if the volume was not on this node before.
     pub is_new_node: bool,
+    /// True if the volume goes on with this node, wherever it is now (`wharf volume use`).
+    pub is_switched: bool,
     /// For a CSI volume, the name of the copy with the restored data.
     pub csi_copy: Option<String>,
     /// Number of times that the cluster's state had been restored. A state from a backup must not continue

@@ -221,15 +221,25 @@ fn check_damaged_copy(trial: &Trial) {
     drop(snapshot);
     check_handover(trial, &writer, &standby);
     assert!(trial.cluster.read_log(&writer).contains("differs from the data"));
+    wait_for_deletion_of_replaced_copy(trial, &standby);
+}
+
+/// Checks that the copy which a full stream has replaced does not stay as a former copy.
+fn wait_for_deletion_of_replaced_copy(trial: &Trial, node: &str) {
+    let kept = locate_copy(trial, node).with_file_name("kept");
+    let count = || fs::read_dir(&kept).map_or(0, Iterator::count);
+    wait_until("the replaced copy is deleted", TIMEOUT, count, |count| *count == 0);
 }
 
 fn check_failing_streams(trial: &Trial) {
-    let (writer, _) = check_copy(trial);
+    let (writer, standby) = check_copy(trial);
     let script = trial.directory.path().join("btrfs");
     write_atomically(&script, FAILING_SENDER.as_bytes());
     fs::write(locate_data(trial, &writer).join("last"), "full").expect("write a file");
     check_copy(trial);
     assert!(trial.cluster.read_log(&writer).contains("planted"));
+    fs::remove_file(script).expect("remove a file");
+    wait_for_deletion_of_replaced_copy(trial, &standby);
 }
 
 fn check_space(trial: &Trial) {

@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use wharf_files::{Durability, if_exists, write_atomically};
 
 use super::JobFiles;
+use crate::volumes::snapshots::RESTORE_FILE;
 use crate::worker::storage::named_volumes::{IncomingVolume, move_to_removed};
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 const RESTORED_DIR: &str = "restored";
-const PHASE_FILE: &str = "restore";
 /// Phase in which the restored data is beside the volume, whose data is unchanged.
 const KEPT: &str = "kept";
 /// Phase in which a directory of the node may have only a part of its files. The snapshot is complete.
@@ -83,7 +83,7 @@ impl JobFiles {
             }
             _ => self.undo_replace(snapshot)?,
         }
-        fs::remove_file(self.volume_dir().join(PHASE_FILE))?;
+        fs::remove_file(self.volume_dir().join(RESTORE_FILE))?;
         File::open(self.volume_dir())?.sync_all()
     }
 
@@ -113,12 +113,12 @@ impl JobFiles {
 
     /// Returns the phase of the restore `snapshot`, or `None` if it is not the volume's latest restore.
     fn read_phase(&self, snapshot: &str) -> io::Result<Option<String>> {
-        let text = if_exists(fs::read_to_string(self.volume_dir().join(PHASE_FILE)))?.unwrap_or_default();
+        let text = if_exists(fs::read_to_string(self.volume_dir().join(RESTORE_FILE)))?.unwrap_or_default();
         Ok(text.split_once(' ').filter(|(_, name)| *name == snapshot).map(|(phase, _)| phase.to_owned()))
     }
 
     fn write_phase(&self, phase: &str, snapshot: &str) -> io::Result<()> {
         let text = format!("{phase} {snapshot}");
-        write_atomically(&self.volume_dir().join(PHASE_FILE), text.as_bytes(), 0o600, Durability::Full)
+        write_atomically(&self.volume_dir().join(RESTORE_FILE), text.as_bytes(), 0o600, Durability::Full)
     }
 }
