@@ -81,6 +81,7 @@ pub(super) struct Hooks;
 impl Feature for Hooks {
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
         spawn_outward(loops, core, schedule::run(core.clone(), sessions.clone()));
+        loops.spawn(unfinished::run(core.clone(), sessions.clone()));
     }
 }
 

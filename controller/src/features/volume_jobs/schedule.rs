@@ -10,7 +10,7 @@ use std::{
 
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::{ResourceLocks, run_due_backup, run_due_check, run_due_state_backup, unfinished};
+use super::{run_due_backup, run_due_check, run_due_state_backup};
 use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
@@ -27,7 +27,6 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
     // Each stack has one backup or check at a time.
     let mut running: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
     let mut state_backup: Option<AbortHandle> = None;
-    let mut finishing: BTreeMap<Vec<Arc<str>>, AbortHandle> = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         while jobs.try_join_next().is_some() {}
@@ -35,15 +34,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         // no longer due.
         running.retain(|_, job| !job.is_finished());
         state_backup = state_backup.filter(|job| !job.is_finished());
-        finishing.retain(|_, job| !job.is_finished());
         let state = core.published.state();
-        for names in unfinished::list_groups(&state) {
-            // A job that has locked the volumes finishes its work itself.
-            if !names.iter().any(|name| core.extension::<ResourceLocks>().is_volume_busy(name)) {
-                let entry = finishing.entry(names.clone());
-                entry.or_insert_with(|| jobs.spawn(unfinished::run(core.clone(), sessions.clone(), names)));
-            }
-        }
         if state_backup.is_none()
             && let Some(due) = find_due_state_backup(&state, core.proposer.now())
         {

@@ -12,15 +12,21 @@ use std::{
 
 use anyhow::{Result, bail};
 use futures::FutureExt;
-use tokio::time::sleep;
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::sleep,
+};
 
 use super::{
-    Job, JobVolume,
+    Job, JobVolume, ResourceLocks,
     capture::OpenVolume,
     locks::Resource,
     restore::{self, Prepared},
 };
-use crate::{core::Core, leader::dispatcher::Sessions};
+use crate::{
+    core::Core,
+    leader::{LoopResult, dispatcher::Sessions},
+};
 use wharf_cluster::{
     ids::NodeId,
     model::{CsiCopyState, UnfinishedRestore, UnfinishedWork, Volume},
@@ -32,9 +38,30 @@ const CONNECT_TIME: Duration = Duration::from_secs(60);
 /// Delay after a failed attempt to finish a restore.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time between two searches for unfinished work.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs while this controller leads, also in a silent cluster, whose held volumes would otherwise stay held.
+pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult {
+    let mut jobs = JoinSet::new();
+    let mut finishing: BTreeMap<Vec<Arc<str>>, AbortHandle> = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        while jobs.try_join_next().is_some() {}
+        finishing.retain(|_, job| !job.is_finished());
+        let state = core.published.state();
+        for names in list_groups(&state) {
+            // A job that has locked the volumes finishes its work itself.
+            if !names.iter().any(|name| core.extension::<ResourceLocks>().is_volume_busy(name)) {
+                let entry = finishing.entry(names.clone());
+                entry.or_insert_with(|| jobs.spawn(finish_group(core.clone(), sessions.clone(), names)));
+            }
+        }
+    }
+}
 
 /// Returns the volumes with unfinished work, in groups that need one job each.
-pub(super) fn list_groups(state: &State) -> Vec<Vec<Arc<str>>> {
+fn list_groups(state: &State) -> Vec<Vec<Arc<str>>> {
     let mut groups = Vec::new();
     let mut restores: BTreeMap<Option<u64>, Vec<Arc<str>>> = BTreeMap::new();
     for volume in state.volumes().filter(|volume| volume.backups.unfinished.is_some()) {
@@ -49,7 +76,7 @@ pub(super) fn list_groups(state: &State) -> Vec<Vec<Arc<str>>> {
 }
 
 /// Finishes the work with a group of [`list_groups`].
-pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>, names: Vec<Arc<str>>) {
+async fn finish_group(core: Arc<Core>, sessions: Arc<Sessions>, names: Vec<Arc<str>>) {
     let mut failure: Option<String> = None;
     loop {
         let is_restore = !list_restores(&core.published.state(), &names).is_empty();

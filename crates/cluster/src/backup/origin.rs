@@ -40,8 +40,8 @@ pub fn list_cluster_names(state: &State) -> Vec<String> {
 
 /// Returns the former names of a restored cluster, if the rules of `policy` also apply to their backups.
 ///
-/// A drill must not delete the backups of the original. But the original has the same schedule, so it is gone
-/// if none of `backups` is from it since the restore, for `INHERITANCE_DELAY`.
+/// A drill must not delete the backups of the original. So the cluster must not be silent, and none of
+/// `backups` may be from the original since the restore, for `INHERITANCE_DELAY`: it has the same schedule.
 #[must_use]
 pub fn list_inherited_names(
     state: &State,
@@ -55,7 +55,7 @@ pub fn list_inherited_names(
     let former: Vec<String> = list_cluster_names(state).into_iter().skip(1).collect();
     let is_alive = backups.iter().any(|backup| backup.at > restored && former.contains(&backup.cluster));
     let is_gone = policy.schedule.is_some() && now.duration_since(restored) >= INHERITANCE_DELAY && !is_alive;
-    if is_gone { former } else { Vec::new() }
+    if is_gone && !state.is_silent() { former } else { Vec::new() }
 }
 
 impl StoredBackup {

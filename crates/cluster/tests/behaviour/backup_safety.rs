@@ -164,6 +164,9 @@ fn a_restored_cluster_takes_over_the_backups_of_an_original_that_makes_no_more()
     let original = list_cluster_names(&world.state).remove(0);
     let policy = world.state.volume(VOLUME).unwrap().spec.backup.clone().unwrap();
     world.restore_backup(world.state.clone());
+    let later = world.now.plus_millis(31 * DAY);
+    assert!(list_inherited_names(&world.state, &policy, &[], later).is_empty(), "it may be a drill");
+    world.request(Command::ActivateCluster).unwrap();
     let list = |at: Timestamp, days: u64| {
         let backup = StoredBackup { at, cluster: original.clone(), ..StoredBackup::default() };
         list_inherited_names(&world.state, &policy, &[backup], world.now.plus_millis(days * DAY))
