@@ -37,6 +37,7 @@ pub use crate::model::{
     ROLE_LABEL, STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner,
     find_owner, find_service_owner, find_volume_owner, mounts_socket,
 };
+pub use crate::text::quote;
 pub use actions::Action;
 pub use authors::record_author;
 pub(crate) use authors::{check_late_entry, check_late_volume, may_labels_control};
@@ -54,7 +55,7 @@ pub use metadata::{MetadataService, list_metadata_services};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
 pub(crate) use permits::is_permitted;
-pub use permits::{check_privilege, is_permitted_for, quote};
+pub use permits::{check_privilege, is_permitted_for};
 pub use privileges::{PRIVILEGE_KINDS, Privilege};
 pub use pulls::{find_pinned_digest, may_get_image};
 pub(crate) use quotas::check_usage;

@@ -62,7 +62,7 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
 /// Returns a problem if a standby protects less than its user expects.
 fn find_limits(state: &State, volume: &Volume) -> Option<Problem> {
     let name = &volume.name;
-    let writer = state.node_name(volume.standby.as_ref()?.order.writer);
+    let writer = quote(&state.node_name(volume.standby.as_ref()?.order.writer));
     let mut limits = list_limits(state, volume);
     limits.extend(list_uncopied_writes(state, volume));
     if limits.is_empty() {

@@ -1,6 +1,7 @@
 //! Problems of volumes that wait until a person chooses one of their copies.
 
 use wharf_cluster::{
+    access::quote,
     ids::Timestamp,
     model::{CopyRole, NodeState, Volume},
     state::{KnownCopy, State},
@@ -49,7 +50,7 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
     if let Some(home) = home {
         let text = format!("To lose nothing, bring {} back. On its machine, check:", home.name);
         remedies.push(advise(&text, "systemctl status wharf-agent"));
-        remedies.push(advise("If the machine is gone:", format!("wharf node rm {}", home.name)));
+        remedies.push(advise("If the machine is gone:", format!("wharf node rm {}", quote(&home.name))));
     }
     remedies.push(advise("Start from the copy:", copy.format_command(name)));
     let reason =

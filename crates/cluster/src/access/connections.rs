@@ -6,7 +6,7 @@
 //! checks the name of the server, and returns a `Reach`, against which the caller checks the resolved
 //! addresses.
 
-use super::{Action, Privilege, Refusal, Rights, list_metadata_services, permits::quote};
+use super::{Action, Privilege, Refusal, Rights, list_metadata_services, quote};
 use crate::{model::Permit, state::State};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

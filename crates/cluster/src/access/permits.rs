@@ -1,7 +1,7 @@
 //! Checks privileges against the permits that admins have given to stacks.
 
 use super::{Action, Privilege, Refusal, Rights};
-use crate::{model::Permit, state::State};
+use crate::{model::Permit, state::State, text::quote};
 
 impl Permit {
     fn allows(&self, privilege: &Privilege) -> bool {
@@ -59,14 +59,4 @@ pub(super) fn check_privileges(
         quote(stack),
         missing.join(" ")
     )))
-}
-
-/// Quotes a word for a shell. Admins copy the commands in errors and remedies, and users and nodes choose
-/// their words.
-#[must_use]
-pub fn quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace(char::is_control, "?").replace('\'', r"'\''"))
 }

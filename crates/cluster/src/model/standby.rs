@@ -133,7 +133,7 @@ pub struct StandbyHistory {
     /// Last failovers, the oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub failovers: Vec<Arc<Failover>>,
-    /// Former writers and abandoned standbys. They may have snapshots, which are deleted with the volume.
+    /// Former writers and former standbys. They may have snapshots, which are deleted with the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub former_nodes: BTreeSet<NodeId>,
     /// True if the volume's unit was dissolved when the cluster was restored from a backup, and the volume

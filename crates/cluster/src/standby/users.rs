@@ -7,7 +7,7 @@ use super::Unit;
 use crate::{
     ids::TaskId,
     level::Level,
-    model::{Task, TaskState, Volume},
+    model::{CopyRole, Task, TaskState, Volume},
     state::State,
 };
 
@@ -26,8 +26,12 @@ pub fn find_lasting_user<'a>(state: &'a State, volume: &'a Volume) -> Option<&'a
 /// Returns whether tasks may use a volume outside of a unit, instead of waiting for one.
 #[must_use]
 pub fn stays_plain(state: &State, volume: &Volume) -> bool {
-    state.find_standby_writer(volume).is_none()
-        || (volume.standby.is_none() && find_lasting_user(state, volume).is_some())
+    let Some(writer) = state.find_standby_writer(volume) else { return true };
+    // After a recovery, the data may still be in its unit, which then continues without stopping a task.
+    let ended = volume.standby_history.ended_order.as_deref();
+    let live = volume.find_reported_copy(writer, CopyRole::Live);
+    let is_in_unit = ended.zip(live).is_some_and(|(order, live)| *live.unit == *order.unit);
+    volume.standby.is_none() && !is_in_unit && find_lasting_user(state, volume).is_some()
 }
 
 /// Returns the tasks to stop if a node waits for the end of all `blocking` tasks.

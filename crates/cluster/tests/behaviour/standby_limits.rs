@@ -34,7 +34,7 @@ fn create_volume(world: &mut World, name: &str, spec: VolumeSpec, node: NodeId) 
     world.request(command).expect("the name is free");
 }
 
-fn run_with(world: &mut World, names: &[&str]) {
+pub(crate) fn run_with(world: &mut World, names: &[&str]) {
     let spec = modify(job("look:1", 1, 1), |spec| {
         spec.run = Some(Run::default());
         spec.template.container.mounts = names.iter().copied().map(volume_mount).collect();

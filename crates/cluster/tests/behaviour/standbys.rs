@@ -218,6 +218,8 @@ fn check_choice(world: &World, node: NodeId, snapshot: &str) -> Result<(), Strin
 #[test]
 fn a_healthy_unit_continues_after_a_recovery() {
     let (mut world, writer, standby) = start();
+    // No data has to move, so a task that must not be stopped is no obstacle.
+    crate::standby_limits::run_with(&mut world, &[DATA]);
     let before = read_record(&world);
     recover(&mut world);
     report_volumes(&mut world, writer, &[DATA, LOGS]);
@@ -279,6 +281,28 @@ fn a_former_copy_prevents_an_empty_start_and_goes_with_its_volume() {
     world.request(Command::RemoveVolume { name: DATA.to_owned(), force: false }).unwrap();
     let pending = &world.state.node(standby).unwrap().volumes;
     assert!(pending.to_delete.contains_key(DATA) && pending.keeps_snapshots.is_empty(), "{pending:?}");
+}
+
+#[test]
+fn the_copy_of_an_untrusted_node_counts_only_if_it_had_a_role() {
+    let mut world = create_world();
+    let liar = world.node(2);
+    crate::trust::distrust(&mut world, liar);
+    report_copy(&mut world, liar, &create_former_copy(u64::MAX));
+    world.request(Command::ApplyStack { spec: create_stack(&[DATA, LOGS]), expected_version: None }).unwrap();
+    world.run_for(1_000);
+    let node = list_wanted_nodes(&world)[0].expect("the report does not hold the service back");
+    assert_eq!(check_choice(&world, node, ""), Ok(()));
+
+    let (mut world, writer, standby) = start();
+    let third = find_third_node(&world, [writer, standby]);
+    let epoch = read_record(&world).order.epoch;
+    let change = world.state.list_standby_units()[0].create_change(StandbyStep::Choose(third));
+    world.propose(Command::Standby { change }).unwrap();
+    crate::trust::distrust(&mut world, standby);
+    report_copy(&mut world, standby, &create_former_copy(epoch));
+    let spare = world.state.find_spare_copy(world.state.volume(DATA).unwrap());
+    assert_eq!(spare.map(|copy| copy.node.id), Some(standby));
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //! known.
 //!
 //! A *home* is a node whose data the volume's tasks use. What nodes report about their copies can only make a
-//! volume wait, or give advice to a person. It never places a volume, and never deletes anything.
+//! volume wait, or give advice to a person. It never places a volume, and never deletes anything. The
+//! copies of a node that is not credible are only listed.
 
 use crate::{
     error::Obstacle,
@@ -13,6 +14,7 @@ use crate::{
         State,
         domain::{change, get_mut},
     },
+    text::quote,
 };
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -55,7 +57,7 @@ impl KnownCopy<'_> {
     /// Returns the command that starts the volume `name` from this copy.
     #[must_use]
     pub fn format_command(&self, name: &str) -> String {
-        let command = format!("wharf volume use {name} --node {}", self.node.name);
+        let command = format!("wharf volume use {name} --node {}", quote(&self.node.name));
         if self.snapshot.is_empty() { command } else { format!("{command} --snapshot {}", self.snapshot) }
     }
 
@@ -135,11 +137,23 @@ impl State {
         copies
     }
 
+    /// Returns whether the copies that a node reports may make a volume wait, or be advised. A recovered
+    /// state has forgotten roles, so it believes each node.
+    fn is_credible_about_copies(&self, node: &Node, volume: &Volume) -> bool {
+        let history = &volume.standby_history;
+        volume.standby.as_ref().is_some_and(|record| record.order.standby == Some(node.id))
+            || history.former_nodes.contains(&node.id)
+            || history.expects_data
+            || self.cluster().is_some_and(|cluster| !cluster.restores.is_empty())
+            || self.is_credible_about_volume(node, &volume.name)
+    }
+
     /// Returns the best copy with which a volume could go on without its homes.
     #[must_use]
     pub fn find_spare_copy<'a>(&'a self, volume: &'a Volume) -> Option<KnownCopy<'a>> {
         let is_spare = |copy: &KnownCopy<'_>| copy.role != CopyRole::Snapshot && !copy.is_in_place();
-        self.list_copies(volume).into_iter().find(is_spare)
+        let mut spares = self.list_copies(volume).into_iter().filter(is_spare);
+        spares.find(|copy| self.is_credible_about_copies(copy.node, volume))
     }
 
     /// Returns a copy with later data than the volume would start with. That happens if its writer has an
@@ -212,6 +226,7 @@ impl State {
             )));
         }
         let is_better = |copy: &&KnownCopy<'_>| match chosen {
+            _ if !self.is_credible_about_copies(copy.node, volume) => false,
             Some(chosen) => copy.is_newer_than(chosen),
             None => copy.role != CopyRole::Snapshot,
         };

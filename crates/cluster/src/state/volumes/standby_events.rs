@@ -82,7 +82,14 @@ impl Domain for Standbys {
                 if let Some(standby) = standby {
                     advance_next_id(state, standby.order.version);
                 }
+                let records_copies = state.level() >= Level::VOLUME_COPIES;
+                let next = standby.as_ref().and_then(|record| record.order.standby);
                 domain::change(&mut state.volumes, name, |volume| {
+                    // A replaced standby keeps its copy.
+                    let previous = volume.standby.as_ref().and_then(|record| record.order.standby);
+                    if records_copies && previous != next {
+                        volume.standby_history.former_nodes.extend(previous);
+                    }
                     volume.standby.clone_from(standby);
                     volume.standby_history.expects_data = false;
                     volume.standby_history.ended_order = None;
