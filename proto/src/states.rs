@@ -9,7 +9,7 @@ use wharf_cluster::{
     keywords::Keyword,
     model::{
         Activity, Availability, ContainerHealth, ContainerPhase, DesiredState, ExecutionState, NodeState,
-        RolloutState, TaskState,
+        Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, TaskState,
     },
 };
 
@@ -56,6 +56,28 @@ impl v1::ContainerState {
     #[must_use]
     pub fn health(&self) -> Option<ContainerHealth> {
         ContainerHealth::from_keyword(&self.health)
+    }
+}
+
+impl v1::Release {
+    /// Returns the way in which the release was made.
+    #[must_use]
+    pub fn origin(&self) -> Option<ReleaseOrigin> {
+        ReleaseOrigin::from_keyword(&self.origin)
+    }
+
+    /// Returns the leader's verdict on the release.
+    #[must_use]
+    pub fn outcome(&self) -> Option<ReleaseOutcome> {
+        ReleaseOutcome::from_keyword(&self.outcome)
+    }
+}
+
+impl v1::ReleaseService {
+    /// Returns the progress of the service in its release.
+    #[must_use]
+    pub fn progress(&self) -> Option<Progress> {
+        Progress::from_keyword(&self.progress)
     }
 }
 

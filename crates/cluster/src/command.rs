@@ -14,12 +14,14 @@
 mod envelope;
 mod new_task;
 mod preemption;
+mod release_changes;
 mod reports;
 mod source_changes;
 
 pub use envelope::Envelope;
 pub use new_task::NewTask;
 pub use preemption::Preemption;
+pub use release_changes::{Failure, ProgressReport, Rollback, UnstartedImage};
 pub use reports::{DirectoryReport, ImageVolumeReport, TaskReport};
 pub use source_changes::{DeploymentStep, PollResult, Preparation, SourceChange};
 

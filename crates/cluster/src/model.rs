@@ -57,6 +57,7 @@ mod provider;
 mod proxy;
 mod published_port;
 mod registry;
+mod release;
 mod rollout;
 mod scaling;
 mod schedule;
@@ -165,6 +166,7 @@ pub use registry::{
     DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, RoleGuards,
     explicit_registry, image_registry, qualify_image_name,
 };
+pub use release::{Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange};
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub(crate) use scaling::count_replicas;
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};

@@ -139,6 +139,10 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         },
         update: update(&deploy.update_config),
         rollback: update(&deploy.rollback_config),
+        rollback_hints: cluster::RollbackHints {
+            is_default: deploy.update_config.is_none_or(|config| config.failure_action.is_none()),
+            is_built: service.build.is_some(),
+        },
         canary: deploy.canary,
         local_traffic: service.local_traffic,
         allowed_sources: of_label.unwrap_or_else(|| service.allowed_sources.clone()),
@@ -307,9 +311,10 @@ fn convert_update_config(config: &compose::UpdateConfig) -> cluster::UpdateConfi
     let mut converted = cluster::UpdateConfig {
         parallelism: config.parallelism,
         delay: config.delay.into(),
-        failure_action: config.failure_action,
+        failure_action: config.failure_action.unwrap_or(cluster::FailureAction::Pause),
         max_failure_ppm,
         order: config.order,
+        start_deadline: config.start_deadline.filter(|deadline| !deadline.is_zero()).map(Into::into),
         ..cluster::UpdateConfig::default()
     };
     if let Some(monitor) = config.monitor {

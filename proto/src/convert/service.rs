@@ -11,8 +11,8 @@ use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
     Affinity, AllowedSources, Canary, Dependency, ImagePolicy, MAX_AFFINITIES, MAX_PRIORITY, Mode, Placement,
-    Platform, Preference, Reservation, Resources, RestartPolicy, ScalePolicy, Schedule, ServiceName,
-    ServiceSpec, TaskTemplate, UpdateConfig,
+    Platform, Preference, Reservation, Resources, RestartPolicy, RollbackHints, ScalePolicy, Schedule,
+    ServiceName, ServiceSpec, TaskTemplate, UpdateConfig,
 };
 use wharf_cluster::timetable::{ScheduleError, Timetable};
 
@@ -68,6 +68,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             template,
             update: convert_update("update", message.update)?,
             rollback: convert_update("rollback", message.rollback)?,
+            rollback_hints: RollbackHints { is_default: message.rolls_back_by_default, is_built: message.built },
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
             allowed_sources: of_label.map_or_else(|| parse_allowed_sources(&message.allowed_sources), Ok)?,
@@ -276,6 +277,8 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             template: Some((&service.template).into()),
             update: Some((&service.update).into()),
             rollback: Some((&service.rollback).into()),
+            rolls_back_by_default: service.rollback_hints.is_default,
+            built: service.rollback_hints.is_built,
             canary: service.canary.map(Into::into),
             endpoint_mode: service.endpoint_mode.keyword().to_owned(),
             local_traffic: service.local_traffic,
@@ -458,6 +461,8 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             max_failure_ppm: message.max_failure_ppm,
             order: parse_keyword("order", &message.order)?,
             chose_default_monitor: false,
+            start_deadline: Some(limits::check_duration("start_deadline", message.start_deadline)?)
+                .filter(|deadline| !deadline.is_zero()),
         };
         // A monitoring time that the user has chosen delays the next batch, but the default time does not. So
         // the model has to record the choice even if it equals the default.
@@ -478,6 +483,7 @@ impl From<&UpdateConfig> for v1::UpdateConfig {
             max_failure_ppm: config.max_failure_ppm,
             order: config.order.keyword().to_owned(),
             monitor_chosen: config.has_chosen_monitor(),
+            start_deadline: config.start_deadline.map_or(0, |deadline| deadline.0),
         }
     }
 }

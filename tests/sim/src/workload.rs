@@ -139,6 +139,7 @@ fn choose_service_spec(rng: &mut Rng, stack: &str, service: usize) -> ServiceSpe
         max_failure_ppm: if rng.chance(0.3) { 400_000 } else { 0 },
         order: if rng.chance(0.2) { Order::StartFirst } else { Order::StopFirst },
         chose_default_monitor: false,
+        start_deadline: None,
     };
     spec.rollback = UpdateConfig { failure_action: FailureAction::Pause, ..spec.update.clone() };
     spec

@@ -34,11 +34,12 @@ pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -
         changed.mode = wanted.mode;
     }
     changed.template.restarted = wanted.template.restarted;
-    // The cluster or Docker's API fills in these four fields, so they are copied over and cause no
+    // The cluster or Docker's API fills in these five fields, so they are copied over and cause no
     // difference.
     let mut compared = ServiceSpec {
         docker_settings: changed.docker_settings.clone(),
         author: changed.author.clone(),
+        rollback_hints: changed.rollback_hints,
         ..wanted.clone()
     };
     compared.template.container.socket_account.clone_from(&changed.template.container.socket_account);

@@ -53,6 +53,7 @@ const NAMES: &[(&str, &str)] = &[
     ("template.resources.", "deploy.resources."),
     ("template.restart.", "deploy.restart_policy."),
     ("template.placement.", "deploy.placement."),
+    ("update.start_deadline", "deploy.update_config.x-wharf-start-deadline"),
     ("update.max_failure_ppm", "deploy.update_config.max_failure_ratio"),
     ("update.", "deploy.update_config."),
     ("rollback.max_failure_ppm", "deploy.rollback_config.max_failure_ratio"),
@@ -66,13 +67,14 @@ const NAMES: &[(&str, &str)] = &[
 ];
 
 /// Settings that are times in milliseconds.
-const DURATIONS: [&str; 15] = [
+const DURATIONS: [&str; 16] = [
     "deploy.restart_policy.delay",
     "deploy.restart_policy.window",
     "deploy.rollback_config.delay",
     "deploy.rollback_config.monitor",
     "deploy.update_config.delay",
     "deploy.update_config.monitor",
+    "deploy.update_config.x-wharf-start-deadline",
     "deploy.x-wharf-canary.duration",
     "deploy.x-wharf-schedule.start_deadline",
     "healthcheck.interval",
@@ -114,6 +116,7 @@ const ORDERED: [&str; 2] = ["command", "entrypoint"];
 const CUSTOM_FORMATS: &[&str] = &[
     "/update/chose_default_monitor",
     "/rollback/chose_default_monitor",
+    "/rollback_hints",
     "/mode",
     "/posted",
     "/scale",

@@ -233,6 +233,12 @@ impl Level {
     pub const REGISTRY_GUARDS: Level = Level::EIGHTH;
 }
 
+/// Releases of stacks.
+impl Level {
+    /// Each change of a stack is stored as a release, and the leader plans rollbacks.
+    pub const RELEASES: Level = Level::EIGHTH;
+}
+
 /// Features of level 8.
 impl Level {
     /// A task that was never healthy can go on. Older leaders would let its update wait for ever.

@@ -217,6 +217,20 @@ keywords!(
     NodeState::Unknown => "unknown", NodeState::Ready => "ready", NodeState::Down => "down",
 );
 keywords!(
+    super::ReleaseOrigin, None,
+    Self::Existing => "existing", Self::Apply => "apply", Self::Service => "service", Self::Restart => "restart",
+    Self::Commit => "commit", Self::Image => "image", Self::Undo => "undo", Self::Rollback => "rollback",
+);
+keywords!(
+    super::ReleaseOutcome, None,
+    Self::Open => "open", Self::Good => "good", Self::Superseded => "superseded", Self::Failed => "failed",
+    Self::RolledBack => "rolled back", Self::Undone => "undone",
+);
+keywords!(
+    super::Progress, None,
+    Self::Waiting => "waiting", Self::Started => "started", Self::Failed => "failed", Self::Done => "done",
+);
+keywords!(
     RolloutState, None,
     RolloutState::Updating => "updating", RolloutState::Paused => "paused", RolloutState::Completed => "completed",
     RolloutState::RollingBack => "rolling back", RolloutState::RollbackPaused => "rollback paused",

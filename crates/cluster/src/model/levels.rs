@@ -200,6 +200,7 @@ impl ServiceSpec {
             template,
             update,
             rollback,
+            rollback_hints,
             canary,
             endpoint_mode: _,
             scale,
@@ -214,6 +215,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if !is_default(rollback_hints) || update.start_deadline.or(rollback.start_deadline).is_some() {
+            return Level::RELEASES.max(template.container.level());
+        }
         if self.is_one_off() {
             return Level::ONE_OFFS.max(template.container.level());
         }
@@ -257,6 +261,9 @@ impl ServiceSpec {
             if apparmor.as_deref() == Some(super::APPARMOR_UNCONFINED) {
                 *apparmor = None;
             }
+        }
+        if level < Level::RELEASES {
+            self.rollback_hints = super::RollbackHints::default();
         }
         if level < Level::DEFAULT_MONITOR_FLAG {
             self.update.chose_default_monitor = false;
@@ -384,6 +391,8 @@ fn find_update_level(config: &UpdateConfig) -> Level {
         max_failure_ppm: _,
         order: _,
         chose_default_monitor,
+        // `ServiceSpec::level` checks this field.
+        start_deadline: _,
     } = config;
     if *chose_default_monitor { Level::FIFTH } else { Level::FIRST }
 }

@@ -31,6 +31,9 @@ pub struct UpdateConfig {
     /// user's choice. The difference matters for `batch_time`. (Since feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub chose_default_monitor: bool,
+    /// Time that a new task has to become healthy, if a user has chosen it. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub start_deadline: Option<Millis>,
 }
 
 impl UpdateConfig {
@@ -65,6 +68,7 @@ impl Default for UpdateConfig {
             max_failure_ppm: 0,
             order: Order::StopFirst,
             chose_default_monitor: false,
+            start_deadline: None,
         }
     }
 }

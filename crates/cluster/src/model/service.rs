@@ -82,6 +82,9 @@ pub struct ServiceSpec {
     pub update: UpdateConfig,
     /// Settings for rollbacks.
     pub rollback: UpdateConfig,
+    /// Facts of the Compose file that decide whether a release is rolled back. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub rollback_hints: super::RollbackHints,
     /// Set if an update begins with canaries. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub canary: Option<Canary>,

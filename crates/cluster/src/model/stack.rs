@@ -9,7 +9,7 @@ use super::{
 };
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Declared content of a stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,4 +67,7 @@ pub struct Stack {
     pub created: Timestamp,
     /// Time of the last change.
     pub updated: Timestamp,
+    /// Latest releases, oldest first. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub releases: Vec<Arc<super::Release>>,
 }

@@ -190,6 +190,7 @@ fn every_key_is_converted() {
             max_failure_ppm: 250_000,
             order: cluster::Order::StartFirst,
             chose_default_monitor: false,
+            start_deadline: None,
         },
         rollback: cluster::UpdateConfig {
             parallelism: 0,
@@ -224,7 +225,8 @@ fn defaults_are_those_of_docker() {
     let condition = cluster::RestartCondition::OnFailure;
     let restart = cluster::RestartPolicy { condition, ..cluster::RestartPolicy::default() };
     let template = cluster::TaskTemplate { container, restart, ..cluster::TaskTemplate::default() };
-    assert_eq!(*web, cluster::ServiceSpec { template, ..cluster::ServiceSpec::default() });
+    let rollback_hints = cluster::RollbackHints { is_default: true, is_built: false };
+    assert_eq!(*web, cluster::ServiceSpec { template, rollback_hints, ..cluster::ServiceSpec::default() });
     assert_eq!(stack.networks, [("shop_default".to_owned(), cluster::NetworkSpec::default())].into());
 }
 

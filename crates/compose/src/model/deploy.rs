@@ -127,8 +127,8 @@ pub struct UpdateConfig {
     pub parallelism: u32,
     /// Delay between two batches.
     pub delay: Duration,
-    /// Action after a failure.
-    pub failure_action: FailureAction,
+    /// Action after a failure. Without it, an update is rolled back, and a rollback pauses.
+    pub failure_action: Option<FailureAction>,
     /// Time during which a failure of a new task counts as a failed update. The next batch waits for this
     /// time only if the user has set it, so an absent key stays `None` and does not become the default time.
     pub monitor: Option<Duration>,
@@ -136,6 +136,8 @@ pub struct UpdateConfig {
     pub max_failure_ratio: f64,
     /// Order of stopping and starting tasks.
     pub order: Order,
+    /// Time that a new task has to become healthy (`x-wharf-start-deadline`).
+    pub start_deadline: Option<Duration>,
 }
 
 impl Default for UpdateConfig {
@@ -143,10 +145,11 @@ impl Default for UpdateConfig {
         Self {
             parallelism: 1,
             delay: Duration::ZERO,
-            failure_action: FailureAction::Pause,
+            failure_action: None,
             monitor: None,
             max_failure_ratio: 0.0,
             order: Order::StopFirst,
+            start_deadline: None,
         }
     }
 }

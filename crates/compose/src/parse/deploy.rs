@@ -466,9 +466,7 @@ fn parse_update_config(field: &Field<'_>, kind: ConfigKind, report: &mut Report)
             .and_then(|field| field.parse_count(report))
             .unwrap_or(default.parallelism),
         delay: get_field("delay").and_then(|field| field.parse_duration(report)).unwrap_or(default.delay),
-        failure_action: get_field("failure_action")
-            .and_then(|field| field.parse_choice(report, actions))
-            .unwrap_or(default.failure_action),
+        failure_action: get_field("failure_action").and_then(|field| field.parse_choice(report, actions)),
         monitor: get_field("monitor").and_then(|field| field.parse_duration(report)),
         max_failure_ratio: get_field("max_failure_ratio")
             .and_then(|field| field.parse_ratio(report))
@@ -476,5 +474,6 @@ fn parse_update_config(field: &Field<'_>, kind: ConfigKind, report: &mut Report)
         order: get_field("order")
             .and_then(|field| field.parse_choice(report, Order::KEYWORDS))
             .unwrap_or(default.order),
+        start_deadline: get_field("x-wharf-start-deadline").and_then(|field| field.parse_duration(report)),
     })
 }

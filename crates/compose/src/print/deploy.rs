@@ -111,10 +111,11 @@ impl Print for UpdateConfig {
         Mapping::default()
             .with("parallelism", &self.parallelism)
             .with("delay", &self.delay)
-            .with("failure_action", &self.failure_action.to_string())
+            .with("failure_action", &self.failure_action.map(|action| action.to_string()))
             .with("monitor", &self.monitor)
             .with("max_failure_ratio", &self.max_failure_ratio)
             .with("order", &self.order.to_string())
+            .with("x-wharf-start-deadline", &self.start_deadline)
             .into()
     }
 }

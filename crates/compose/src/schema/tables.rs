@@ -631,6 +631,7 @@ static UPDATE_CONFIG: Shape = Shape {
         key("monitor", Value, Replace),
         key("order", Value, Replace),
         key("parallelism", Value, Replace),
+        key("x-wharf-start-deadline", Value, Replace),
     ],
     unsupported: &[],
 };

@@ -274,6 +274,7 @@ fn convert_update_config(
         // the default time whenever any other update option is set. So the flag is never set here, and is
         // kept only while the time is unchanged.
         monitor_chosen: current.is_some_and(|current| current.monitor_chosen && current.monitor == monitor),
+        start_deadline: current.map_or(0, |current| current.start_deadline),
         max_failure_ppm: (config.max_failure_ratio * 1_000_000.0).round() as u32,
         order: config.order.clone(),
     }))

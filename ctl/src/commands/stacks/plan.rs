@@ -256,6 +256,7 @@ mod tests {
             missing_directories: Vec::new(),
             new_images: Vec::new(),
             images_to_keep: BTreeMap::new(),
+            builds_to_keep: BTreeMap::new(),
             changes: vec![
                 change("shop/api", "update", 1, &["image: a:1 -> a:2"]),
                 change("shop/db", "unchanged", 0, &[]),

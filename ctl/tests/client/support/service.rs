@@ -261,6 +261,10 @@ impl ControlApi for FakeControl {
         self.0.write("cancel runs", &request.into_inner().request_id).await
     }
 
+    async fn plan_undo(&self, _: Request<v1::PlanUndoRequest>) -> Reply<v1::UndoPlan> {
+        Err(Status::unimplemented("controllers of feature level 7 do not have this call"))
+    }
+
     async fn undo_rollout(&self, request: Request<UndoRolloutRequest>) -> Reply<WriteResponse> {
         self.0.write("undo", &request.into_inner().request_id).await
     }

@@ -291,6 +291,7 @@ impl Objects {
             "ProjectApi.LocateDirectory" => encode!(LocateDirectoryRequest { stack: "shop" }),
             "ProjectApi.ReadProject" => encode!(ReadProjectRequest { stack: "shop" }),
             "PromoteRollout" => encode!(PromoteRolloutRequest { request_id: id, service: "shop/idle" }),
+            "PlanUndo" => encode!(PlanUndoRequest { service: "shop/idle" }),
             "UndoRollout" => encode!(UndoRolloutRequest { request_id: id, service: "shop/idle" }),
             "CreateContainer" => encode!(CreateContainerRequest {
                 request_id: id,

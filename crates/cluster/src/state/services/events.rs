@@ -239,6 +239,7 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
             volumes: volumes.clone(),
             created: now,
             updated: now,
+            releases: Vec::new(),
         };
         state.stacks.insert(name.clone(), Arc::new(stack));
     }

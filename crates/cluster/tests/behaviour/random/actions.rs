@@ -213,6 +213,7 @@ fn generate_variant() -> impl Strategy<Value = ServiceVariant> {
                 max_failure_ppm: if lenient { 400_000 } else { 0 },
                 order: if start_first { Order::StartFirst } else { Order::StopFirst },
                 chose_default_monitor: lenient,
+                start_deadline: None,
             });
     let placement = (
         prop::sample::select(vec![0, 0, 100, 400]),

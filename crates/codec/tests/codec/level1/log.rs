@@ -238,6 +238,7 @@ fn web() -> ServiceSpec {
         max_failure_ppm: 250_000,
         order: Order::StartFirst,
         chose_default_monitor: false,
+        start_deadline: None,
     };
     ServiceSpec {
         mode: Mode::Replicated { replicas: 3 },

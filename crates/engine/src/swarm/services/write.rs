@@ -193,7 +193,7 @@ async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
             service.name
         )));
     }
-    let request = UndoRolloutRequest { request_id: ids::request_id(), service: service.name, to: None };
+    let request = UndoRolloutRequest { request_id: ids::request_id(), service: service.name, ..Default::default() };
     engine.api().undo_rollout(request).await?;
     reply::json(StatusCode::OK, &json!({ "Warnings": [] }))
 }

@@ -1,0 +1,63 @@
+//! Contents of the commands about releases. The leader makes all decisions (see [`crate::releases`]), and
+//! these types carry the results. (Since feature level 8.)
+
+use crate::{
+    ids::{TaskId, Timestamp},
+    model::{Progress, StackSpec},
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// New progress of a service in a release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgressReport {
+    /// Number of the release.
+    pub release: u64,
+    /// Name of the service within its stack.
+    pub service: String,
+    /// Progress that the service has reached.
+    pub progress: Progress,
+    /// Task whose log explains the progress.
+    pub task: Option<TaskId>,
+}
+
+/// Planned return of a stack, which becomes a new release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollback {
+    /// Whole spec that the stack gets. It names secrets, configs and files by their stored versions.
+    pub spec: StackSpec,
+    /// Version of the stack on which the plan is based.
+    pub version: u64,
+    /// Numbers of the releases that it takes back.
+    pub undoes: BTreeSet<u64>,
+    /// Failure that causes it; `None` if a user has asked for it.
+    pub failure: Option<Failure>,
+    /// Service that the user has named.
+    pub named: Option<String>,
+    /// Services that do not return, each with the reason.
+    pub kept: BTreeMap<String, String>,
+    /// Jobs that have completed before, and must not run again.
+    pub skipped: BTreeSet<String>,
+    /// Images that have not seen the data of their services yet. The plan is void if one has by now.
+    pub unstarted: Vec<UnstartedImage>,
+}
+
+/// Failure of a service in a release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// Name of the service within its stack.
+    pub service: String,
+    /// Reason, for users.
+    pub message: String,
+}
+
+/// Image with which no task of a service has got a node since some time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnstartedImage {
+    /// Name of the service within its stack.
+    pub service: String,
+    /// Full name of the image.
+    pub image: String,
+    /// Time of the release that gave the service this image.
+    pub since: Timestamp,
+}

@@ -1,0 +1,226 @@
+//! Releases: the stored changes of a stack. (Since feature level 8.)
+//!
+//! A release stores only what it has replaced. So its whole spec is the present stack, with the later
+//! releases taken back one by one. Scaling is no release, whether a user or the load causes it.
+//!
+//! ```text
+//!  a service's progress:  Waiting --> Started --> Done
+//!                            \           \         ^ it works after all
+//!                             +-----------+--> Failed
+//!
+//!  a release's outcome:   Open --> Good | Superseded | Failed --> RolledBack | Undone
+//! ```
+
+use super::{Commit, Mode, NetworkSpec, ServiceSpec, Stack, VolumeSpec, is_default};
+use crate::ids::{TaskId, Timestamp};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Stored change of a stack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    /// Number, which is the version that the release gave its stack.
+    pub number: u64,
+    /// Way in which it was made.
+    pub origin: ReleaseOrigin,
+    /// Name of the user who asked for it; empty if the cluster made it.
+    pub author: String,
+    /// Commit, with the number of its deployment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub commit: Option<(Commit, u64)>,
+    /// Numbers of the releases that it takes back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub undoes: BTreeSet<u64>,
+    /// Services that it could not take back, each with the reason.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kept: BTreeMap<String, String>,
+    /// Creation time.
+    pub created: Timestamp,
+    /// Verdict of the leader.
+    pub outcome: ReleaseOutcome,
+    /// Time of the last change of `outcome`.
+    pub since: Timestamp,
+    /// Reason for the outcome, for users.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// Services that it creates, changes or removes, by their names within the stack.
+    pub services: OrdMap<String, ServiceChange>,
+    /// Other objects that it changes, for users: `secret shop_key`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub objects: BTreeSet<String>,
+    /// Earlier settings of the networks that it changes or drops; `None` for one that it adds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub earlier_networks: BTreeMap<String, Option<NetworkSpec>>,
+    /// Volumes that the stack no longer declares.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dropped_volumes: BTreeMap<String, VolumeSpec>,
+    /// Earlier version of the stack's project; empty if it had none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub earlier_project: String,
+}
+
+/// Way in which a release was made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseOrigin {
+    /// The stack was like this when the cluster began to store releases.
+    Existing,
+    /// A user applied the stack, or changed some of its services.
+    #[default]
+    Apply,
+    /// A user created, changed or removed one service, as clients of Docker's API do.
+    Service,
+    /// A user restarted a service.
+    Restart,
+    /// A source deployed a commit.
+    Commit,
+    /// The cluster installed a new image.
+    Image,
+    /// A user went back.
+    Undo,
+    /// The cluster went back after a failure.
+    Rollback,
+}
+
+impl ReleaseOrigin {
+    /// Returns whether such a release takes others back.
+    #[must_use]
+    pub fn is_return(self) -> bool {
+        matches!(self, ReleaseOrigin::Undo | ReleaseOrigin::Rollback)
+    }
+}
+
+/// Verdict on a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseOutcome {
+    /// Some services are not known to work yet.
+    #[default]
+    Open,
+    /// All its services work.
+    Good,
+    /// A later release has replaced a service before that was known to work.
+    Superseded,
+    /// A service does not work, and the release was not rolled back.
+    Failed,
+    /// The cluster has taken it back after a failure.
+    RolledBack,
+    /// A user has taken it back.
+    Undone,
+}
+
+impl ReleaseOutcome {
+    /// Returns whether a later release has taken this one back.
+    #[must_use]
+    pub fn is_taken_back(self) -> bool {
+        matches!(self, ReleaseOutcome::RolledBack | ReleaseOutcome::Undone)
+    }
+}
+
+/// Part of a release that concerns one service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceChange {
+    /// Spec before the release; `None` if the release creates the service.
+    #[serde(skip_serializing_if = "is_default")]
+    pub before: Option<Arc<ServiceSpec>>,
+    /// True if the tasks of `before` had completed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub had_completed: bool,
+    /// Mode that the release gave the service; `None` if it removes the service. Scaling changes the mode
+    /// without a release, so the next spec does not tell it.
+    pub mode: Option<Mode>,
+    /// True if the release creates, replaces or removes the tasks.
+    pub replaces_tasks: bool,
+    /// Progress, as the leader has judged it.
+    pub progress: Progress,
+    /// True if a later release has replaced the tasks before they were known to work.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_superseded: bool,
+    /// Task whose log explains the progress: the one that has failed, or the latest one of a job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub task: Option<TaskId>,
+}
+
+impl ServiceChange {
+    /// Returns whether the change still waits for its first verdict.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.progress < Progress::Failed && !self.is_superseded
+    }
+}
+
+/// Progress of a service in a release. It only moves forward.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Progress {
+    /// No new task has started.
+    #[default]
+    Waiting,
+    /// A new task may have started.
+    Started,
+    /// The new tasks do not work.
+    Failed,
+    /// The new tasks work, or have completed.
+    Done,
+}
+
+/// Facts of a service's Compose file that only rollbacks need. A spec that differs in nothing else is no
+/// change, so they are stored with the next change of the service, which is when they count. (Since feature
+/// level 8.)
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RollbackHints {
+    /// True if the file has no `failure_action`, so that a failed release is rolled back.
+    pub is_default: bool,
+    /// True if the image is the project's own build.
+    pub is_built: bool,
+}
+
+impl Release {
+    /// Returns whether the leader still judges its services.
+    #[must_use]
+    pub fn is_watched(&self) -> bool {
+        matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Failed)
+    }
+}
+
+impl Stack {
+    /// Returns a listed release.
+    #[must_use]
+    pub fn release(&self, number: u64) -> Option<&Release> {
+        self.releases.iter().map(Arc::as_ref).find(|release| release.number == number)
+    }
+
+    /// Returns the releases that have changed a service, newest first.
+    pub fn list_changes<'a>(
+        &'a self,
+        service: &str,
+    ) -> impl Iterator<Item = (&'a Release, &'a ServiceChange)> {
+        self.releases.iter().rev().filter_map(move |release| Some((&**release, release.services.get(service)?)))
+    }
+
+    /// Returns the changes of a service that are not known to work, and that the leader still judges, newest
+    /// first.
+    pub fn list_watched_changes<'a>(
+        &'a self,
+        service: &str,
+    ) -> impl Iterator<Item = (&'a Release, &'a ServiceChange)> {
+        self.list_changes(service).filter(|(release, change)| {
+            release.is_watched() && change.progress != Progress::Done && !change.is_superseded
+        })
+    }
+
+    /// Returns the releases that can be taken back: all but the oldest, before which none is listed.
+    pub(crate) fn list_reversible_releases(&self) -> impl Iterator<Item = &Release> {
+        self.releases.iter().skip(1).map(Arc::as_ref)
+    }
+
+    /// Returns the specs that services have in earlier releases. Their images and files have to stay.
+    pub fn list_earlier_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let changes = self.list_reversible_releases().flat_map(|release| release.services.values());
+        changes.filter_map(|change| change.before.as_deref())
+    }
+}
