@@ -3,7 +3,7 @@
 //! * `get`, `watch`: objects of any kind, such as nodes, and their changes; `selection`: which ones a client
 //!   gets
 //! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`: the
-//!   complete specification that a changed stack will have
+//!   complete specification that a changed stack will have; `undo`: the return to an earlier release
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
 //! * `storage`, `networks`, `registries`: secrets, configs, volumes, networks and registries
 //! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
@@ -50,6 +50,7 @@ mod storage;
 mod task_start;
 mod time_reset;
 mod tokens;
+mod undo;
 mod visibility;
 mod watch;
 
@@ -127,7 +128,8 @@ implement_calls! {
         scale_services(ScaleServicesRequest) -> WriteResponse = stacks::scale_services;
         restart_service(RestartServiceRequest) -> WriteResponse = stacks::restart_service;
         promote_rollout(PromoteRolloutRequest) -> WriteResponse = stacks::promote_rollout;
-        undo_rollout(UndoRolloutRequest) -> WriteResponse = stacks::undo_rollout;
+        plan_undo(PlanUndoRequest) -> v1::UndoPlan = undo::plan_undo;
+        undo_rollout(UndoRolloutRequest) -> WriteResponse = undo::undo_rollout;
         restart_tasks(RestartTasksRequest) -> WriteResponse = restart::restart_tasks;
         start_run(StartRunRequest) -> WriteResponse = job_runs::start_run;
         cancel_runs(CancelRunsRequest) -> WriteResponse = job_runs::cancel_runs;

@@ -45,7 +45,7 @@ use crate::{
 use wharf_client::{ErrorKind, is_transient};
 use wharf_cluster::{
     access::{Action, Rights},
-    command::{DeploymentStep, SourceChange},
+    command::{Command, DeploymentStep, SourceChange},
     event::Event,
     ids::Timestamp,
     model::{AuditEntry, DeploymentState, Source, SourceStack},
@@ -187,7 +187,7 @@ struct AuditedAction {
 async fn propose(
     core: &Core,
     source: &Source,
-    change: SourceChange,
+    change: impl Into<Command>,
     audited: Option<AuditedAction>,
 ) -> Result<(), WriteError> {
     let entry = audited.map(|AuditedAction { action, stack, detail }| {
@@ -270,11 +270,11 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
     let mut proposals = JoinSet::new();
     for source in state.sources() {
         for (name, stack) in &source.stacks {
-            let Some(change) = judge_trial(state, source, name, now, leading_since) else { continue };
-            let audited = describe_rollback(name, stack, &change);
+            let Some(command) = judge_trial(state, source, name, now, leading_since) else { continue };
+            let audited = describe_rollback(name, stack, &command);
             let core = core.clone();
             let source = source.clone();
-            proposals.spawn(async move { propose(&core, &source, change, audited).await });
+            proposals.spawn(async move { propose(&core, &source, command, audited).await });
         }
     }
     while let Some(result) = proposals.join_next().await {
@@ -286,8 +286,8 @@ async fn end_trials(core: &Arc<Core>, state: &State, leading_since: Timestamp) {
 }
 
 /// Returns the audit entry for a verdict that rolls the stack back. Other verdicts do not change the stack.
-fn describe_rollback(name: &str, stack: &SourceStack, verdict: &SourceChange) -> Option<AuditedAction> {
-    let SourceChange::Advance { step, .. } = verdict else { return None };
+fn describe_rollback(name: &str, stack: &SourceStack, verdict: &Command) -> Option<AuditedAction> {
+    let Command::Source { change: SourceChange::Advance { step, .. } } = verdict else { return None };
     // A failure with `returns_from` returns the stack to its previous state.
     let DeploymentStep::Fail { returns_from: Some(_), .. } = **step else { return None };
     let failed = stack.find_in_state(DeploymentState::Deploying)?;

@@ -24,7 +24,9 @@ use crate::{
     command::Command,
     handlers::check_automatic_rollback,
     ids::Timestamp,
+    level::Level,
     model::{Canary, CanaryVerdict, Mode, Service, TaskState},
+    releases::plan_automatic_rollback,
     routing::read_declarations,
     state::State,
 };
@@ -106,19 +108,30 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
         return None;
     }
     let (mut verdict, mut message) = decide(state, service, service.spec.canary.as_ref()?, measured, now);
-    // A failed canary is rolled back in the name of the spec's author, who may lack the rights for the
-    // previous template.
-    if verdict == CanaryVerdict::Failed
-        && let Err(refusal) = check_automatic_rollback(state, service, rollout.from)
-    {
+    // A failed canary is rolled back in the name of its author, who may lack the rights for the earlier
+    // version.
+    let planned = if verdict != CanaryVerdict::Failed {
+        Ok(None)
+    } else if state.level() < Level::RELEASES {
+        let checked = check_automatic_rollback(state, service, rollout.from);
+        checked.map(|()| None).map_err(|refusal| format!("it can't go back: {refusal}"))
+    } else {
+        let planned = plan_automatic_rollback(state, service, &message);
+        planned.and_then(|rollback| {
+            rollback.map(Some).ok_or_else(|| "its release was taken back already".to_owned())
+        })
+    };
+    let rollback = planned.unwrap_or_else(|obstacle| {
         verdict = CanaryVerdict::Stuck;
-        message = format!("{message}; it can't go back: {refusal}");
-    }
+        message = format!("{message}; {obstacle}");
+        None
+    });
     Some(Command::JudgeCanary {
         service: service.id,
         version: service.version,
         verdict,
         message: message.into(),
+        rollback,
     })
 }
 

@@ -174,7 +174,22 @@ pub enum Command {
     /// Replaces every task of a service without a change of its spec. For a job with a schedule, starts an
     /// execution.
     RestartService { service: ServiceName },
-    /// Rolls a service back to an older template.
+    /// Takes releases of a stack back, as the leader has planned it. (Since feature level 8.)
+    RollBack { rollback: Box<Rollback> },
+    /// Proposed by orchestrators: the progress of services in their releases. (Since feature level 8.)
+    ReportProgress { stack: String, reports: Vec<ProgressReport> },
+    /// Proposed by the leader: a service has failed, and its release is not rolled back. The command is
+    /// ignored unless the service has this version. (Since feature level 8.)
+    FailRelease {
+        service: ServiceId,
+        version: u64,
+        /// Reason, for users.
+        message: String,
+        /// True if the service's rollout stops.
+        pauses: bool,
+    },
+    /// Rolls a service back to an older template. From feature level 8 on, leaders propose `RollBack`
+    /// instead.
     UndoRollout {
         service: ServiceName,
         /// Template version to return to; `None` means the previous one.
@@ -184,7 +199,15 @@ pub enum Command {
     PromoteRollout { service: ServiceName },
     /// Proposed by the leader: what the canary of a service has shown. The command is ignored unless the
     /// service has this version, and its canary still runs. (Since feature level 6.)
-    JudgeCanary { service: ServiceId, version: u64, verdict: crate::model::CanaryVerdict, message: Arc<str> },
+    JudgeCanary {
+        service: ServiceId,
+        version: u64,
+        verdict: crate::model::CanaryVerdict,
+        message: Arc<str>,
+        /// Rollback that follows a failure. (Since feature level 8.)
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rollback: Option<Box<Rollback>>,
+    },
 
     /// Proposed by the leader: the result of a check for new images, or of the backup before an update. The
     /// command is ignored unless the service has this version. (Since feature level 6.)
@@ -543,7 +566,7 @@ pub enum Command {
         service: ServiceId,
         /// Template version of the rollout. The command is ignored if the rollout has another version now.
         to: u64,
-        /// New state. `RollingBack` also restores the previous template.
+        /// New state. Below feature level 8, `RollingBack` also restores the previous template.
         state: RolloutState,
         /// Reason, for users.
         message: Arc<str>,

@@ -79,6 +79,12 @@ pub enum Event {
     StackUpdated { stack: Arc<str>, volumes: BTreeMap<String, VolumeSpec> },
     /// A stack was removed.
     StackRemoved { stack: Arc<str> },
+    /// A change of a stack began. The events of its services follow.
+    ReleaseBegan { stack: Arc<str>, release: Arc<crate::model::Release> },
+    /// Services have made progress in releases, whose outcomes follow from that.
+    ReleaseProgressed { stack: Arc<str>, reports: Vec<crate::command::ProgressReport> },
+    /// A release has failed, or was taken back.
+    ReleaseEnded { stack: Arc<str>, number: u64, outcome: crate::model::ReleaseOutcome, reason: String },
     /// A service was created.
     ServiceCreated { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
     /// The spec of a service changed. Its tasks should run `template_version`. If that is another version

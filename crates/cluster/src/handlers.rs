@@ -33,6 +33,7 @@ mod notify;
 mod projects;
 mod proxy;
 mod registries;
+mod releases;
 mod rules;
 mod services;
 mod sources;
@@ -40,10 +41,12 @@ mod tasks;
 mod time_reset;
 mod volumes;
 
-pub(crate) use admission::{check_as_authors, check_automatic_rollback};
+pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
+pub(crate) use releases::rollbacks::derive_rollback;
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;
+pub(crate) use services::{legacy::check_automatic_rollback, runs::check_not_a_run};
 
 use crate::{
     command::{Command, Envelope},

@@ -34,6 +34,7 @@ pub mod preview;
 pub mod rebalance;
 pub mod registry_refill;
 pub mod registry_roles;
+pub mod releases;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;

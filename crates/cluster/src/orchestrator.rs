@@ -14,6 +14,7 @@
 //! * `restart`: replaces tasks that ended or cannot stay on their node; `backoff`: delays of restarts after
 //!   failures
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
+//! * `verdict`: judges a service in its releases; `legacy`: failures in clusters that store no releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `first_writes`: starts replicas on one node first, if they can write to a relative path
 //! * `handover`: lets tasks continue on a drained node until their successors run
@@ -35,6 +36,7 @@ mod global;
 mod handover;
 mod job;
 mod job_rollback;
+mod legacy;
 mod lost_tasks;
 mod node_trouble;
 mod queued_job;
@@ -48,12 +50,13 @@ mod run;
 mod scheduled_job;
 mod stop_order;
 mod unreplaced_tasks;
+mod verdict;
 
 pub use crate::state::{ReconcileQueue, Scope};
 pub use backoff::calculate_restart_delay;
 pub use restart::MAX_COUNTED_RESTARTS;
-pub(crate) use unreplaced_tasks::explain_lasting_failure;
 pub use unreplaced_tasks::find_unreplaced_tasks;
+pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};
 
 use crate::{
     command::Command,
@@ -147,7 +150,7 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         return;
     }
     // If a rollback begins, the template is about to change, so nothing else is done now.
-    if job_rollback::roll_back_failed_image(context, changes) {
+    if verdict::judge_release(context, changes) || legacy::roll_back_failed_image(context, changes) {
         return;
     }
     let spec = &context.service.spec;

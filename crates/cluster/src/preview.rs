@@ -29,7 +29,7 @@ pub use standbys::describe_standby_losses;
 pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{
-    command::Command,
+    command::{Command, Rollback},
     current_tasks::CurrentTasks,
     event::Event,
     handlers::derive_events,
@@ -144,9 +144,26 @@ pub struct PlannedTask {
 /// # Errors
 /// When the command would be rejected.
 pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
-    let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
-    let events = derive_events(state, &command)?;
-    let after = simulate(state, spec)?;
+    preview_command(state, spec, |spec| Command::ApplyStack { spec, expected_version: None })
+}
+
+/// Predicts the effects of a rollback.
+///
+/// # Errors
+/// When the command would be rejected.
+pub fn preview_rollback(state: &State, rollback: &Rollback) -> Result<Preview, Rejection> {
+    let create = |spec| Command::RollBack { rollback: Box::new(Rollback { spec, ..rollback.clone() }) };
+    Ok(Preview { images_to_keep: BTreeMap::new(), ..preview_command(state, &rollback.spec, create)? })
+}
+
+/// Predicts the effects of the command that `create` makes of `spec`.
+fn preview_command(
+    state: &State,
+    spec: &StackSpec,
+    create: impl Fn(StackSpec) -> Command,
+) -> Result<Preview, Rejection> {
+    let events = derive_events(state, &create(spec.clone()))?;
+    let after = simulate(state, spec, create)?;
     let mut placements = Vec::new();
     let mut unplaced = Vec::new();
     let mut notes = Vec::new();
@@ -295,7 +312,8 @@ fn only_records_container_name(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if !new.labels.contains_key(CONTAINER_NAME_LABEL) {
         return false;
     }
-    let mut without_name = ServiceSpec { author: old.author.clone(), ..new.clone() };
+    let mut without_name =
+        ServiceSpec { author: old.author.clone(), rollback_hints: old.rollback_hints, ..new.clone() };
     without_name.labels.remove(CONTAINER_NAME_LABEL);
     without_name == *old
 }

@@ -15,7 +15,7 @@
 //! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
 //! * `slot_claims`: tasks of a slot that must not run at the same time
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
-//! * [`dependency`]: unmet conditions of `depends_on`; [`change`]: services that are rolled back together
+//! * [`dependency`]: unmet conditions of `depends_on`; [`change`]: the baselines of services
 
 pub(crate) mod access;
 mod activity;
@@ -38,7 +38,7 @@ mod files;
 mod former_previews;
 mod history;
 mod invariants;
-mod legacy;
+pub(crate) mod legacy;
 mod load;
 pub(crate) mod networks;
 mod node_trust;
@@ -56,6 +56,7 @@ mod recovery;
 pub(crate) mod redaction;
 mod registries;
 mod rejection;
+mod releases;
 mod requests;
 pub(crate) mod route_labels;
 pub(crate) mod services;
@@ -227,6 +228,7 @@ impl State {
         };
         if let Some(entry) = &envelope.audit {
             self.audit.push_outcome(self.now, entry, &outcome);
+            releases::record_author(self, &events, &entry.user);
         }
         if let Some(request) = envelope.request {
             self.responses.record(request, self.now, outcome.clone(), self.level);

@@ -119,8 +119,13 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         }
         "roll-back" => {
             let version = parse_number(form, "version")?;
-            api.undo_rollout(UndoRolloutRequest { request_id, service: name.clone(), to: Some(version), ..Default::default() })
-                .await?;
+            api.undo_rollout(UndoRolloutRequest {
+                request_id,
+                service: name.clone(),
+                to: Some(version),
+                ..Default::default()
+            })
+            .await?;
             format!("Returning {name} to version {version}.")
         }
         "set-availability" => {

@@ -68,7 +68,10 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             template,
             update: convert_update("update", message.update)?,
             rollback: convert_update("rollback", message.rollback)?,
-            rollback_hints: RollbackHints { is_default: message.rolls_back_by_default, is_built: message.built },
+            rollback_hints: RollbackHints {
+                is_default: message.rolls_back_by_default,
+                is_built: message.built,
+            },
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
             allowed_sources: of_label.map_or_else(|| parse_allowed_sources(&message.allowed_sources), Ok)?,

@@ -149,7 +149,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
         }
         // Any controller handles reads. If it needs data from the leader, it requests them itself.
-        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "ListAccess" | "GetRights")
+        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "PlanUndo" | "ListAccess" | "GetRights")
         | ("wharf.v1.ProblemApi", "ListProblems")
         | ("wharf.v1.ConsoleApi", "Tunnel") => {
             AccessRule { callers: Callers::Users, handler: Handler::ThisController }

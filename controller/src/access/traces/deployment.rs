@@ -48,6 +48,10 @@ impl Scope {
             Command::ApplyStack { spec, .. } => ("apply stack", Scope::Stack(spec.name.clone())),
             Command::ApplyService { service, .. } => ("apply service", only(service)),
             Command::RestartService { service } => ("restart service", only(service)),
+            Command::RollBack { rollback } => match &rollback.named {
+                Some(name) => ("roll back service", only(&ServiceName::new(&rollback.spec.name, name))),
+                None => ("roll back stack", Scope::Stack(rollback.spec.name.clone())),
+            },
             Command::UndoRollout { service, .. } => ("roll back service", only(service)),
             Command::Run { name, .. } => ("run", only(&ServiceName::new(RUN_STACK, name.as_str()))),
             Command::ScaleServices { replicas } => {

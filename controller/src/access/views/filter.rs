@@ -58,7 +58,7 @@ pub(crate) struct Filter {
     pub(crate) node: String,
     /// True to return only what lists of containers show of services and tasks.
     pub(crate) is_brief: bool,
-    /// True to include tasks that no longer represent their slot.
+    /// True to include tasks that no longer represent their slot, and the releases of stacks.
     pub(crate) includes_old_tasks: bool,
     /// Number of the last event that the client has received, or 0.
     pub(crate) last_event: u64,

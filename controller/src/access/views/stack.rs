@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Filter, SortKey, View, service::count_tasks};
+use super::{Filter, SortKey, View, convert_releases, release::remove_values, service::count_tasks};
 use crate::core::Core;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
@@ -17,7 +17,14 @@ impl View for v1::Stack {
         let is_selected = |name: &str| filter.selects_stack(Some(name), || name) && filter.selects_name(name);
         let declared = state.stacks().filter(move |stack| is_selected(&stack.name));
         declared
-            .map(|stack| convert_stack(state, stack))
+            .map(move |stack| {
+                let mut view = convert_stack(state, stack);
+                if filter.includes_old_tasks {
+                    view.releases =
+                        convert_releases(state, stack, /* with_differences */ !filter.is_brief);
+                }
+                view
+            })
             .chain(list_undeclared_stacks(state).filter(move |stack| is_selected(&stack.name)))
             .map(|stack| (SortKey::from_name(&stack.name), stack))
     }
@@ -27,6 +34,7 @@ impl View for v1::Stack {
             for volume in self.volumes.values_mut() {
                 volume.mask_passwords();
             }
+            self.releases.iter_mut().for_each(remove_values);
         }
         rights.allows(Action::Read, &self.name)
     }

@@ -22,6 +22,7 @@ use wharf_cluster::{
         Action, PlannedTask, PreemptedTask, Preview, describe_compose_differences, describe_taken_ports,
         preview,
     },
+    releases::list_rolled_back_builds,
     state::{Rejection, State},
     timetable::format_next_times,
 };
@@ -74,10 +75,13 @@ pub(super) async fn plan_stack(
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
         planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_image_notes);
-        planned.warnings.extend(describe_taken_ports(&state, &rights, &command));
-        planned.warnings.extend(describe_preempted(&planned.preempted, &rights));
-        let mut response = create_response(&state, &spec, &planned);
-        response.notes.extend(describe_ports(&state, &spec));
+        let builds = list_rolled_back_builds(&state, &spec);
+        planned.warnings.extend(builds.iter().map(|build| {
+            (build.service.clone(), format!("this build was rolled back in release {}", build.release))
+        }));
+        let mut response = describe_plan(&state, &rights, &command, &spec, planned);
+        response.builds_to_keep =
+            builds.into_iter().map(|build| (build.service.service.to_string(), build.present)).collect();
         project.add_to_plan(&state, &mut response);
         for (service, text) in describe_compose_differences(&state, &spec) {
             response.notes.push(PlannedNote { service, text, is_warning: false });
@@ -85,6 +89,21 @@ pub(super) async fn plan_stack(
         Ok(response)
     });
     planned.await.ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?
+}
+
+/// Returns the plan of a command that gives a stack `spec`, for a user with these rights.
+pub(super) fn describe_plan(
+    state: &State,
+    rights: &Rights,
+    command: &Command,
+    spec: &StackSpec,
+    mut planned: Preview,
+) -> PlanStackResponse {
+    planned.warnings.extend(describe_taken_ports(state, rights, command));
+    planned.warnings.extend(describe_preempted(&planned.preempted, rights));
+    let mut response = create_response(state, spec, &planned);
+    response.notes.extend(describe_ports(state, spec));
+    response
 }
 
 /// Returns the error for a stack that cannot be applied. If an external volume is missing, the error also
@@ -191,6 +210,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         missing_directories: Vec::new(),
         new_images: planned.new_images.iter().map(ToString::to_string).collect(),
         images_to_keep: planned.images_to_keep.clone(),
+        builds_to_keep: BTreeMap::new(),
         changes: planned
             .changes
             .iter()

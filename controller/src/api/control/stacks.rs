@@ -13,7 +13,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::{
     ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
-    RestartServiceRequest, ScaleServicesRequest, UndoRolloutRequest, WriteResponse,
+    RestartServiceRequest, ScaleServicesRequest, WriteResponse,
 };
 
 /// Largest number of services that one request scales.
@@ -112,11 +112,6 @@ pub(super) async fn restart_service(
         check_not_a_container(known)?;
     }
     write(call, &request.request_id, Command::RestartService { service }).await
-}
-
-pub(super) async fn undo_rollout(call: &Call, request: UndoRolloutRequest) -> Result<WriteResponse, Status> {
-    let service = parse_service_name(&request.service)?;
-    write(call, &request.request_id, Command::UndoRollout { service, to: request.to }).await
 }
 
 pub(super) async fn promote_rollout(

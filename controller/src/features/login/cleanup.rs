@@ -27,8 +27,10 @@ pub(crate) async fn run(core: Arc<Core>) -> Result<(), WriteError> {
 /// a source, or if any template of a service (to which a rollback could return) uses it for Docker's socket.
 fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
     let templates = state.services().flat_map(|service| service.templates.values());
+    let earlier = state.list_earlier_specs().map(|spec| &spec.template.container);
+    let containers = templates.map(|version| &version.spec.container).chain(earlier);
     let socket_accounts: BTreeSet<&str> =
-        templates.filter_map(|version| version.spec.container.socket_account.as_deref()).collect();
+        containers.filter_map(|container| container.socket_account.as_deref()).collect();
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
         let is_old = account.expires.is_some_and(|end| now.duration_since(end) > RETENTION);

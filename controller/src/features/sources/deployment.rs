@@ -238,6 +238,9 @@ impl Attempt<'_> {
         // Stored fingerprints lack this label. A new `container_name` still counts, as an alias in networks.
         for service in compared_spec.services.values_mut() {
             service.labels.remove(wharf_cluster::model::CONTAINER_NAME_LABEL);
+            // They lack these hints too, which change nothing by themselves.
+            service.rolls_back_by_default = false;
+            service.built = false;
         }
         let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
         let changes = limit_lines(warnings.iter());

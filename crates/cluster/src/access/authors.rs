@@ -14,7 +14,7 @@
 use super::{
     Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
     privileges::list_container_privileges,
-    routes::{has_limited_routes, limit_routes},
+    routes::{has_limited_routes, is_route_label, limit_routes},
 };
 use crate::{
     level::Level,
@@ -57,6 +57,18 @@ pub fn record_author(
         spec.author.clone_from(&previous.author);
     } else {
         spec.author = None;
+    }
+}
+
+/// Adapts a spec that has got an older `template` without the rest of its settings.
+///
+/// The labels of both declare routes together, and nobody has checked this combination. So if a non-admin
+/// user has written either, the routes need permits. A spec without an author would give the template an
+/// admin's rights.
+pub(crate) fn credit_template(spec: &mut ServiceSpec, template: &TemplateVersion) {
+    spec.author = spec.author.take().or_else(|| template.author.clone());
+    if spec.author.is_some() && spec.template.container.labels.keys().any(|label| is_route_label(label)) {
+        limit_routes(spec);
     }
 }
 

@@ -85,7 +85,8 @@ pub enum DeploymentStep {
     /// The new tasks work.
     Succeed,
     /// The new tasks do not work. If `returns_from` is set, and the stack still has this version, the stack
-    /// is rolled back to its state before the deployment.
+    /// is rolled back to its state before the deployment. If the trial reads releases, the stack has been
+    /// rolled back already, and `returns_from` is the number of the release that did so.
     Fail { message: String, returns_from: Option<u64> },
     /// Ends a trial, the period in which the leader watches whether the new tasks work, without changing the
     /// stack. `outage` is the reason if the stack does not run. (Since feature level 7.)

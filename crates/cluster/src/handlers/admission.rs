@@ -3,21 +3,11 @@
 
 use super::derive_events;
 use crate::{
-    access::{Action, Refusal, Rights, User, check_usage},
+    access::{Refusal, Rights, User, check_usage},
     command::Command,
-    event::Event,
-    model::{Service, ServiceName},
-    state::{State, change::choose_rollback_version},
+    model::Service,
+    state::State,
 };
-
-/// Checks that the author of a failed update could have rolled back by hand. Otherwise, a user could restore
-/// an admin's privileged template by making an update fail. Specs of admins have no author, and always pass.
-pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
-    let Some(author) = &service.spec.author else { return Ok(()) };
-    let to = choose_rollback_version(state, service, to);
-    let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
-    check_command(state, &author.to_rights(), &command)
-}
 
 /// Checks that the users who wrote the spec of a service and its template could propose a command now.
 pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Command) -> Result<(), Refusal> {
@@ -35,23 +25,6 @@ pub fn check_command(state: &State, rights: &Rights, command: &Command) -> Resul
     command.find_handler().check(User { state, rights })
 }
 
-impl User<'_> {
-    /// Checks the spec to which a rollback returns. An admin may have written it.
-    pub(crate) fn check_rollback(&self, name: &ServiceName, to: Option<u64>) -> Result<(), Refusal> {
-        self.check_service(Action::Deploy, name)?;
-        let events = derive_events(self.state, &Command::UndoRollout { service: name.clone(), to });
-        // If the rollback is rejected, there is nothing to check, and the state machine gives the reason.
-        for event in &events.unwrap_or_default() {
-            if let Event::ServiceUpdated { id, spec, .. } = event {
-                // Other services of the stack can be rolled back too, so each is checked under its own name.
-                let updated_name = self.state.service(*id).map_or(name, |service| &service.name);
-                self.check_single_spec(updated_name, spec)?;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Checks a command against all quotas. A change that uses no more than before is allowed, also above a
 /// limit.
 ///
@@ -64,6 +37,7 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
             | Command::ApplyService { .. }
             | Command::Run { .. }
             | Command::ScaleServices { .. }
+            | Command::RollBack { .. }
             | Command::UndoRollout { .. }
     );
     if !may_use_more || state.quotas().next().is_none() {

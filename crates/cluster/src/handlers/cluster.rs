@@ -169,6 +169,7 @@ pub(crate) fn raise_level(to: Level) -> Handler<'static> {
         }
         events.extend(legacy::choose_settings(state, to));
         events.extend(legacy::limit_existing_containers(state, to));
+        events.extend(super::releases::recording::record_existing_stacks(state, to));
         events
     })
 }

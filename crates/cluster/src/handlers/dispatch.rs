@@ -3,7 +3,7 @@
 use super::{
     access, audit, certificates, cluster, directories, files,
     networks::{self, connections},
-    nodes, proxy, registries,
+    nodes, proxy, registries, releases,
     rules::Handler,
     services::{self, containers, executions, run_queue, runs, single_services, stacks},
     tasks::{self, task_moves},
@@ -56,10 +56,15 @@ impl Command {
                 services::scaling::explain(*service, *obstacle, awake_reason)
             }
             Command::RestartService { service } => services::restart(service),
-            Command::UndoRollout { service, to } => services::undo(service, *to),
+            Command::RollBack { rollback } => releases::rollbacks::roll_back(rollback),
+            Command::ReportProgress { stack, reports } => releases::record_progress(stack, reports),
+            Command::FailRelease { service, version, message, pauses } => {
+                releases::fail(*service, *version, message, *pauses)
+            }
+            Command::UndoRollout { service, to } => services::legacy::undo(service, *to),
             Command::PromoteRollout { service } => services::canaries::promote(service),
-            Command::JudgeCanary { service, version, verdict, message } => {
-                services::canaries::judge(*service, *version, *verdict, message)
+            Command::JudgeCanary { service, version, verdict, message, rollback } => {
+                services::canaries::judge(*service, *version, *verdict, message, rollback.as_deref())
             }
             Command::SetRollout { service, to, state: next, message } => {
                 services::set_rollout(*service, *to, *next, message)

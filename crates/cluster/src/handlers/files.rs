@@ -283,8 +283,8 @@ fn derive_version_pruning(
         .collect()
 }
 
-/// Returns the versions of a secret or config that a template needs: one of the state's, or one of the
-/// services of `spec`.
+/// Returns the versions of a secret or config that a template needs: one of the state's services or
+/// releases, or one of the services of `spec`.
 fn find_needed_versions<'a>(
     state: &'a State,
     kind: FileKind,
@@ -296,10 +296,11 @@ fn find_needed_versions<'a>(
         .flat_map(|service| service.templates.values())
         .flat_map(|template| &template.spec.container.files);
     let applied_services = spec.into_iter().flat_map(|spec| spec.services.values());
-    // A stack that is deployed from Git returns to its fallback spec if the new commit fails.
+    // Below feature level 8, a stack that is deployed from Git returns to its fallback if a commit fails.
     let fallback_services = state.list_fallbacks().flat_map(|spec| spec.services.values());
     let declared = applied_services
         .chain(fallback_services)
+        .chain(state.list_earlier_specs())
         .flat_map(|service: &ServiceSpec| &service.template.container.files);
     existing
         .chain(declared)

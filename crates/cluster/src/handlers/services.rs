@@ -1,4 +1,4 @@
-//! Commands that change one service: remove, scale, restart, roll back, and change the state of its rollout.
+//! Commands that change one service: remove, scale, restart, and change the state of its rollout.
 //!
 //! A service keeps numbered versions of its task template. A command that changes `template_version` starts a
 //! rollout, which the orchestrator then carries out. A rollback is a rollout to an older version. A restart
@@ -16,6 +16,7 @@ pub(super) mod containers;
 pub(super) mod executions;
 pub(super) mod image_updates;
 pub(super) mod kept_numbers;
+pub(super) mod legacy;
 pub(super) mod run_queue;
 pub(super) mod runs;
 pub(super) mod scaling;
@@ -24,23 +25,21 @@ pub(super) mod stacks;
 
 use super::{
     networks,
-    rules::{EventsResult, Handler, Rules},
+    releases::recording::record_release,
+    rules::{Handler, Rules},
     volumes,
 };
 use crate::{
-    access::{Action, User, is_route_label, limit_routes},
-    directories::mount_current_volumes,
+    access::{Action, User},
     event::{Event, NewRollout},
     ids::ServiceId,
     level::Level,
     model::{
-        AuditEntry, Mode, RollbackCause, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
+        AuditEntry, Mode, ReleaseOrigin, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
         TaskTemplate,
     },
-    planted_bugs::{self, Bug},
-    state::{Rejection, State, change::choose_rollback_version, services::change_records},
+    state::{Rejection, State},
 };
-use changes::{Cause, extend_rollback};
 use runs::check_not_a_run;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -87,10 +86,13 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
     check_not_a_run(service)?;
     // Compare without the author, so that a colleague who applies the same file changes nothing.
     let author = std::mem::replace(&mut wanted.author, service.spec.author.clone());
+    // Nor do the hints count, which not all clients send.
+    let hints = std::mem::replace(&mut wanted.rollback_hints, service.spec.rollback_hints);
     if wanted == *service.spec {
         return Ok(None);
     }
     wanted.author = author;
+    wanted.rollback_hints = hints;
     // An execution is one start of a job. A job cannot gain or lose parameters while it has unfinished
     // executions: these would be dropped silently, or be mistaken for the executions of a schedule.
     if wanted.parameters.is_empty() != service.spec.parameters.is_empty()
@@ -137,7 +139,7 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
         let jobs = state.services_of(&name.stack).filter(|job| job.is_declared_by(service) && !job.removing);
         events.extend(jobs.map(|job| Event::ServiceRemoving { id: job.id, volumes: false }));
         events.push(Event::ServiceRemoving { id: service.id, volumes });
-        Ok(events)
+        Ok(if service.is_run() { events } else { record_release(state, ReleaseOrigin::Service, events) })
     })
 }
 
@@ -226,7 +228,7 @@ pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
         let mut events = update_stack_versions(state, [name.stack.clone()]);
         events.push(derive_restart(service, &service.spec));
         restart_dependents(state, &name.stack, &mut events);
-        Ok(events)
+        Ok(record_release(state, ReleaseOrigin::Restart, events))
     })
 }
 
@@ -303,91 +305,6 @@ fn derive_restart(service: &Service, spec: &ServiceSpec) -> Event {
     }
 }
 
-/// Rolls a service back to the template version `to`, or by default to the previous version.
-pub(crate) fn undo(name: &ServiceName, to: Option<u64>) -> Handler<'_> {
-    let check = move |user: User| user.check_rollback(name, to);
-    let audit = move |state: &State| AuditEntry::for_service(state, "service.undo", name);
-    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
-        let service = find_service(state, name)?;
-        if to.is_none() && is_undone(state, service) {
-            return Err(Rejection::Precondition(format!(
-                "service {name}: the last update failed and was undone automatically, so there is nothing to undo. To choose an \
-                 older version: wharf rollout history {name}"
-            )));
-        }
-        // Without a requested version, the service returns to the one before its last rollout, or else to the
-        // next older one.
-        let before_rollout =
-            service.rollout.as_ref().map(|rollout| choose_rollback_version(state, service, rollout.from));
-        let before_rollout = before_rollout.filter(|version| *version != service.template_version);
-        let next_older =
-            service.templates.keys().rev().find(|version| **version < service.template_version).copied();
-        let Some(to) = to.or(before_rollout).or(next_older) else {
-            return Err(Rejection::Precondition(format!("service {name} has no older version to return to")));
-        };
-        if to == service.template_version {
-            return Err(Rejection::Precondition(format!("service {name} already has version {to}")));
-        }
-        let mut events = update_stack_versions(state, [name.stack.clone()]);
-        events.extend(restore_template(state, service, to, Cause::Request)?);
-        // Services that were changed together with this one can be rolled back with it.
-        Ok(extend_rollback(state, service, Cause::Request, events))
-    })
-}
-
-/// Returns whether the cluster has rolled the last update back by itself. The "previous" version is then the
-/// one that failed, so a rollback must not return to it by default.
-fn is_undone(state: &State, service: &Service) -> bool {
-    // Older controllers do return to the failed version, and all replicas must agree, so this applies only
-    // from feature level 5 on. Tests activate the planted bug to prove that the simulation detects it.
-    state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG
-        && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback)
-        && !planted_bugs::is_active(Bug::FailedVersionRestored)
-}
-
-/// Returns the events that restore the template version `to`, if that is still possible. `cause` tells a
-/// user's request from an automatic rollback after a failure.
-fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>) -> EventsResult {
-    let template = service.templates.get(&to).ok_or_else(|| {
-        let versions: Vec<String> = service.templates.keys().map(u64::to_string).collect();
-        let name = &service.name;
-        Rejection::not_found(format!(
-            "service {name} has no version {to}; available versions: {}",
-            versions.join(", ")
-        ))
-    })?;
-    let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
-    spec.allowed_sources.clone_from(service.find_allowed_sources(to));
-    // Routes are declared by the labels of the template and of the service together, and nobody has checked
-    // the older template with the present labels. So if a non-admin user (an author) has written either, the
-    // routes are marked as needing permits.
-    let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
-    if has_routes && (template.author.is_some() || spec.author.is_some()) {
-        limit_routes(&mut spec);
-    }
-    // Relative paths that the older template mounts may have become volumes since, which it then has to
-    // mount. An automatic rollback skips this, because a changed template would replace the older tasks that
-    // still run.
-    if matches!(cause, Cause::Request) && state.level() >= Level::PROJECT_DIRECTORIES {
-        mount_current_volumes(state, service, &mut spec.template.container);
-    }
-    let mut template_version = to;
-    if spec.template != *template.spec {
-        template_version = choose_template_version(service, &spec.template);
-        // With these volumes, the older template equals the current one, so there is nothing to do.
-        if template_version == service.template_version {
-            return Ok(Vec::new());
-        }
-        // The new template will get the author of the spec. No author would mean an admin's rights, so the
-        // author of the older template is the fallback.
-        spec.author = spec.author.take().or_else(|| template.author.clone());
-    }
-    let mut events = networks::derive_rollback(state, service, &spec)?;
-    let rollout = Some(NewRollout::Rollback);
-    events.push(Event::ServiceUpdated { id: service.id, spec: Arc::new(spec), template_version, rollout });
-    Ok(events)
-}
-
 /// Changes the state of the rollout to template version `to`, unless another rollout has replaced it.
 pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::FIRST).with_events(move |state| {
@@ -405,8 +322,7 @@ pub(crate) fn set_rollout(id: ServiceId, to: u64, next: RolloutState, message: &
     })
 }
 
-/// Returns the events that give the rollout of a service another state. For `RollingBack`, they also restore
-/// the previous template; if that is impossible, the rollout is paused instead.
+/// Returns the events that give the rollout of a service another state.
 fn derive_rollout_state(
     state: &State,
     service: &Service,
@@ -414,55 +330,11 @@ fn derive_rollout_state(
     next: RolloutState,
     message: &Arc<str>,
 ) -> Vec<Event> {
-    let id = service.id;
-    let now = state.now();
-    let change = |new_state, message| {
-        vec![Event::RolloutChanged {
-            id,
-            rollout: Rollout { state: new_state, since: now, message, ..rollout.clone() },
-        }]
-    };
-    if next != RolloutState::RollingBack {
-        return change(next, message.clone());
+    if next == RolloutState::RollingBack {
+        return legacy::roll_back(state, service, rollout, message);
     }
-    let cause = change_records::find_failed_task(state, service);
-    let to = choose_rollback_version(state, service, rollout.from);
-    match derive_automatic_rollback(state, service, rollout, to, (message.clone(), cause)) {
-        Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),
-        // The older template was deleted, so the rollout keeps its state.
-        Err(Rejection::NotFound(_)) => Vec::new(),
-        // A port or network that the older template needs is not available any more: a user has to decide.
-        Err(reason) => change(RolloutState::Paused, format!("{message}; it can't go back: {reason}").into()),
-    }
-}
-
-/// Returns the events that end `rollout` with a return to the template version `to`, for the reason
-/// `message`.
-fn derive_automatic_rollback(
-    state: &State,
-    service: &Service,
-    rollout: &Rollout,
-    to: u64,
-    (message, cause): (Arc<str>, Option<RollbackCause>),
-) -> EventsResult {
-    let mut events = restore_template(state, service, to, Cause::Failure(&message))?;
-    // The rollback is a rollout in the opposite direction.
-    let rollout = Rollout {
-        state: RolloutState::RollingBack,
-        from: rollout.to,
-        to,
-        started: state.now(),
-        since: state.now(),
-        message,
-        // Older controllers know neither `is_automatic` nor `cause`, so each is only set from its feature
-        // level on.
-        is_automatic: state.level() >= Level::AUTOMATIC_ROLLBACK_FLAG,
-        canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
-        cause: if state.level() >= Level::ROLLBACK_CAUSES { cause } else { None },
-        is_accepted: false,
-    };
-    events.push(Event::RolloutChanged { id: service.id, rollout });
-    Ok(events)
+    let rollout = Rollout { state: next, since: state.now(), message: message.clone(), ..rollout.clone() };
+    vec![Event::RolloutChanged { id: service.id, rollout }]
 }
 
 /// Deletes the record of a removed service that has no tasks left.

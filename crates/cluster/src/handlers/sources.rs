@@ -8,6 +8,7 @@
 //! Each handler edits a `Draft` of the source, and stores the whole source in one event.
 
 mod deployments;
+mod legacy;
 
 use super::{
     rules::{EventsResult, Handler, Rules},

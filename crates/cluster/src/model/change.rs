@@ -1,5 +1,5 @@
-//! What a service remembers about its last change, so that the services of a stack can be rolled back
-//! together. (Since feature level 7.)
+//! The record of a service's last change, so that its empty slots and its dependents know which
+//! version to use. At feature level 7, rollbacks are computed from it too. (Since feature level 7.)
 //!
 //! A *change* is one command, such as an `apply` or a new image, and can update several services of a stack.
 //! These services record the same change number. The *baseline* is the service's last settled state, to which

@@ -199,7 +199,10 @@ impl Stack {
         &'a self,
         service: &str,
     ) -> impl Iterator<Item = (&'a Release, &'a ServiceChange)> {
-        self.releases.iter().rev().filter_map(move |release| Some((&**release, release.services.get(service)?)))
+        self.releases
+            .iter()
+            .rev()
+            .filter_map(move |release| Some((&**release, release.services.get(service)?)))
     }
 
     /// Returns the changes of a service that are not known to work, and that the leader still judges, newest

@@ -187,13 +187,30 @@ pub struct Revision {
 pub struct Trial {
     /// Time of the first of these changes.
     pub since: Timestamp,
-    /// Stack as it was before; `None` if there is nothing to return to.
+    /// Below feature level 8: the stack as it was before, if there is something to return to.
     pub fallback: Option<Arc<StackSpec>>,
     /// Value of [`SourceStack::services`] before the trial. A rollback restores it.
     pub earlier_services: Option<ServiceSpecs>,
     /// Phase. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub phase: TrialPhase,
+    /// Number of the first release that belongs to the trial; `None` if the trial began below feature level
+    /// 8.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub first_release: Option<u64>,
+}
+
+impl Trial {
+    /// Returns the releases of `stack` that belong to the trial, oldest first: its commits, and restarts that
+    /// continue them.
+    pub fn list_releases<'a>(&self, stack: &'a super::Stack) -> impl Iterator<Item = &'a super::Release> {
+        let first = self.first_release.unwrap_or(u64::MAX);
+        let releases = stack.releases.iter().map(|release| &**release);
+        releases.filter(move |release| {
+            release.number >= first
+                && (release.commit.is_some() || release.origin == super::ReleaseOrigin::Restart)
+        })
+    }
 }
 
 /// Phase of a [`Trial`]. Each ends when it is known whether the stack runs.

@@ -79,7 +79,11 @@ impl<'a> Context<'a> {
             None => true,
             Some(rollout) => matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack),
         };
-        if is_complete || !self.service.templates.contains_key(&version) {
+        // A version that a rollback has given up must not get another chance to convert the data.
+        let is_given_up = self.service.is_rolling_back()
+            && self.service.writes_data(version)
+            && self.state.level() >= Level::RELEASES;
+        if is_complete || is_given_up || !self.service.templates.contains_key(&version) {
             self.service.template_version
         } else {
             version
@@ -99,6 +103,13 @@ impl<'a> Context<'a> {
     /// Returns the settings for replacing tasks now: those for updates, or those for rollbacks.
     pub(super) fn update_config(&self) -> &'a UpdateConfig {
         self.service.active_update_config()
+    }
+
+    /// Returns until when an update waits for a task that goes on although it was never healthy.
+    pub(super) fn find_health_deadline(&self, task: &Task) -> Option<Timestamp> {
+        let default = task.status.find_health_deadline()?;
+        let chosen = self.update_config().start_deadline.or(self.service.spec.update.start_deadline);
+        Some(chosen.map_or(default, |time| task.status.since.plus(time)))
     }
 
     /// Returns whether the rollout is paused until a user decides.

@@ -8,7 +8,10 @@ use super::{
     reconciliation::ReconciliationBuilder,
     restart,
 };
-use crate::model::{DesiredState, RolloutState, Service, Slot, Task, TaskState};
+use crate::{
+    model::{DesiredState, RolloutState, Service, Slot, Task, TaskState},
+    state::dependency::{has_finished, updates_by_running},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Reconciles a job with `completions` slots, of which at most `concurrent` have a task at a time (0: all).
@@ -143,7 +146,7 @@ fn has_only_new_rules(service: &Service) -> bool {
 
 /// Returns whether a task belongs to the current execution of the job. A change of the placement rules alone
 /// does not execute the job again.
-fn is_in_current_execution(context: &Context<'_>, task: &Task) -> bool {
+pub(super) fn is_in_current_execution(context: &Context<'_>, task: &Task) -> bool {
     let service = context.service;
     let version = service.template_version;
     let is_current = if has_only_new_rules(service) {
@@ -229,10 +232,16 @@ fn create_first_task(
 }
 
 /// Completes the rollout of a job. Jobs need no gradual update, because all slots start again with the new
-/// template.
+/// template. If others wait for the job's run, the rollout ends with the verdict on that run.
 pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let Some(rollout) = &context.service.rollout else { return };
+    let ends_with_run = updates_by_running(context.state, context.service);
     let state = match rollout.state {
+        RolloutState::Updating if ends_with_run && context.state.awaits_verdict(context.service) => return,
+        // A later attempt has succeeded.
+        RolloutState::Paused if ends_with_run && has_finished(context.state, context.service) => {
+            RolloutState::Completed
+        }
         RolloutState::Updating => RolloutState::Completed,
         RolloutState::RollingBack => RolloutState::RolledBack,
         _ => return,
@@ -246,6 +255,8 @@ pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut Reconciliation
         "a rollback does not run the job again"
     } else if has_only_new_rules(context.service) {
         "only placement rules changed, so completed tasks do not run again"
+    } else if ends_with_run {
+        ""
     } else {
         "the job starts a new run"
     };

@@ -3,7 +3,7 @@
 
 use super::{Limits, ReconcileQueue, Reconciliation};
 use crate::{
-    command::{Command, MAX_TASKS_PER_COMMAND, NewTask},
+    command::{Command, MAX_TASKS_PER_COMMAND, NewTask, ProgressReport},
     ids::{NodeId, ServiceId, TaskId, Timestamp},
     model::{DesiredState, RolloutState, ServiceName, Slot, Task},
 };
@@ -20,6 +20,9 @@ pub(super) struct ReconciliationBuilder {
     deleted_tasks: Vec<TaskId>,
     rollouts: Vec<Command>,
     executions: Vec<Command>,
+    /// Progress of services in their releases, by stack.
+    progress: BTreeMap<String, Vec<ProgressReport>>,
+    failed_releases: Vec<Command>,
     removed_services: Vec<(ServiceName, AnonymousVolumes)>,
     forgotten_services: Vec<ServiceId>,
     later_reconciliations: BTreeMap<ServiceId, Timestamp>,
@@ -133,6 +136,16 @@ impl ReconciliationBuilder {
         self.rollouts.push(Command::SetRollout { service, to, state, message });
     }
 
+    /// Adds the progress of a service in a release of its stack.
+    pub(super) fn report_progress(&mut self, stack: &str, report: ProgressReport) {
+        self.progress.entry(stack.to_owned()).or_default().push(report);
+    }
+
+    /// Adds a command that fails a release, or rolls it back.
+    pub(super) fn end_release(&mut self, command: Command) {
+        self.failed_releases.push(command);
+    }
+
     /// Adds a command that starts, skips or ends an execution. These commands keep their order.
     pub(super) fn change_execution(&mut self, command: Command) {
         self.executions.push(command);
@@ -170,6 +183,10 @@ impl ReconciliationBuilder {
         commands.extend(deleted.map(|tasks| Command::RemoveTasks { tasks: tasks.to_vec() }));
         commands.extend(self.rollouts);
         commands.extend(self.executions);
+        commands.extend(
+            self.progress.into_iter().map(|(stack, reports)| Command::ReportProgress { stack, reports }),
+        );
+        commands.extend(self.failed_releases);
         commands.extend(self.removed_services.into_iter().map(|(service, volumes)| Command::RemoveService {
             service,
             volumes: volumes == AnonymousVolumes::Remove,

@@ -11,7 +11,7 @@
 //!  new template --> Updating -- all slots are updated --> Completed
 //!                      |
 //!                      +-- too many failures, and no rollback --> Paused
-//!                      | too many failures, with `failure_action: rollback`
+//!                      | too many failures, and its release is rolled back
 //!                      v
 //!  undo ---------> RollingBack -- all slots are restored --> RolledBack
 //!                      |
@@ -30,13 +30,13 @@ mod progress;
 use super::{
     backoff,
     context::{Context, SlotTasks},
-    handover,
+    handover, legacy,
     rebalanced::{SlotMove, continue_move},
     reconciliation::{ReconciliationBuilder, Start},
     restart::{self, SlotResult},
+    verdict,
 };
 use crate::{
-    handlers::check_automatic_rollback,
     ids::Timestamp,
     level::Level,
     model::{DesiredState, FailureAction, Rollout, RolloutState, Task, TaskState},
@@ -313,38 +313,25 @@ fn retry_replacement(
     changes.create_task(context.service.id, slot.slot, target, start);
 }
 
-/// Reacts to too many failed tasks: pauses the rollout, rolls it back, or ignores them. Returns whether the
-/// rollout stops.
+/// Reacts to too many failed tasks: pauses the rollout, rolls its release back, or ignores them. Returns
+/// whether the rollout stops.
 pub(super) fn handle_failure(
     context: &Context<'_>,
     rollout: &Rollout,
     message: &str,
     changes: &mut ReconciliationBuilder,
 ) -> bool {
-    let can_roll_back = rollout.from != rollout.to && context.service.templates.contains_key(&rollout.from);
-    // Two kinds of updates always roll back: an automatic image update, because nobody watches it, and an
-    // update with canaries, because canaries exist so that a failing version can be given up.
-    let action = if context.service.is_installing_image() || context.service.runs_canary() {
-        FailureAction::Rollback
-    } else {
-        context.update_config().failure_action
-    };
-    let next = match (rollout.state, action) {
-        (_, FailureAction::Continue) => return false,
-        (RolloutState::Updating, FailureAction::Rollback) if can_roll_back => RolloutState::RollingBack,
-        (RolloutState::Updating, _) => RolloutState::Paused,
-        _ => RolloutState::RollbackPaused,
-    };
-    // A rollback must stay within the rights of the user who made the update. Otherwise the update pauses.
-    if next == RolloutState::RollingBack
-        && let Err(refusal) = check_automatic_rollback(context.state, context.service, rollout.from)
-    {
-        let message = format!("{message}; it can't go back: {refusal}");
-        changes.set_rollout(context.service.id, rollout.to, RolloutState::Paused, &message);
-    } else {
-        changes.set_rollout(context.service.id, rollout.to, next, message);
+    if context.state.level() < Level::RELEASES {
+        return legacy::handle_failure(context, rollout, message, changes);
     }
-    true
+    // Nobody watches an automatic image update, and canaries exist so that a failing version can be given up.
+    let stops = context.update_config().failure_action != FailureAction::Continue
+        || context.service.is_installing_image()
+        || context.service.runs_canary();
+    if stops {
+        verdict::fail(context, message, changes);
+    }
+    stops
 }
 
 /// Completes a rollout whose slots are all updated, once the latest new task has run for the `monitor` time
@@ -357,6 +344,11 @@ fn complete_rollout(
 ) {
     // A new task that has not run yet, or whose node is not ready, has not shown that the new version works.
     if progress::has_unobserved_task(context, slots) {
+        return;
+    }
+    if dependency::updates_by_running(context.state, context.service)
+        && slots.iter().any(|reconciled| reconciled.can_update && reconciled.slot.wanted().next().is_some())
+    {
         return;
     }
     if let Some(until) = progress::find_monitoring_end(context, slots).filter(|until| *until > context.now) {

@@ -16,16 +16,24 @@ use crate::{
 use std::sync::Arc;
 
 /// Number of failures of one slot after which further attempts are expected to fail as well.
-const MAX_SLOT_FAILURES: usize = 3;
+pub(crate) const MAX_SLOT_FAILURES: usize = 3;
 
 /// Returns the reason if a slot of the current version has used up its attempts, or keeps failing.
 pub(crate) fn explain_lasting_failure(state: &State, service: &Service) -> Option<String> {
+    find_lasting_failure(state, service).map(|task| describe_end(state, task))
+}
+
+/// Returns the last task of such a slot.
+pub(super) fn find_lasting_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
     let mut unreplaced = find_unreplaced_tasks(state, service).into_iter().filter_map(|id| state.task(id));
     // While an update tests its first tasks (canaries), only they have the current version.
     let given_up = unreplaced.find(|task| !service.runs_canary() || service.is_canary(task));
-    let task = given_up.or_else(|| find_repeated_failure(state, service))?;
+    given_up.or_else(|| find_repeated_failure(state, service))
+}
+
+pub(super) fn describe_end(state: &State, task: &Task) -> String {
     let reason = if task.status.message.is_empty() { "its program has ended" } else { &*task.status.message };
-    Some(format!("{} {}: {reason}", state.task_name(task), task.status.state))
+    format!("{} {}: {reason}", state.task_name(task), task.status.state)
 }
 
 /// Returns the last task of a slot in which the current version has ended at least `MAX_SLOT_FAILURES` times,

@@ -21,13 +21,17 @@ const MAX_ROUNDS: usize = 1_000;
 /// Largest number of services for which [`MAX_ROUNDS`] is counted.
 const MAX_COUNTED_SERVICES: usize = 10;
 
-/// Returns the state after applying `spec` and everything that follows.
+/// Returns the state after the command that `create` makes of `spec`, and everything that follows.
 ///
 /// # Errors
 /// When the command is rejected.
-pub(super) fn simulate(state: &State, spec: &StackSpec) -> Result<State, Rejection> {
+pub(super) fn simulate(
+    state: &State,
+    spec: &StackSpec,
+    create: impl Fn(StackSpec) -> Command,
+) -> Result<State, Rejection> {
     let mut copy = state.clone();
-    let apply = Command::ApplyStack { spec: limit_batches(spec), expected_version: None };
+    let apply = create(limit_batches(spec));
     let now = copy.now();
     execute(&mut copy, now, apply)?;
     let declared: BTreeSet<ServiceId> = copy.services_of(&spec.name).map(|service| service.id).collect();

@@ -142,11 +142,13 @@ fn list_publishers(state: &State, command: &Command) -> Vec<ServiceName> {
         let ports = list_entrance_ports(state);
         ports.iter().any(|(_, port)| publishes_port(&spec.template.container, *port).is_some())
     };
+    let list_in_stack = |spec: &crate::model::StackSpec| -> Vec<ServiceName> {
+        let publishing = spec.services.iter().filter(|(_, service)| publishes(service));
+        publishing.map(|(name, _)| ServiceName::new(&spec.name, name)).collect()
+    };
     match command {
-        Command::ApplyStack { spec, .. } => {
-            let publishing = spec.services.iter().filter(|(_, service)| publishes(service));
-            publishing.map(|(name, _)| ServiceName::new(&spec.name, name)).collect()
-        }
+        Command::ApplyStack { spec, .. } => list_in_stack(spec),
+        Command::RollBack { rollback } => list_in_stack(&rollback.spec),
         Command::ApplyService { service, spec, .. } if publishes(spec) => vec![service.clone()],
         Command::Run { name, spec, .. } if publishes(spec) => vec![ServiceName::new(RUN_STACK, name)],
         Command::ScaleServices { replicas } => {

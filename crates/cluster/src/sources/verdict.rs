@@ -2,32 +2,37 @@
 //! known, the stack is on *trial*, and the leader calls `judge_trial` repeatedly. Only the state is read, so
 //! every leader comes to the same verdict.
 //!
-//! 1. Each service that the commit has changed must have working tasks in all slots. If one fails, or none
-//!    makes progress within the source's timeout, the stack is rolled back if that is possible.
+//! 1. The commit's release must be good. The orchestrators judge it, and roll it back, like any other.
+//!    The source adds only its timeout: the release fails if none of its services makes progress for so long.
 //! 2. Then the whole stack must be available (`availability`). An outage here ends the deployment as failed,
 //!    but rolls nothing back.
 //!
 //! Step 1 only applies in the phase `Applied`. The other phases follow a commit that has changed nothing, or
 //! a rollback, and only wait for step 2.
 
-use super::availability::list_statuses;
+use super::{availability::list_statuses, legacy};
 use crate::{
     canary,
-    command::{DeploymentStep, SourceChange},
-    current_tasks::CurrentTasks,
-    diff::list_changed_settings,
-    handlers::{check_command, check_quotas},
+    command::{Command, DeploymentStep, SourceChange},
     ids::Timestamp,
     model::{
-        DeploymentState, DesiredState, FailureAction, Mode, NodeState, RestartCondition, RolloutState,
-        Service, ServiceName, ServiceSpec, Source, SourceStack, Task, TaskState, Trial, TrialPhase,
+        DeploymentState, NodeState, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, ServiceName,
+        ServiceSpec, Source, Stack, Task, TaskState, Trial, TrialPhase,
     },
+    releases::plan_failure,
     state::State,
 };
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-/// Number of failures of one slot after which further attempts are expected to fail as well.
-const MAX_SLOT_FAILURES: usize = 3;
+/// State of the commits of a trial.
+pub(super) enum CommitVerdict {
+    Works,
+    Pending,
+    /// This step ends the trial.
+    Failed(Box<DeploymentStep>),
+    /// The timeout has passed, and this command fails the release.
+    Overdue(Box<Command>),
+}
 
 /// State of a service during a trial.
 pub(super) enum Status {
@@ -40,7 +45,7 @@ pub(super) enum Status {
     Failed(String),
 }
 
-/// Returns the change that ends the trial of a stack, once its result is known. Time counts from
+/// Returns the command that ends the trial of a stack, once its result is known. Time counts from
 /// `leading_since` at the earliest, because tasks make no progress without a leader.
 #[must_use]
 pub fn judge_trial(
@@ -49,14 +54,16 @@ pub fn judge_trial(
     name: &str,
     now: Timestamp,
     leading_since: Timestamp,
-) -> Option<SourceChange> {
+) -> Option<Command> {
     let stack = source.stacks.get(name)?;
     let trial = stack.trial.as_ref()?;
     let deployment = stack.find_in_state(DeploymentState::Deploying)?;
-    let advance = |step: DeploymentStep| SourceChange::Advance {
-        stack: name.to_owned(),
-        number: deployment.number,
-        step: Box::new(step),
+    let advance = |step: DeploymentStep| {
+        Command::from(SourceChange::Advance {
+            stack: name.to_owned(),
+            number: deployment.number,
+            step: Box::new(step),
+        })
     };
     let limit = TimeLimit {
         start: deployment.since.max(trial.since).max(leading_since),
@@ -64,13 +71,17 @@ pub fn judge_trial(
         now,
     };
     if trial.phase == TrialPhase::Applied {
-        let JudgedChanges { statuses, is_changed_by_hand } = judge_changes(state, name, stack, trial, now);
-        match summarize(state, statuses.into_iter(), limit) {
-            Status::Works => {}
-            Status::Pending { .. } => return None,
-            Status::Failed(message) => {
-                return Some(advance(plan_failure(state, source, name, trial, message, is_changed_by_hand)));
-            }
+        let verdict = match (trial.first_release, state.stack(name)) {
+            (None, _) => legacy::judge_commits(state, source, (name, &**stack), trial, limit),
+            (Some(_), Some(applied)) => read_releases(state, applied, trial, limit),
+            // Somebody has removed the stack.
+            (Some(_), None) => CommitVerdict::Works,
+        };
+        match verdict {
+            CommitVerdict::Works => {}
+            CommitVerdict::Pending => return None,
+            CommitVerdict::Failed(step) => return Some(advance(*step)),
+            CommitVerdict::Overdue(command) => return Some(*command),
         }
     }
     Some(advance(match summarize(state, list_statuses(state, name, trial.since, now), limit) {
@@ -81,17 +92,80 @@ pub fn judge_trial(
     }))
 }
 
+/// Reads the verdicts on the releases of a trial.
+fn read_releases(state: &State, stack: &Stack, trial: &Trial, limit: TimeLimit) -> CommitVerdict {
+    let mut pending: Vec<&Service> = Vec::new();
+    for release in trial.list_releases(stack) {
+        let fail = |message: String, returns_from: Option<u64>| {
+            CommitVerdict::Failed(Box::new(DeploymentStep::Fail { message, returns_from }))
+        };
+        match release.outcome {
+            ReleaseOutcome::Good | ReleaseOutcome::Superseded => {}
+            ReleaseOutcome::Open => {
+                let names = release.services.iter().filter(|(_, change)| change.is_pending());
+                let services =
+                    names.filter_map(|(name, _)| state.service_named(&ServiceName::new(&stack.name, name)));
+                pending.extend(services.map(|service| &**service));
+            }
+            ReleaseOutcome::Failed => return fail(release.reason.clone(), None),
+            // The commit is still in place after the rollback of a mere restart.
+            ReleaseOutcome::RolledBack | ReleaseOutcome::Undone
+                if release.origin == ReleaseOrigin::Restart => {}
+            ReleaseOutcome::RolledBack => {
+                let rollback = stack.releases.iter().find(|later| later.undoes.contains(&release.number));
+                return fail(release.reason.clone(), rollback.map(|rollback| rollback.number));
+            }
+            ReleaseOutcome::Undone => {
+                return fail(format!("release {} was undone by hand", release.number), None);
+            }
+        }
+    }
+    if pending.is_empty() {
+        return CommitVerdict::Works;
+    }
+    let progress = pending.iter().map(|service| find_service_progress(state, service, limit.now)).max();
+    match explain_timeout(state, &pending, progress.unwrap_or_default(), limit) {
+        Some((service, reason)) => {
+            CommitVerdict::Overdue(Box::new(plan_failure(state, service, &format!("it {reason}"))))
+        }
+        None => CommitVerdict::Pending,
+    }
+}
+
+/// Returns the last time at which a service of an open release has made progress.
+fn find_service_progress(state: &State, service: &Service, now: Timestamp) -> Timestamp {
+    let tasks = || state.tasks_of(service.id);
+    // A canary that is ready may wait for requests or for a person for any time, and a start with a deadline
+    // of its own may take longer than the source allows.
+    let has_own_deadline = service.spec.update.start_deadline.is_some()
+        && tasks().any(|task| task.is_wanted() && task.status.state == TaskState::Starting);
+    if has_own_deadline || canary::is_ready(state, service) {
+        return now;
+    }
+    // A canary may have waited for long, so the time counts from its promotion.
+    let promotion = service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.state == RolloutState::Updating && service.spec.canary.is_some())
+        .map(|rollout| rollout.since);
+    tasks()
+        .map(|task| find_progress(state, &service.spec, task, now))
+        .chain(promotion)
+        .max()
+        .unwrap_or_default()
+}
+
 /// Time that services have without making progress.
 #[derive(Clone, Copy)]
-struct TimeLimit {
+pub(super) struct TimeLimit {
     start: Timestamp,
     timeout: Duration,
-    now: Timestamp,
+    pub(super) now: Timestamp,
 }
 
 /// Combines the statuses of several services. The result is `Failed` if one has failed, or if some are
 /// pending and none of these has made progress within the time limit.
-fn summarize<'a>(
+pub(super) fn summarize<'a>(
     state: &State,
     statuses: impl Iterator<Item = (&'a Service, Status)>,
     limit: TimeLimit,
@@ -110,214 +184,34 @@ fn summarize<'a>(
             }
         }
     }
-    match pending.first() {
-        None => Status::Works,
-        Some(_) if limit.now < last_progress.plus(limit.timeout) => {
-            Status::Pending { progress: last_progress }
-        }
-        Some(first) => {
-            // The other services may only wait for one whose health check fails.
-            let unhealthy = pending.iter().find_map(|service| {
-                let mut tasks = state.tasks_of(service.id);
-                let task = tasks.find(|task| task.is_wanted() && task.status.has_unhealthy_start())?;
-                Some((*service, Some(&task.status.message)))
-            });
-            let (service, reason) =
-                unhealthy.unwrap_or((*first, first.unplaced.get(&first.template_version)));
-            let reason = reason.map(|reason| format!(": {reason}"));
-            let short_name = &service.name.service;
-            let seconds = limit.timeout.as_secs();
-            Status::Failed(format!(
-                "service {short_name} has made no progress for {seconds}s{}",
-                reason.unwrap_or_default()
-            ))
-        }
+    match explain_timeout(state, &pending, last_progress, limit) {
+        Some((service, reason)) => Status::Failed(format!("service {} {reason}", service.name.service)),
+        None if pending.is_empty() => Status::Works,
+        None => Status::Pending { progress: last_progress },
     }
 }
 
-/// Result of `judge_changes`.
-struct JudgedChanges<'a> {
-    statuses: Vec<(&'a Service, Status)>,
-    /// True if somebody has changed the stack since the source has applied it.
-    is_changed_by_hand: bool,
-}
-
-/// Judges the services that the commits of a trial have changed.
-///
-/// Three specs of each service are compared: `earlier` from before the trial, `applied` from the source, and
-/// the service's present spec.
-fn judge_changes<'a>(
-    state: &'a State,
-    name: &str,
-    stack: &SourceStack,
-    trial: &Trial,
-    now: Timestamp,
-) -> JudgedChanges<'a> {
-    let mut statuses = Vec::new();
-    let mut is_changed_by_hand = state.stack(name).is_none();
-    for (short_name, applied) in stack.services.iter().flatten() {
-        let earlier = trial.fallback.as_ref().and_then(|fallback| fallback.services.get(short_name));
-        let Some(service) =
-            state.service_named(&ServiceName::new(name, short_name)).map(|service| &**service)
-        else {
-            // A new service is removed automatically if a service that it waits for is rolled back. So a
-            // missing service only shows a change by hand if it existed before the trial.
-            is_changed_by_hand |= earlier.is_some();
-            continue;
-        };
-        // The mode contains the number of replicas. It is left out of the comparison, so that scaling does
-        // not count as a change by hand.
-        let as_applied = ServiceSpec { mode: service.spec.mode, ..(**applied).clone() };
-        let is_as_applied = list_changed_settings(service, &as_applied).is_empty();
-        is_changed_by_hand |= !is_as_applied;
-        // A service that the commit has not changed may have had its trouble before, so it is not judged.
-        if earlier.is_some_and(|earlier| earlier.template == applied.template && earlier.mode == applied.mode)
-        {
-            continue;
-        }
-        if is_as_applied {
-            statuses.push((service, judge_service(state, service, trial.since, now)));
-        } else if earlier.is_some_and(|earlier| {
-            earlier.template == service.spec.template && earlier.template != applied.template
-        }) {
-            statuses.push((service, Status::Failed("its update was undone by hand".to_owned())));
-        }
-    }
-    JudgedChanges { statuses, is_changed_by_hand }
-}
-
-/// Returns the step for a commit that does not work. The stack is rolled back (`returns_from` is set) if
-/// there is an earlier version, nobody has changed the stack by hand, and the permissions and quotas of the
-/// source's author allow the rollback.
-fn plan_failure(
+/// Returns the service to blame and what it has done, if none of the `pending` ones has made progress within
+/// the time limit.
+fn explain_timeout<'a>(
     state: &State,
-    source: &Source,
-    name: &str,
-    trial: &Trial,
-    message: String,
-    is_changed_by_hand: bool,
-) -> DeploymentStep {
-    let obstacle = match &trial.fallback {
-        None => "there is no earlier version to return to".to_owned(),
-        Some(_) if is_changed_by_hand => {
-            "it is not rolled back, because somebody has changed the stack".to_owned()
-        }
-        Some(fallback) => {
-            let command = state.plan_return(fallback);
-            let checked = check_command(state, &source.find_rights(state, name), &command);
-            match checked.and_then(|()| check_quotas(state, &command)) {
-                Ok(()) => {
-                    return DeploymentStep::Fail {
-                        message,
-                        returns_from: state.stack(name).map(|stack| stack.version),
-                    };
-                }
-                Err(refusal) => format!("it can't go back: {refusal}"),
-            }
-        }
-    };
-    DeploymentStep::Fail { message: format!("{message}; {obstacle}"), returns_from: None }
-}
-
-/// Judges a service that was changed at `since`. It works when each slot has a task of the new version that
-/// has run for the `monitor` time, or has completed. It has failed if its rollout has stopped, or a slot
-/// keeps failing.
-fn judge_service(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Status {
-    let spec = &service.spec;
-    // A job that runs by a schedule or on request has no tasks that a deployment could wait for.
-    if spec.has_runs() {
-        return Status::Works;
-    }
-    let rollout = service.rollout.as_ref().filter(|rollout| rollout.started >= since);
-    if let Some(failed) = rollout.filter(|rollout| service.is_paused() || rollout.is_automatic_rollback()) {
-        return Status::Failed(failed.message.to_string());
-    }
-    // A canary that is ready may wait for requests or for a person for any time, so it never times out.
-    if canary::is_ready(state, service) {
-        return Status::Pending { progress: now };
-    }
-    let is_updating = rollout.is_some_and(|rollout| rollout.state == RolloutState::Updating);
-    // A running rollout detects failures itself, and then pauses or rolls back. So failures are only counted
-    // here if there is no such rollout, or if it continues after failures.
-    let counts_failures = !is_updating || spec.update.failure_action == FailureAction::Continue;
-    let may_end = spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any;
-    let current = CurrentTasks::new(state, service);
-    let works = |task: &Task| match task.status.state {
-        TaskState::Complete => may_end && current.is_equivalent_version(task.template_version),
-        TaskState::Running if !spec.mode.is_job() && task.is_wanted() && current.contains(task) => {
-            task.status.running.is_some_and(|running| running.plus(spec.update.monitor) <= now)
-        }
-        _ => false,
-    };
-    // A canary may have waited for long, so the time counts from its promotion.
-    let mut progress = match rollout {
-        Some(rollout) if is_updating && spec.canary.is_some() => rollout.since,
-        _ => since,
-    };
-    let mut working_slots = 0;
-    // True if a slot does not work yet, and still has a task that should run.
-    let mut has_open_slots = false;
-    for (_, tasks) in state.slots_of(service.id) {
-        for task in &tasks {
-            progress = progress.max(find_progress(state, spec, task, now));
-        }
-        if tasks.iter().any(|task| works(task)) {
-            working_slots += 1;
-            continue;
-        }
-        if counts_failures && let Some(reason) = explain_slot_failure(state, service, &tasks, since) {
-            return Status::Failed(reason);
-        }
-        // Such a task was not asked to stop, and has not lost its slot with its node.
-        has_open_slots |= tasks.iter().any(|task| task.desired <= DesiredState::Running && !task.lost);
-    }
-    // Preempted slots are empty because of other services, so they count as working. A job that a rollback
-    // has restored does not run again (`skips_run`).
-    let preempted_slots = state.count_preempted_slots(service);
-    let is_complete = match spec.mode {
-        Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { completions: wanted, .. } => {
-            working_slots + preempted_slots >= wanted || service.skips_run()
-        }
-        Mode::Global | Mode::GlobalJob => (working_slots > 0 && !has_open_slots) || service.skips_run(),
-    };
-    // The rollout has to end too. But it cannot end while a preempted slot has no node, so it is not awaited
-    // then.
-    if is_complete && (!is_updating || preempted_slots > 0) {
-        Status::Works
-    } else {
-        Status::Pending { progress }
-    }
-}
-
-/// Returns the last failure among the `tasks` of one slot, if the current template has failed so often since
-/// `since` that further attempts are expected to fail as well, or are not made.
-fn explain_slot_failure(
-    state: &State,
-    service: &Service,
-    tasks: &[&Arc<Task>],
-    since: Timestamp,
-) -> Option<String> {
-    let restart = &service.spec.template.restart;
-    let max_failures = match (restart.condition, restart.max_attempts) {
-        (RestartCondition::None, _) => 1,
-        (_, Some(restarts)) => MAX_SLOT_FAILURES.min((restarts as usize).saturating_add(1)),
-        (_, None) => MAX_SLOT_FAILURES,
-    };
-    // The caller has found no working task in the slot, so a completed task was not meant to end. A failure
-    // that the node has caused says nothing about the commit.
-    let has_failed = |task: &Task| {
-        matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
-            && task.template_version == service.template_version
-            && task.created >= since
-            && !task.status.node_trouble
-    };
-    let failed: Vec<_> = tasks.iter().filter(|task| has_failed(task)).collect();
-    if failed.len() < max_failures {
+    pending: &[&'a Service],
+    last_progress: Timestamp,
+    limit: TimeLimit,
+) -> Option<(&'a Service, String)> {
+    let first = *pending.first()?;
+    if limit.now < last_progress.max(limit.start).plus(limit.timeout) {
         return None;
     }
-    let last = failed.last()?;
-    let reason = if last.status.message.is_empty() { "its program has ended" } else { &*last.status.message };
-    Some(format!("{} {}: {reason}", state.task_name(last), last.status.state))
+    // The other services may only wait for one whose health check fails.
+    let unhealthy = pending.iter().find_map(|service| {
+        let mut tasks = state.tasks_of(service.id);
+        let task = tasks.find(|task| task.is_wanted() && task.status.has_unhealthy_start())?;
+        Some((*service, Some(&task.status.message)))
+    });
+    let (service, reason) = unhealthy.unwrap_or((first, first.unplaced.get(&first.template_version)));
+    let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    Some((service, format!("has made no progress for {}s{reason}", limit.timeout.as_secs())))
 }
 
 /// Returns the last time at which a task has made progress, from which the deployment's timeout counts. That

@@ -127,6 +127,16 @@ pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
         .any(|dependency| find_unmet_condition(state, service, dependency, Versions::Newest).is_some())
 }
 
+/// Returns whether the update of a service lasts until its run ends, because others wait for that, as for a
+/// migration.
+pub(crate) fn updates_by_running(state: &State, service: &Service) -> bool {
+    state.level() >= Level::RELEASES
+        && service.has_open_update()
+        && !service.skips_run()
+        && may_complete(service)
+        && list_completion_conditions(state, service).next().is_some()
+}
+
 /// Returns whether a service runs once for each of its versions: it is a job without a schedule or
 /// parameters, or others depend on its completion, as Compose files declare a migration.
 #[must_use]

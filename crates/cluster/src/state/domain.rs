@@ -130,6 +130,9 @@ impl Event {
             | Event::RollbackAccepted { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
+            Event::ReleaseBegan { .. } | Event::ReleaseProgressed { .. } | Event::ReleaseEnded { .. } => {
+                &crate::state::releases::Releases
+            }
             Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
                 &crate::state::services::scaling::Scaling
             }

@@ -1,5 +1,6 @@
 //! Formats and rules of older feature levels. A cluster uses them until its level is raised, and when it
 //! replays an old log, so they must not change.
 
+pub(crate) mod joint_rollback;
 mod level1_snapshot;
 mod slot_claims;

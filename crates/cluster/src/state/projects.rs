@@ -3,8 +3,7 @@
 //! A *project* is the set of files that a client uploads with a stack, for its services to mount. The state
 //! stores them as *contents* of two kinds: *chunks* of file data, and *listings*, which name the chunks of
 //! one version of the project. The id of a listing is that version. A content stays while the stack, a
-//! template of a service or a *fallback* (the spec to which a deployment from Git returns if it fails) refers
-//! to its version, or while an upload may be in progress.
+//! template of a service or a listed release refers to its version, or while an upload may be in progress.
 
 use super::{Rejection, State, domain::Domain, redaction::redact_blob};
 use crate::{
@@ -86,7 +85,12 @@ fn list_needed_versions<'a>(state: &'a State, stack: &Arc<str>) -> Vec<&'a str> 
     let templates = services.flat_map(|service| service.templates.values());
     let mounted = templates.flat_map(|template| template.spec.container.project_versions());
     let mut versions: Vec<&str> = mounted.chain(state.project_version(stack)).collect();
-    // A source returns to such a spec if its new commit fails.
+    if let Some(stack) = state.stack(stack) {
+        versions.extend(stack.list_reversible_releases().map(|release| release.earlier_project.as_str()));
+        versions
+            .extend(stack.list_earlier_specs().flat_map(|spec| spec.template.container.project_versions()));
+    }
+    // Below feature level 8, a source returns to such a spec if its new commit fails.
     for spec in state.list_fallbacks().filter(|spec| *spec.name == **stack) {
         versions.push(&spec.project);
         versions

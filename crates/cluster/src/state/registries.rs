@@ -64,7 +64,8 @@ impl State {
     #[must_use]
     pub fn images_in_use(&self) -> BTreeSet<&str> {
         let templates = self.services().flat_map(|service| service.templates.values());
-        templates.flat_map(|template| template.spec.container.list_images()).collect()
+        let earlier = self.list_earlier_specs().flat_map(|spec| spec.template.container.list_images());
+        templates.flat_map(|template| template.spec.container.list_images()).chain(earlier).collect()
     }
 
     /// Adds the default registry to the image names of a stack that contain none, so that a later change of

@@ -1,7 +1,7 @@
 //! Applies the events about stacks and services, and keeps the records that follow from them.
 //!
 //! * `events`: stacks, specs, templates and rollouts; `canaries`: which versions are canaries
-//! * `change_records`: what a joint rollback of several services needs to know
+//! * `change_records`: the baseline of each service, and the order of its changes
 //! * `image_updates`, `scaling`: the histories of automatic image updates and of autoscaling
 //! * `run_queue`: which queued runs of a job can start
 

@@ -160,7 +160,11 @@ impl SnapshotItem {
             SnapshotItem::Cluster(info) => cluster::redact_cluster(info),
             SnapshotItem::Token(_, token) => cluster::redact_token(token),
             SnapshotItem::Stack(stack) => {
-                Arc::make_mut(stack).volumes.values_mut().for_each(volumes::redact_volume);
+                let stack = Arc::make_mut(stack);
+                stack.volumes.values_mut().for_each(volumes::redact_volume);
+                for release in stack.releases.iter_mut().map(Arc::make_mut) {
+                    release.dropped_volumes.values_mut().for_each(volumes::redact_volume);
+                }
             }
             SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),
             SnapshotItem::ProjectContent(.., content) => projects::redact_content(content),

@@ -1,4 +1,4 @@
-//! Rebuilds the spec of a stack from its objects. The cluster does not store it as a whole.
+//! Rebuilds the spec of a stack from its objects. Its releases store only what they have replaced.
 
 use super::State;
 use crate::{

@@ -94,6 +94,9 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
         SnapshotItem::Stack(stack) => {
             let stack = Arc::make_mut(stack);
             visit_all([&mut stack.created, &mut stack.updated], visit);
+            for release in stack.releases.iter_mut().map(Arc::make_mut) {
+                visit_all([&mut release.created, &mut release.since], visit);
+            }
         }
         SnapshotItem::Service(service) => visit_service(Arc::make_mut(service), visit),
         SnapshotItem::Task(task) => visit_task(Arc::make_mut(task), visit),

@@ -240,10 +240,10 @@ fn a_privileged_service_of_an_admin_gives_nothing_to_the_users_of_its_stack() {
         ""
     );
     world.apply("shop", vec![("web", replicated("web:2", 1))]).unwrap();
-    assert!(
-        refuse(&world, &Command::UndoRollout { service: "shop/web".parse().unwrap(), to: None })
-            .ends_with("privileged")
-    );
+    let undo = Command::UndoRollout { service: "shop/web".parse().unwrap(), to: None };
+    assert!(refuse(&world, &undo).ends_with("privileged"));
+    // The release is unfinished, so the planned undo also restores the two other services.
+    assert!(refuse(&world, &world.prepare(undo).unwrap()).contains("privileged"));
 }
 
 #[test]

@@ -371,6 +371,8 @@ fn a_new_image_returns_everywhere_if_its_migration_or_any_service_fails() {
         let mut world = World::at_newest_level(1);
         let mut services = create_followers(form);
         services[3].1.update.monitor = Millis(10 * MINUTE);
+        // An outside image would stay on the volume of `web`.
+        services[2].1.rollback_hints.is_built = true;
         world.apply("shop", services).unwrap();
         run_migrations(&mut world, TaskState::Complete);
         update_image(&mut world, "app:1@b");

@@ -67,6 +67,7 @@ mod recovery;
 mod redaction;
 mod registries;
 mod registry_roles;
+mod releases;
 mod requests;
 mod restarts;
 mod returned_nodes;

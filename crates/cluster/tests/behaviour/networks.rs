@@ -116,8 +116,9 @@ fn an_undeclared_network_is_removed_by_the_first_command_after_its_last_task() {
     // The network is unused again, and this time an update follows.
     world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
     assert_eq!(world.state.networks().count(), 0);
-    let message = expect_error(world.request(Command::UndoRollout { service: web, to: None }));
-    assert!(message.contains("network shop_back, which does not exist"), "{message}");
+    // The release that has dropped the network knows its settings.
+    world.request(Command::UndoRollout { service: web, to: None }).unwrap();
+    assert_eq!(world.state.network(NETWORK).unwrap().stack.as_deref(), Some("shop"));
 }
 
 #[test]
@@ -384,6 +385,7 @@ fn an_ingress_port_belongs_to_one_service() {
     // An update of a stack can move the port to another of its services.
     let api = || ("api", with_ingress_port(replicated("api:1", 1), Some(80)));
     world.apply("shop", vec![api(), ("web", replicated("web:1", 1))]).unwrap();
+    world.run_until_idle();
     let web = ServiceName::new("shop", "web");
     let message = expect_error(world.request(Command::UndoRollout { service: web, to: None }));
     assert!(message.contains("shop/api"), "{message}");

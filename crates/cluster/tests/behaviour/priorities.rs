@@ -412,7 +412,7 @@ fn a_priority_above_0_needs_a_permit_and_the_newest_level() {
     permit(&mut world, "shop", &["high-priority:100"]);
     assert_eq!([20, 100].map(|priority| refuse(&world, &apply(priority))), ["", ""]);
     let undo = Command::UndoRollout { service: ServiceName::new("shop", "app"), to: None };
-    for command in [apply(101), undo] {
+    for command in [apply(101), world.prepare(undo.clone()).unwrap(), undo] {
         assert!(refuse(&world, &command).contains("high-priority:101"), "{command:?}");
     }
     for entry in ["high-priority", "high-priority:1*", "high-priority:1001"] {

@@ -28,7 +28,7 @@ use wharf_cluster::{
 
 const URL: &str = "git@forge.test:team/shop.git";
 
-fn start(spec: SourceSpec) -> World {
+pub fn start(spec: SourceSpec) -> World {
     let mut world = World::at_newest_level(2);
     let secrets = [(SourceSecret::Token, Blob::from(b"sealed".to_vec()))].into();
     let source = Box::new(Source { name: "shop".into(), spec, secrets, ..Source::default() });
@@ -82,8 +82,8 @@ fn await_verdict(world: &mut World, seconds: u64) -> Deployment {
     for _ in 0..seconds {
         world.run_for(1000);
         let source = world.state.source("shop").unwrap();
-        if let Some(change) = judge_trial(&world.state, source, "shop", world.now, Timestamp(0)) {
-            world.propose(change.into()).unwrap();
+        if let Some(command) = judge_trial(&world.state, source, "shop", world.now, Timestamp(0)) {
+            world.propose(command).unwrap();
         }
         if read_stack(world, "shop").trial.is_none() {
             break;
@@ -93,7 +93,7 @@ fn await_verdict(world: &mut World, seconds: u64) -> Deployment {
     read_last(world)
 }
 
-fn deploy(world: &mut World, commit: char, services: &[(&str, ServiceSpec)]) -> Deployment {
+pub fn deploy(world: &mut World, commit: char, services: &[(&str, ServiceSpec)]) -> Deployment {
     assert!(look(world, &[("heads/main", commit)]));
     apply(world, create_spec("shop", services)).unwrap();
     await_verdict(world, 700)

@@ -48,6 +48,7 @@ fn a_port_on_every_node_is_refused_if_a_route_needs_it() {
     world.run_until_idle();
     let undo = Command::UndoRollout { service: ServiceName::new("own", "web"), to: Some(1) };
     assert!(refuse(&world, &undo).contains("shop.test"));
+    assert!(refuse(&world, &world.prepare(undo).unwrap()).contains("shop.test"));
 }
 
 #[test]

@@ -101,8 +101,10 @@ pub(super) fn parse_deploy(service: &Object<'_>, report: &mut Report) -> Deploy 
         parameters,
     };
     if is_job(mode) {
+        // The action decides whether a failed run takes its release back.
+        let has_action = deploy.update_config.is_some_and(|config| config.failure_action.is_some());
         for key in ["update_config", "rollback_config"] {
-            if let Some(field) = get_field(key) {
+            if let Some(field) = get_field(key).filter(|_| !has_action || key != "update_config") {
                 field.warn(report, "has no effect", "a changed job is not updated: it runs again");
             }
         }

@@ -53,7 +53,12 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Undo { service, to, detach } => {
             let service = names::resolve_service(client, &service).await?;
             let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
-            let request = UndoRolloutRequest { request_id: request_id(), service: service.clone(), to, ..Default::default() };
+            let request = UndoRolloutRequest {
+                request_id: request_id(),
+                service: service.clone(),
+                to,
+                ..Default::default()
+            };
             client.write(request, async |mut api, request| api.undo_rollout(request).await).await?;
             print_joint_rollbacks(client, &service).await?;
             if detach {

@@ -237,22 +237,21 @@ impl Round<'_> {
 
     fn follow_source(&mut self, source: &Source, project: &Project) {
         let state = self.state;
-        let mut changes = Vec::from_iter(plan_poll(state, source, Ok(project.listing.clone())));
-        changes.extend(plan_cleanups(state, source, self.now));
+        let mut changes =
+            Vec::from_iter(plan_poll(state, source, Ok(project.listing.clone())).map(Command::from));
+        changes.extend(plan_cleanups(state, source, self.now).into_iter().map(Command::from));
         for (name, stack) in &source.stacks {
             changes.extend(judge_trial(state, source, name, self.now, self.loops.leading_since));
             if let Some(deployment) = stack.find_preparation()
                 && self.work_for("commit", name, WORK_TIME)
             {
                 let step = Box::new(prepare_commit(state, project, name, deployment));
-                changes.push(SourceChange::Advance {
-                    stack: name.to_string(),
-                    number: deployment.number,
-                    step,
-                });
+                changes.push(
+                    SourceChange::Advance { stack: name.to_string(), number: deployment.number, step }.into(),
+                );
             }
         }
-        self.loops.commands.extend(changes.into_iter().map(Command::from));
+        self.loops.commands.extend(changes);
     }
 }
 

@@ -13,6 +13,7 @@ use wharf_cluster::{
     image_updates::keep_followed_images,
     model::{Availability, BackupResult, DeploymentState, Service, Source},
     preview::{Fate, plan_drain},
+    releases::create_undo,
 };
 
 impl Scenario {
@@ -175,7 +176,10 @@ impl Scenario {
         let name = service.name.clone();
         let command = match self.rng.index(3) {
             0 if self.climate != Climate::Healthy => Command::ScaleServices { replicas: vec![(name, 0)] },
-            1 if self.climate != Climate::Healthy => Command::UndoRollout { service: name, to: None },
+            1 if self.climate != Climate::Healthy => {
+                let Ok(undo) = create_undo(&self.state, &name, /* to */ None) else { return };
+                undo
+            }
             _ => return self.platform.request(Command::RestartService { service: name }),
         };
         self.observer.changed_by_hand.insert(service.name.clone());

@@ -103,18 +103,14 @@ impl Scenario {
         for controller in 0..self.world.controllers.len() {
             let changes = self.decide(controller).unwrap_or_default();
             if !changes.is_empty() {
-                self.world.propose_commands(
-                    controller,
-                    Proposer::Other,
-                    changes.into_iter().map(Command::from).collect(),
-                );
+                self.world.propose_commands(controller, Proposer::Other, changes);
             }
         }
         self.check_progress()
     }
 
     /// Returns what a controller proposes now, if it leads.
-    fn decide(&mut self, controller: usize) -> Option<Vec<SourceChange>> {
+    fn decide(&mut self, controller: usize) -> Option<Vec<Command>> {
         let leadership = self.world.find_leadership(controller)?;
         let machine = &self.world.controllers[controller];
         if machine.paused_events.is_some() {
@@ -125,7 +121,7 @@ impl Scenario {
         let time = self.world.proposal_time(controller);
         let Some(source) = state.source(STACK) else {
             let source = Box::new(Source { name: STACK.into(), ..Source::default() });
-            return (state.level() == Level::NEWEST).then(|| vec![SourceChange::Set { source }]);
+            return (state.level() == Level::NEWEST).then(|| vec![SourceChange::Set { source }.into()]);
         };
         let stack = source.stacks.get(STACK);
         let work = self.leaders.entry(leadership).or_insert_with(|| {
@@ -135,7 +131,7 @@ impl Scenario {
         });
         let mut changes = Vec::from_iter(judge_trial(&state, source, STACK, time, work.leading_since));
         if let Some((_, seen, listing)) = work.look.take_if(|(end, ..)| *end <= now) {
-            changes.extend(plan_poll(&state, &seen, Ok(listing)));
+            changes.extend(plan_poll(&state, &seen, Ok(listing)).map(Command::from));
         } else if work.look.is_none() {
             let commits = BTreeMap::from([(BRANCH.to_owned(), format_commit_id(self.pushes))]);
             let listing = Listing { head: Some(BRANCH.to_owned()), commits };
@@ -149,7 +145,7 @@ impl Scenario {
             if end <= now {
                 // The leader tries again if it sees no effect, although its proposal may still be on its way.
                 work.attempts.remove(&deployment.number);
-                changes.push(plan_apply(&state, deployment));
+                changes.push(plan_apply(&state, deployment).into());
             }
         }
         Some(changes)

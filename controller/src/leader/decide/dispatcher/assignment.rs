@@ -319,9 +319,11 @@ fn find_host_limits<'a>(state: &'a State, task: &Task) -> Option<&'a AllowedSour
 
 /// Returns whether a task goes on if it is unhealthy before any check has passed, as under Docker Compose. A
 /// service that configures its updates expects Swarm's behaviour: a bad version fails as soon as its check
-/// does.
+/// does, unless the service gives it a deadline.
 fn may_survive_unhealthy_start(state: &State, service: &Service, task: &Task) -> bool {
-    let configures_updates = service.spec.update != UpdateConfig::default() || service.spec.canary.is_some();
+    let update = &service.spec.update;
+    let configures_updates = update.start_deadline.is_none()
+        && (*update != UpdateConfig::default() || service.spec.canary.is_some());
     // An agent does not know that a task was healthy if it has lost its records, or has started the program
     // again without controllers. Such a task gets requests, so it must not stay unhealthy.
     let was_healthy = task.status.running.is_some();

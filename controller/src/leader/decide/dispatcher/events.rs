@@ -129,6 +129,9 @@ impl DispatcherState {
             | Event::DeploymentChanged { .. }
             | Event::StackUpdated { .. }
             | Event::StackRemoved { .. }
+            | Event::ReleaseBegan { .. }
+            | Event::ReleaseProgressed { .. }
+            | Event::ReleaseEnded { .. }
             | Event::RunSkipped { .. }
             | Event::RollbackAccepted { .. }
             | Event::ExecutionRecorded { .. }

@@ -7,8 +7,12 @@
 use super::{derive_rollout_state, find_service};
 use crate::{
     access::{Action, User},
+    command::Rollback,
     event::Event,
-    handlers::rules::{Handler, Rules},
+    handlers::{
+        releases::rollbacks::{derive_rollback, redact_rollback},
+        rules::{Handler, Rules},
+    },
     ids::ServiceId,
     level::Level,
     model::{AuditEntry, CanaryVerdict, Rollout, RolloutState, Service, ServiceName},
@@ -34,8 +38,15 @@ pub(crate) fn promote(name: &ServiceName) -> Handler<'_> {
 
 /// Applies the leader's verdict, if the service still has this `version` and its canary still runs. An `Open`
 /// verdict only updates the message. `Stuck` means that the canary has failed, but may not be rolled back.
-pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message: &Arc<str>) -> Handler<'_> {
-    Rules::for_controllers(Level::SIXTH).with_events(move |state| {
+pub(crate) fn judge<'a>(
+    id: ServiceId,
+    version: u64,
+    verdict: CanaryVerdict,
+    message: &'a Arc<str>,
+    rollback: Option<&'a Rollback>,
+) -> Handler<'a> {
+    let level = if rollback.is_some() { Level::RELEASES } else { Level::SIXTH };
+    Rules::for_controllers(level).with_secrets(redact_rollback).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
         let is_outdated = service.version != version || !service.runs_canary() || service.is_paused();
         if is_outdated {
@@ -49,7 +60,11 @@ pub(crate) fn judge(id: ServiceId, version: u64, verdict: CanaryVerdict, message
                 vec![Event::RolloutChanged { id, rollout }]
             }
             CanaryVerdict::Passed => vec![derive_promotion(state, service, rollout, message.clone())],
-            CanaryVerdict::Failed => change_state(RolloutState::RollingBack),
+            CanaryVerdict::Failed => match rollback {
+                // If the plan is outdated, the next verdict has a new one.
+                Some(rollback) => derive_rollback(state, rollback).unwrap_or_default(),
+                None => change_state(RolloutState::RollingBack),
+            },
             CanaryVerdict::Stuck => change_state(RolloutState::Paused),
         }
     })

@@ -11,12 +11,15 @@ use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
     access::{Action, User},
     event::Event,
-    handlers::rules::{Handler, Rules},
+    handlers::{
+        releases::recording::record_release,
+        rules::{Handler, Rules},
+    },
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
         AuditEntry, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels, ImageSetback,
-        InstalledImage, Service, ServiceSpec, is_default,
+        InstalledImage, ReleaseOrigin, Service, ServiceSpec, is_default,
     },
     state::{Rejection, State},
 };
@@ -130,7 +133,8 @@ pub(crate) fn update<'a>(
             return Ok(Vec::new());
         }
         restart_dependents(state, stack, &mut events);
-        Ok(events.into_iter().chain(records).collect())
+        events.extend(records);
+        Ok(record_release(state, ReleaseOrigin::Image, events))
     })
 }
 

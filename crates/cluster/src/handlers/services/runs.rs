@@ -182,7 +182,7 @@ impl State {
 }
 
 /// Rejects a change that is not possible for runs.
-pub(super) fn check_not_a_run(service: &Service) -> Result<(), Rejection> {
+pub(crate) fn check_not_a_run(service: &Service) -> Result<(), Rejection> {
     if !service.is_run() {
         return Ok(());
     }

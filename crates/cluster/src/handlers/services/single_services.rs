@@ -10,12 +10,13 @@ use crate::{
     handlers::{
         networks::{network_allocator::NetworkAllocator, ports},
         projects,
+        releases::recording::record_release,
         rules::{Handler, Rules},
         services,
     },
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, FileUse, RUN_STACK, Service, ServiceName, ServiceSpec},
+    model::{AuditEntry, FileUse, RUN_STACK, ReleaseOrigin, Service, ServiceName, ServiceSpec},
     state::{Rejection, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -70,7 +71,7 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         networks.add_service(id, name, &spec)?;
         events.append(&mut networks.events);
         services::restart_dependents(state, &name.stack, &mut events);
-        Ok(events)
+        Ok(record_release(state, ReleaseOrigin::Service, events))
     })
 }
 

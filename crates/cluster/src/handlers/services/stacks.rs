@@ -12,12 +12,15 @@ use crate::{
         files,
         networks::{self, network_allocator::NetworkAllocator, ports},
         projects,
+        releases::recording::record_release,
         rules::{EventsResult, Handler, Rules},
         services,
     },
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, ContainerSpec, FileKind, Service, ServiceName, ServiceSpec, StackSpec},
+    model::{
+        AuditEntry, ContainerSpec, FileKind, ReleaseOrigin, Service, ServiceName, ServiceSpec, StackSpec,
+    },
     state::{Rejection, State, volumes},
 };
 use std::sync::Arc;
@@ -53,7 +56,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
                 spec.name
             )));
         }
-        derive_apply(state, &complete_spec(state, spec)?)
+        let events = derive_apply(state, &complete_spec(state, spec)?)?;
+        Ok(record_release(state, ReleaseOrigin::Apply, events))
     })
 }
 
@@ -71,18 +75,27 @@ fn complete_spec(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection
     Ok(spec)
 }
 
-/// Returns the events that give a stack the completed `spec`.
-fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
+/// Function that returns the event which gives a service a spec, if that is a change.
+pub(crate) type Update = fn(&Service, &ServiceSpec) -> Result<Option<Event>, Rejection>;
+
+/// Returns the events that give a stack the services and objects of the completed `spec`.
+pub(crate) fn derive_contents(state: &State, spec: &StackSpec, update: Update) -> EventsResult {
     check_ports(state, spec)?;
     // Create and change the objects that services use, and then the services.
     let mut events = files::apply_stack(state, spec)?;
     events.extend(crate::handlers::volumes::apply_stack(state, spec)?);
-    events.extend(derive_services_and_networks(state, spec)?);
+    events.extend(derive_services_and_networks(state, spec, update)?);
 
     // Remove the services that the spec no longer declares.
     let undeclared = find_declared_services(state, &spec.name)
         .filter(|service| !spec.services.contains_key(&*service.name.service));
     events.extend(undeclared.map(derive_service_removal));
+    Ok(events)
+}
+
+/// Returns the events that apply the completed `spec`.
+fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
+    let mut events = derive_contents(state, spec, services::update)?;
     // A service can request to be restarted when one that it depends on is updated.
     services::restart_dependents(state, &spec.name, &mut events);
     // If the spec undoes an unfinished update, its jobs, such as migrations, do not run again.
@@ -105,7 +118,7 @@ fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
 
 /// Returns the events that create or update the services of `spec`, followed by those for its networks and
 /// the services' addresses.
-fn derive_services_and_networks(state: &State, spec: &StackSpec) -> EventsResult {
+fn derive_services_and_networks(state: &State, spec: &StackSpec, update: Update) -> EventsResult {
     let mut events = Vec::new();
     let mut networks = NetworkAllocator::new(state);
     networks.apply_stack(spec)?;
@@ -124,7 +137,7 @@ fn derive_services_and_networks(state: &State, spec: &StackSpec) -> EventsResult
             }
             Some(service) => {
                 check_allowed_sources(state, service, wanted)?;
-                events.extend(services::update(service, wanted)?);
+                events.extend(update(service, wanted)?);
                 networks.add_service(service.id, &name, wanted)?;
             }
         }

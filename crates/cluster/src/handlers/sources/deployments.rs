@@ -1,10 +1,10 @@
 //! The state machine of a deployment, which brings one Git commit to the stack of a source.
 //!
 //! A source is a Git repository from which the cluster deploys a main stack, and a *preview* stack for each
-//! chosen branch. Once a commit is applied, the stack is on *trial*: the leader watches whether the new tasks
-//! work, and the source keeps the previous spec as the *fallback* for a rollback. An *outage* means that the
-//! stack as a whole is not available; unlike a failure of the new tasks, it causes no rollback. A step that
-//! changes a stack records that change in the same command, so a new leader neither repeats nor loses it.
+//! chosen branch. Once a commit is applied, the stack is on *trial*: the source waits for the verdict on the
+//! commit's release, which the cluster rolls back if it fails. An *outage* means that the stack as a whole is
+//! not available; unlike a failure of the new tasks, it causes no rollback. A step that changes a stack
+//! records that change in the same command, so a new leader neither repeats nor loses it.
 //!
 //! # States
 //!
@@ -30,44 +30,23 @@
 //! `Superseded` at once if it is `Preparing` or `Waiting`. A deployment that is `Deploying` continues until
 //! the new commit is applied. Below feature level 7, `Fail` leads directly to `RolledBack`.
 
-use super::{Draft, redact_command};
+use super::{Draft, legacy, redact_command};
 use crate::{
     access::{Action, User},
     command::{Command, DeploymentStep, Preparation},
-    diff::list_changes_by_hand,
+    event::Event,
     handlers::{
         derive_events,
         rules::{EventsResult, Handler, Rules},
-        services::changes::convert_to_rollback,
     },
     level::Level,
     model::{
-        AuditEntry, Deployment, DeploymentState, FileKind, ServiceSpecs, Source, SourceStack, StackSpec,
-        Trial, TrialPhase,
+        AuditEntry, Deployment, DeploymentState, Release, ReleaseOrigin, ReleaseOutcome, ServiceSpecs,
+        Source, SourceStack, Trial, TrialPhase,
     },
     state::{Rejection, State, apply},
 };
 use std::sync::Arc;
-
-impl State {
-    /// Returns the command with which a stack returns to an earlier spec.
-    pub(crate) fn plan_return(&self, fallback: &StackSpec) -> Command {
-        let mut spec = fallback.clone();
-        // A version of a secret or config that no service has used may be deleted by now. The current version
-        // then replaces it. If no version is left, the file is dropped from the spec.
-        for kind in [FileKind::Secret, FileKind::Config] {
-            spec.files_mut(kind).retain(|name, file| {
-                if file.external || self.file_version(kind, name, &file.version).is_some() {
-                    return true;
-                }
-                let Some(stored) = self.file(kind, name) else { return false };
-                file.version = stored.current.to_string();
-                true
-            });
-        }
-        Command::ApplyStack { spec, expected_version: None }
-    }
-}
 
 /// Returns the source that deploys the stack `name`, and the source's record of that stack.
 fn find_stack<'a>(
@@ -181,6 +160,13 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
             }
             DeploymentStep::Apply { prepared, command } => {
                 events = begin_trial(&mut draft, name, stack, command)?;
+                for event in &mut events {
+                    if let Event::ReleaseBegan { release, .. } = event {
+                        let release = Arc::make_mut(release);
+                        release.origin = ReleaseOrigin::Commit;
+                        release.commit = Some((prepared.commit.clone(), number));
+                    }
+                }
                 record_preparation(&mut updated, prepared, DeploymentState::Deploying);
                 updated.applied = Some(state.now());
             }
@@ -190,7 +176,11 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
             }
             DeploymentStep::Fail { message, returns_from } => {
                 updated.message.clone_from(message);
-                events = end_failed_trial(&mut draft, name, &mut updated, *returns_from)?;
+                if stack.trial.as_ref().is_some_and(|trial| trial.first_release.is_some()) {
+                    end_failed_trial(&mut draft, name, &mut updated, *returns_from);
+                } else {
+                    events = legacy::end_failed_trial(&mut draft, name, &mut updated, *returns_from)?;
+                }
             }
             DeploymentStep::Conclude { outage } => {
                 (updated.state, updated.message) = conclude(name, phase, &current.message, outage.as_deref());
@@ -228,9 +218,9 @@ fn find_deployment_for_step<'a>(
     }
 }
 
-/// Returns a trial without a fallback, which only waits until the stack runs.
-fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
-    Trial { since: state.now(), fallback: None, earlier_services: None, phase }
+/// Returns a trial that only waits until the stack runs.
+pub(super) fn begin_watch(state: &State, phase: TrialPhase) -> Trial {
+    Trial { since: state.now(), fallback: None, earlier_services: None, phase, first_release: None }
 }
 
 /// Returns the final state and message of a deployment whose trial ends in `phase`. In the phase
@@ -259,12 +249,12 @@ fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state
     *deployment = Deployment { commit, state, changes, fingerprint, builds, ..std::mem::take(deployment) };
 }
 
-fn refuse_outdated(name: &str) -> Rejection {
+pub(super) fn refuse_outdated(name: &str) -> Rejection {
     Rejection::Conflict(format!("the deployment of stack {name} has changed in the meantime"))
 }
 
-/// Returns the events of `command`, which applies a commit to the stack `name`. Stores the trial, with its
-/// fallback, and the resulting services in the draft.
+/// Returns the events of `command`, which applies a commit to the stack `name`. Stores the trial and the
+/// resulting services in the draft.
 fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: &Command) -> EventsResult {
     let state = draft.state;
     if !matches!(command, Command::ApplyStack { spec, .. } if spec.name == name) {
@@ -276,10 +266,13 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
             "somebody else has created a stack {name}; rename the branch"
         )));
     }
-    // If the previous commit is still on trial, its fallback remains the last spec that is known to work.
     let trial = match &stack.trial {
-        Some(trial) if trial.phase == TrialPhase::Applied => trial.clone(),
-        _ => create_trial(state, name, stack),
+        // The previous commit is not known to work, so a failure takes both back.
+        Some(trial) if trial.phase == TrialPhase::Applied && can_continue(state, name, trial) => {
+            trial.clone()
+        }
+        _ if state.level() < Level::RELEASES => legacy::create_trial(state, name, stack),
+        _ => create_trial(state, name, stack, command),
     };
     draft.supersede(name, &[DeploymentState::Deploying]);
     draft.edit_stack(name).trial = Some(trial);
@@ -300,63 +293,56 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     Ok(events)
 }
 
-/// Returns a new trial, with the present stack as its fallback.
-fn create_trial(state: &State, name: &str, stack: &SourceStack) -> Trial {
-    // The source has applied a commit (`services`), that commit has failed (no `running`), and nobody has
-    // repaired the stack by hand. Such a stack is not a useful fallback.
-    let is_broken = stack.running.is_none()
-        && stack.services.is_some()
-        && list_changes_by_hand(state, name, stack).is_empty();
-    let fallback = match state.stack(name) {
-        Some(current) if !is_broken => {
-            Some(Arc::new(state.complete_spec(current, state.list_declared_specs(name))))
-        }
-        _ => None,
-    };
+/// Returns whether the next commit joins a trial. It does not if the trial has no releases, or if one has
+/// failed, which the source may not have read yet.
+fn can_continue(state: &State, name: &str, trial: &Trial) -> bool {
+    let has_failed =
+        |release: &Release| release.outcome == ReleaseOutcome::Failed || release.outcome.is_taken_back();
+    let is_intact = state.stack(name).is_none_or(|stack| !trial.list_releases(stack).any(has_failed));
+    state.level() < Level::RELEASES || (trial.first_release.is_some() && is_intact)
+}
+
+/// Returns a trial that begins with the release which `command` makes.
+fn create_trial(state: &State, name: &str, followed: &SourceStack, command: &Command) -> Trial {
+    let stack = state.stack(name);
+    // If the commit changes nothing, the verdict on the one before it counts, unless that is known to work.
+    let unproven = stack.and_then(|stack| stack.releases.last()).filter(|last| {
+        let makes_release =
+            |events: Vec<Event>| events.iter().any(|event| matches!(event, Event::ReleaseBegan { .. }));
+        last.commit.is_some() && last.is_watched() && !derive_events(state, command).is_ok_and(makes_release)
+    });
+    let first = unproven.map_or_else(|| stack.map_or(0, |stack| stack.version) + 1, |last| last.number);
+    // After a rollback that the source has not read yet, the stack has the services from before that trial.
+    let last = stack.and_then(|stack| stack.releases.last());
+    let unread = followed.trial.as_ref().filter(|trial| {
+        trial.phase == TrialPhase::Applied && last.is_some_and(|last| last.origin == ReleaseOrigin::Rollback)
+    });
     Trial {
-        since: state.now(),
-        fallback,
-        earlier_services: stack.services.clone(),
-        phase: TrialPhase::Applied,
+        earlier_services: unread.map_or(&followed.services, |trial| &trial.earlier_services).clone(),
+        first_release: Some(first),
+        ..begin_watch(state, TrialPhase::Applied)
     }
 }
 
-/// Ends the trial of a commit that does not work, and returns the events of the rollback, if there is one.
-/// `returns_from` is `Some` if the leader wants a rollback, and holds the version that the stack must still
-/// have.
-///
-/// * With a rollback, `deployment` stays `Deploying` until the stack runs again. Below feature level 7, it is
-///   `RolledBack` at once.
-/// * If no rollback is wanted, there is no fallback, or the fallback is rejected, `deployment` is `Failed`.
-fn end_failed_trial(
-    draft: &mut Draft<'_>,
-    name: &str,
-    deployment: &mut Deployment,
-    returns_from: Option<u64>,
-) -> EventsResult {
+/// Ends the trial of a commit that does not work. If the release `rollback` has taken it back, `deployment`
+/// stays `Deploying` until the stack runs again.
+fn end_failed_trial(draft: &mut Draft<'_>, name: &str, deployment: &mut Deployment, rollback: Option<u64>) {
     let state = draft.state;
-    if returns_from.is_some() && returns_from != state.stack(name).map(|stack| stack.version) {
-        return Err(refuse_outdated(name));
-    }
     let stack = draft.edit_stack(name);
-    if let Some(Trial { fallback: Some(fallback), earlier_services, .. }) = stack.trial.take()
-        && returns_from.is_some()
-    {
-        match derive_events(state, &state.plan_return(&fallback)) {
-            Ok(events) if state.level() >= Level::DEPLOYMENT_AVAILABILITY => {
-                stack.services = earlier_services;
-                stack.trial = Some(begin_watch(state, TrialPhase::RollingBack));
-                return Ok(convert_to_rollback(state, events));
-            }
-            Ok(events) => {
-                deployment.state = DeploymentState::RolledBack;
-                stack.services = earlier_services;
-                return Ok(events);
-            }
-            Err(reason) => deployment.message = format!("{}; it can't go back: {reason}", deployment.message),
-        }
+    let trial = stack.trial.take();
+    let Some(rollback) = rollback.and_then(|number| state.stack(name)?.release(number)) else {
+        deployment.state = DeploymentState::Failed;
+        stack.running = None;
+        return;
+    };
+    let mut services = trial.and_then(|trial| trial.earlier_services);
+    // A service that has stayed is no change by hand.
+    if let Some(services) = &mut services {
+        services.retain(|name, _| !rollback.kept.contains_key(name));
+        let kept =
+            state.services_of(name).filter(|service| rollback.kept.contains_key(&*service.name.service));
+        services.extend(kept.map(|service| (service.name.service.to_string(), service.spec.clone())));
     }
-    deployment.state = DeploymentState::Failed;
-    stack.running = None;
-    Ok(Vec::new())
+    stack.services = services;
+    stack.trial = Some(begin_watch(state, TrialPhase::RollingBack));
 }

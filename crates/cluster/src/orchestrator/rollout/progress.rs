@@ -22,6 +22,7 @@ use crate::{
         node_trouble::has_caused_end,
         restart::{SlotResult, ended_by_itself, next_start_time},
     },
+    state::dependency::updates_by_running,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -197,14 +198,14 @@ pub(super) fn find_next_health_deadline(
     slots
         .iter()
         .flat_map(|reconciled| find_rollout_tasks(context, reconciled))
-        .filter_map(|task| task.status.find_health_deadline())
+        .filter_map(|task| context.find_health_deadline(task))
         .filter(|deadline| *deadline > context.now)
         .min()
 }
 
 /// Returns whether a task goes on although it was never healthy, and has missed its deadline for that.
 fn is_overdue(context: &Context<'_>, task: &Task) -> bool {
-    task.is_wanted() && task.status.has_missed_health_deadline(context.now)
+    task.is_wanted() && context.find_health_deadline(task).is_some_and(|deadline| deadline <= context.now)
 }
 
 /// Returns whether the rollout has created a task in any slot.
@@ -284,5 +285,8 @@ fn is_failure(context: &Context<'_>, task: &Task) -> bool {
     };
     let is_early =
         |running| task.status.since.duration_since(running) <= context.update_config().monitor.to_duration();
-    has_failed && !has_caused_end(context, task) && task.status.running.is_none_or(is_early)
+    // A migration has failed however long it has run.
+    has_failed
+        && !has_caused_end(context, task)
+        && (task.status.running.is_none_or(is_early) || updates_by_running(context.state, context.service))
 }

@@ -29,6 +29,10 @@ pub(super) fn request(world: &mut World, roles: &str, mut command: Command) -> S
             record_author(&world.state, &rights, None, spec, SocketUpdate::Whole);
         }
     }
+    let command = match world.prepare(command) {
+        Ok(command) => command,
+        Err(rejection) => return rejection.to_string(),
+    };
     if let Err(refusal) = check_command(&world.state, &rights, &command) {
         return refusal.0;
     }
@@ -73,8 +77,15 @@ fn a_rollback_gives_a_user_no_route() {
     deploy_web(&mut world, USER, with_label(create_routed(), "traefik.enable", "false"));
     deploy_web(&mut world, USER, create_failing(Order::StopFirst));
     assert_eq!(count_routes(&world), 0);
+    assert_eq!(world.running_images("shop/web"), ["web:1"], "the label that hides the route returns too");
+
+    // The permit of a route has ended. An admin who rolls back has not read the labels of the old version.
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["host:blog.test"]);
+    deploy_web(&mut world, USER, create_routed());
+    permit(&mut world, "shop", &["host:other.test"]);
+    deploy_web(&mut world, USER, create_failing(Order::StopFirst));
     assert!(world.service("shop/web").rollout.as_ref().unwrap().message.contains("needs host:blog.test"));
-    // An admin who rolls back has not read the labels of the old version.
     assert_eq!(request(&mut world, "admin", Command::UndoRollout { service: get_name(), to: Some(1) }), "");
     assert_eq!(count_routes(&world), 0);
     permit(&mut world, "shop", &["host:blog.test"]);
@@ -113,14 +124,12 @@ fn a_user_reaches_no_privileged_task_through_a_failed_update() {
     );
     let count_commands = |world: &World| find_commands(&world.state, "shop_data", CommandTime::Before).len();
     let with_command = |spec| with_label(with_data(spec), "wharf.backup.before", "touch /data/ran");
-    assert_eq!(
-        request(
-            &mut world,
-            USER,
-            apply(create_stack("shop", with_command(create_failing(Order::StartFirst))))
-        ),
-        ""
-    );
+    // An outside image would stay on its data anyway.
+    let failing = modify(create_failing(Order::StartFirst), |spec| {
+        spec.template.container.image = "web:1@failing".to_owned();
+        spec.rollback_hints.is_built = true;
+    });
+    assert_eq!(request(&mut world, USER, apply(create_stack("shop", with_command(failing)))), "");
     assert_eq!((world.running("shop/web").len(), count_commands(&world)), (1, 0));
     world.run_for(60_000);
     let rollout = world.service("shop/web").rollout.clone().unwrap();

@@ -20,8 +20,9 @@ use wharf_cluster::{
         TaskState,
     },
     orchestrator::{Limits, ReconcileQueue, Scope, reconcile},
+    releases::create_undo,
     scheduler::schedule,
-    state::{Outcome, RecoveryController, Reply, State},
+    state::{Outcome, RecoveryController, Rejection, Reply, State},
 };
 
 /// Number of commands between two checks of the state's own invariants, which rebuild all indexes.
@@ -128,8 +129,17 @@ impl World {
         self.execute(Envelope { at: self.now, request: None, command, audit: None })
     }
 
+    /// Returns the command that a leader proposes for a client's request. It plans an undo itself.
+    pub fn prepare(&self, command: Command) -> Result<Command, Rejection> {
+        match command {
+            Command::UndoRollout { service, to } => create_undo(&self.state, &service, to),
+            other => Ok(other),
+        }
+    }
+
     /// Executes a client's command and its retry, which must not change the state.
     pub fn request(&mut self, command: Command) -> Outcome {
+        let command = self.prepare(command)?;
         self.requests += 1;
         let request = Some(RequestId(self.requests));
         let envelope = Envelope { at: self.now, request, command, audit: None };

@@ -193,7 +193,8 @@ async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
             service.name
         )));
     }
-    let request = UndoRolloutRequest { request_id: ids::request_id(), service: service.name, ..Default::default() };
+    let request =
+        UndoRolloutRequest { request_id: ids::request_id(), service: service.name, ..Default::default() };
     engine.api().undo_rollout(request).await?;
     reply::json(StatusCode::OK, &json!({ "Warnings": [] }))
 }

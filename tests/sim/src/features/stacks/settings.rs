@@ -55,6 +55,10 @@ pub(super) fn draw_service(
     spec.template.resources.reservations = draft.draw_reservation();
     spec.template.placement = draft.draw_placement(spec.mode);
     spec.update = draft.draw_update();
+    // Most files have no `failure_action`.
+    spec.rollback_hints.is_default =
+        spec.update.failure_action == FailureAction::Pause && spec.update.parallelism > 0;
+    spec.rollback_hints.is_built = role.has_releases();
     spec.rollback = draft.draw_update();
     if spec.rollback.failure_action == FailureAction::Rollback {
         spec.rollback.failure_action = FailureAction::Pause;

@@ -1,0 +1,168 @@
+//! Takes back a release of a stack, or the update of one service. `wharf_cluster::releases` plans the
+//! rollback, and the command carries the result, so the caller's rights are checked on exactly what returns.
+
+use tonic::Status;
+
+use super::{plan::describe_plan, stacks::parse_service_name};
+use crate::{
+    access::{
+        Call, audit, refuse,
+        views::convert_kept,
+        write_request::{Lookup, look_up, write},
+    },
+    core::propose::{WriteError, parse_request_id},
+};
+use wharf_cluster::{
+    access::Action,
+    command::{Command, Rollback},
+    handlers::check_command,
+    model::{AuditEntry, ReleaseOrigin, ServiceName},
+    preview::preview_rollback,
+    releases::{create_undo, limit_restored_routes, plan_service_undo, plan_stack_undo},
+    state::{Rejection, State},
+};
+use wharf_proto::v1::{PlanUndoRequest, UndoPlan, UndoRolloutRequest, WriteResponse};
+
+/// Object that a request takes back.
+enum Subject<'a> {
+    Stack(&'a str),
+    Service(ServiceName),
+}
+
+impl<'a> Subject<'a> {
+    fn parse(stack: &'a str, service: &str) -> Result<Self, Status> {
+        match (stack, service) {
+            ("", service) => Ok(Subject::Service(parse_service_name(service)?)),
+            (stack, "") => Ok(Subject::Stack(stack)),
+            _ => Err(Status::invalid_argument("stack: cannot be combined with a service")),
+        }
+    }
+
+    fn get_stack(&self) -> &str {
+        match self {
+            Subject::Stack(name) => name,
+            Subject::Service(name) => &name.stack,
+        }
+    }
+
+    /// Returns the audit entry for a request that has got no command.
+    fn describe(&self, state: &State) -> AuditEntry {
+        match self {
+            Subject::Stack(name) => {
+                AuditEntry { stack: (*name).to_owned(), ..audit::describe("stack.undo", *name) }
+            }
+            Subject::Service(name) => {
+                audit::describe_command(state, &Command::UndoRollout { service: name.clone(), to: None })
+            }
+        }
+    }
+
+    /// Checks the caller's role. This comes first, because the errors of a plan tell what the stack contains.
+    fn authorize(&self, call: &Call, state: &State) -> Result<(), Status> {
+        let checked = match self {
+            Subject::Stack(name) => call.rights().check(Action::Deploy, name),
+            // A container's labels can name another stack than its name does. Its removal needs the same
+            // role.
+            Subject::Service(name) => check_command(
+                state,
+                call.rights(),
+                &Command::RemoveService { service: name.clone(), volumes: false },
+            ),
+        };
+        checked.map_err(refuse)
+    }
+}
+
+fn reject(rejection: Rejection) -> Status {
+    WriteError::Rejected(rejection).into()
+}
+
+pub(super) async fn undo_rollout(call: &Call, request: UndoRolloutRequest) -> Result<WriteResponse, Status> {
+    let subject = Subject::parse(&request.stack, &request.service)?;
+    let found = look_up(call, &request.request_id, |state| {
+        let created = create_command(call, state, &subject, &request);
+        // A repeated request fails here because its first attempt has succeeded.
+        let is_repeated =
+            parse_request_id(&request.request_id).is_ok_and(|id| state.request_outcome(id).is_some());
+        created.map_err(|status| {
+            if is_repeated { status } else { call.record_failure(subject.describe(state), status) }
+        })
+    })?;
+    match found {
+        Lookup::Found(command) => write(call, &request.request_id, command).await,
+        Lookup::AlreadyExecuted(response) => Ok(response),
+    }
+}
+
+fn create_command(
+    call: &Call,
+    state: &State,
+    subject: &Subject<'_>,
+    request: &UndoRolloutRequest,
+) -> Result<Command, Status> {
+    subject.authorize(call, state)?;
+    let stack = subject.get_stack();
+    let version = state.stack(stack).map(|stack| stack.version);
+    if request.expected_version.is_some_and(|expected| Some(expected) != version) {
+        return Err(Status::aborted(format!(
+            "stack {stack} has changed since the plan was made: plan again"
+        )));
+    }
+    let planned = match subject {
+        Subject::Stack(name) => plan_stack_undo(state, name, request.to)
+            .map(|(_, rollback)| Command::RollBack { rollback: Box::new(rollback) }),
+        Subject::Service(name) => create_undo(state, name, request.to),
+    };
+    let mut command = planned.map_err(reject)?;
+    if let Command::RollBack { rollback } = &mut command
+        && !call.rights().is_admin()
+    {
+        limit_restored_routes(state, rollback);
+    }
+    Ok(command)
+}
+
+/// Returns what an undo would change, without changing anything.
+pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<UndoPlan, Status> {
+    let subject = Subject::parse(&request.stack, &request.service)?;
+    let state = call.read_latest().await?.state;
+    subject.authorize(call, &state)?;
+    let (to, mut rollback) = match &subject {
+        Subject::Stack(name) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
+        Subject::Service(name) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
+    };
+    if !call.rights().is_admin() {
+        limit_restored_routes(&state, &mut rollback);
+    }
+    let command = Command::RollBack { rollback: Box::new(rollback.clone()) };
+    call.check(&state, &command)?;
+    let rights = call.rights().clone();
+    let planned = crate::leader::offload::run_preview(move || -> Result<UndoPlan, Status> {
+        let planned = preview_rollback(&state, &rollback).map_err(reject)?;
+        let (release, others) = list_others(&state, &rollback).unwrap_or_default();
+        Ok(UndoPlan {
+            plan: Some(describe_plan(&state, &rights, &command, &rollback.spec, planned)),
+            to,
+            undoes: rollback.undoes.iter().copied().collect(),
+            kept: convert_kept(&rollback.spec.name, &rollback.kept),
+            release,
+            others,
+        })
+    });
+    planned.await.ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?
+}
+
+/// Returns the release that has last replaced the tasks of the service which a user has named, with its other
+/// services that the rollback leaves as they are.
+fn list_others(state: &State, rollback: &Rollback) -> Option<(u64, Vec<String>)> {
+    let stack = state.stack(&rollback.spec.name)?;
+    let named = rollback.named.as_ref()?;
+    let (release, _) = stack
+        .list_changes(named)
+        .find(|(release, change)| change.replaces_tasks && release.origin != ReleaseOrigin::Restart)?;
+    let names = release.services.keys().filter(|name| *name != named).filter_map(|name| {
+        let service = state.service_named(&ServiceName::new(&stack.name, name))?;
+        (rollback.spec.services.get(name) == Some(&*service.spec)).then(|| service.name.to_string())
+    });
+    Some((release.number, names.collect()))
+}

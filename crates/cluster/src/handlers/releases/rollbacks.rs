@@ -1,0 +1,216 @@
+//! Carries out a rollback that the leader has planned: gives the stack the planned spec as a new release.
+
+use super::{derive_failure, derive_pause, recording::record};
+use crate::{
+    access::{Action, Refusal, User},
+    command::{Command, Failure, Rollback, UnstartedImage},
+    event::{Event, NewRollout},
+    handlers::{
+        keep_scaled_numbers, projects,
+        rules::{EventsResult, Handler, Rules},
+        services::{replace_spec, stacks::derive_contents},
+    },
+    level::Level,
+    model::{
+        AuditEntry, INGRESS_NETWORK, Release, ReleaseOrigin, ReleaseOutcome, RollbackCause, Rollout, Service,
+        ServiceName, Stack, StackSpec,
+    },
+    state::{
+        Rejection, State,
+        services::{canaries::list_other_versions, change_records::find_failed_task},
+        volumes::redact_volume,
+    },
+};
+use std::sync::Arc;
+
+/// Takes releases back. If the plan is outdated, a user's request is rejected. The leader's own rollback is
+/// ignored, and planned again.
+pub(crate) fn roll_back(rollback: &Rollback) -> Handler<'_> {
+    let stack = rollback.spec.name.as_str();
+    let check = move |user: User| check_rights(user, rollback);
+    let audit = move |state: &State| match &rollback.named {
+        Some(name) => AuditEntry::for_service(state, "service.undo", &ServiceName::new(stack, name)),
+        None => AuditEntry::new("stack.undo", stack).in_stack(stack),
+    };
+    let rules = Rules::for_users(Level::RELEASES, check, audit).with_secrets(redact_rollback);
+    rules.with_effects(move |state| match derive_rollback(state, rollback) {
+        Err(_) if rollback.failure.is_some() => Ok(Vec::new()),
+        result => result,
+    })
+}
+
+/// Removes the passwords of the volumes in a command that carries a rollback.
+pub(crate) fn redact_rollback(command: &mut Command) {
+    if let Command::RollBack { rollback } | Command::JudgeCanary { rollback: Some(rollback), .. } = command {
+        rollback.spec.volumes.values_mut().for_each(redact_volume);
+    }
+}
+
+/// Checks what a rollback restores, as if the user had written it. An admin may have done so.
+fn check_rights(user: User, rollback: &Rollback) -> Result<(), Refusal> {
+    user.rights.check(Action::Deploy, &rollback.spec.name)?;
+    // If the rollback is rejected, there is nothing to check, and the state machine gives the reason.
+    for event in &derive_rollback(user.state, rollback).unwrap_or_default() {
+        match event {
+            Event::ServiceCreated { name, spec, .. } => user.check_single_spec(name, spec)?,
+            Event::ServiceUpdated { id, spec, .. } => {
+                if let Some(service) = user.state.service(*id) {
+                    user.check_single_spec(&service.name, spec)?;
+                }
+            }
+            Event::NetworkRecorded { name, .. } if **name == *INGRESS_NETWORK => {}
+            // These objects also concern the services that do not change.
+            Event::NetworkRecorded { .. } | Event::VolumeRecorded { .. } | Event::FileStored { .. } => {
+                return user.check_stack(&rollback.spec);
+            }
+            Event::StackUpdated { stack, volumes }
+                if user.state.stack(stack).is_some_and(|stack| stack.volumes != *volumes) =>
+            {
+                return user.check_stack(&rollback.spec);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the events of a rollback, or why it is not possible.
+pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
+    let stack = check_plan(state, rollback)?;
+    let name: Arc<str> = stack.name.as_str().into();
+    let mut spec = rollback.spec.clone();
+    keep_scaled_numbers(state, &mut spec);
+    check_files(state, &spec)?;
+
+    let mut events = vec![Event::StackUpdated { stack: name.clone(), volumes: spec.volumes.clone() }];
+    events.extend(derive_contents(state, &spec, |service, wanted| replace_spec(service, wanted.clone()))?);
+    let mut skips = Vec::new();
+    for event in &mut events {
+        let (id, short_name) = match event {
+            Event::ServiceUpdated { id, rollout: Some(kind), .. } => {
+                *kind = NewRollout::Rollback;
+                (*id, state.service(*id).map(|service| service.name.service.clone()))
+            }
+            Event::ServiceCreated { id, name, .. } => (*id, Some(name.service.clone())),
+            _ => continue,
+        };
+        if short_name.is_some_and(|short_name| rollback.skipped.contains(&*short_name)) {
+            skips.push(Event::RunSkipped { id });
+        }
+    }
+    let failed = rollback.failure.as_ref().and_then(|failure| {
+        Some((&**state.service_named(&ServiceName::new(&name, &failure.service))?, failure))
+    });
+    if let Some((service, failure)) = failed {
+        let explanations = explain_rollouts(state, stack, rollback, (service, failure), &events);
+        events.extend(explanations);
+    }
+    events.extend(skips);
+    events.extend(projects::apply_stack(state, &spec)?);
+
+    let release = Release {
+        origin: if rollback.failure.is_some() { ReleaseOrigin::Rollback } else { ReleaseOrigin::Undo },
+        undoes: rollback.undoes.clone(),
+        kept: rollback.kept.clone(),
+        ..Release::default()
+    };
+    // The failure comes first, because the new release supersedes the failed service.
+    let mut all =
+        failed.map_or_else(Vec::new, |(service, failure)| derive_failure(state, service, &failure.message));
+    all.extend(record(state, release, events));
+    all.extend(rollback.undoes.iter().filter_map(|number| {
+        let earlier = stack.release(*number).filter(|release| !release.outcome.is_taken_back())?;
+        let (outcome, reason) = match &rollback.failure {
+            Some(Failure { service, message }) => {
+                (ReleaseOutcome::RolledBack, format!("service {service}: {message}"))
+            }
+            None => (ReleaseOutcome::Undone, earlier.reason.clone()),
+        };
+        Some(Event::ReleaseEnded { stack: name.clone(), number: *number, outcome, reason })
+    }));
+    Ok(all)
+}
+
+/// Returns the stack, if what the plan assumes is still true.
+fn check_plan<'a>(state: &'a State, rollback: &Rollback) -> Result<&'a Stack, Rejection> {
+    let name = &rollback.spec.name;
+    let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
+    let has_started = |UnstartedImage { service, image, since }: &UnstartedImage| {
+        let service = state.service_named(&ServiceName::new(name, service));
+        service.is_some_and(|service| state.may_have_run(service, image, *since))
+    };
+    if stack.version != rollback.version || rollback.unstarted.iter().any(has_started) {
+        return Err(Rejection::Conflict(format!(
+            "stack {name} has changed since the plan was made: plan again"
+        )));
+    }
+    Ok(stack)
+}
+
+/// Checks that the secrets and configs still have the versions that the services name.
+fn check_files(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
+    let mut files = spec.services.values().flat_map(|service| &service.template.container.files);
+    match files.find(|file| state.file_version(file.kind, &file.source, &file.version).is_none()) {
+        Some(file) => Err(Rejection::Precondition(format!(
+            "the earlier content of {} {} was removed: apply the stack instead",
+            file.kind, file.source
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the events that tell in each rollout why the cluster has started it. `events` change the services.
+/// If the failed service keeps its tasks, its update pauses.
+fn explain_rollouts(
+    state: &State,
+    stack: &Stack,
+    rollback: &Rollback,
+    (failed, failure): (&Service, &Failure),
+    events: &[Event],
+) -> Vec<Event> {
+    let after = state.with_events(events);
+    // A source reports its failed commit itself, so nobody has to accept the rollback.
+    let is_accepted = rollback
+        .undoes
+        .iter()
+        .any(|number| stack.release(*number).is_some_and(|release| release.commit.is_some()));
+    let mut explanations = Vec::new();
+    for event in events {
+        let Event::ServiceUpdated { id, rollout: Some(_), .. } = event else { continue };
+        let Some((before, restored)) = state.service(*id).zip(after.service(*id)) else { continue };
+        let Some(rollout) = &restored.rollout else { continue };
+        let (message, cause) = if *id == failed.id {
+            (failure.message.clone(), find_failed_task(state, failed))
+        } else {
+            (
+                format!(
+                    "it was to change together with {}, which has failed: {}",
+                    failed.name, failure.message
+                ),
+                Some(RollbackCause::Service(failed.name.to_string().into())),
+            )
+        };
+        let canary_versions =
+            before.rollout.as_ref().map(|update| list_other_versions(before, update, rollout.to));
+        let rollout = Rollout {
+            from: before.template_version,
+            message: message.into(),
+            is_automatic: true,
+            canary_versions: canary_versions.unwrap_or_default(),
+            cause,
+            is_accepted,
+            ..rollout.clone()
+        };
+        explanations.push(Event::RolloutChanged { id: *id, rollout });
+    }
+    if let Some(staying) =
+        after.service(failed.id).filter(|found| found.template_version == failed.template_version)
+    {
+        let message = match rollback.kept.get(&failure.service) {
+            Some(reason) => format!("{}; it stays, because {reason}", failure.message),
+            None => failure.message.clone(),
+        };
+        explanations.extend(derive_pause(state, staying, &message));
+    }
+    explanations
+}

@@ -1,0 +1,208 @@
+//! The one verdict on a service in a release: its new tasks work, have failed, or are still awaited.
+//!
+//! A rollout watches the tasks that it creates (`rollout/progress.rs`), so its end is the verdict. The slots
+//! are examined where no rollout does that: in a new service, in a job, and in an update that continues after
+//! failures. Failures that a node has caused never count.
+
+use super::{
+    context::{Context, SlotTasks},
+    job,
+    reconciliation::ReconciliationBuilder,
+    restart::ended_by_itself,
+    unreplaced_tasks::{describe_end, find_lasting_failure},
+};
+use crate::{
+    command::{Command, ProgressReport},
+    ids::Timestamp,
+    model::{FailureAction, Mode, Progress, RestartCondition, Task, TaskState},
+    releases::plan_failure,
+    state::dependency::is_one_shot,
+};
+use std::time::Duration;
+
+/// Time after which a rollback is planned again, in case the state machine has found its plan outdated.
+const REPLAN_DELAY: Duration = Duration::from_secs(1);
+
+enum Verdict {
+    /// The verdict may change at this time without an event.
+    Pending(Option<Timestamp>),
+    Works,
+    Failed(String),
+}
+
+/// Judges a service whose releases wait for it. Returns true if a rollback begins.
+pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationBuilder) -> bool {
+    let Context { state, service, .. } = *context;
+    let name = &*service.name.service;
+    let Some(stack) = state.stack(&service.name.stack) else { return false };
+    let watched = Vec::from_iter(stack.list_watched_changes(name));
+    if watched.is_empty() {
+        return false;
+    }
+    let is_pending = watched.iter().any(|(_, change)| change.is_pending());
+    // Only a job's task is of interest after the start, and a large server is not searched again and again.
+    let is_job = is_one_shot(state, service);
+    let needs_task = is_job || watched.iter().any(|(_, change)| change.progress == Progress::Waiting);
+    let tasks = state.tasks_of(service.id).take_while(|_| needs_task);
+    let started = tasks.filter(|task| has_started(context, task)).map(|task| task.id).max();
+    let progress = match judge(context) {
+        Verdict::Works => Progress::Done,
+        Verdict::Failed(message) if is_pending && service.is_paused() => {
+            // The decision against a rollback is made.
+            let version = service.version;
+            changes.end_release(Command::FailRelease {
+                service: service.id,
+                version,
+                message,
+                pauses: false,
+            });
+            return false;
+        }
+        Verdict::Failed(message) if is_pending => return fail(context, &message, changes),
+        Verdict::Failed(_) => return false,
+        Verdict::Pending(until) => {
+            if let Some(until) = until {
+                changes.reconcile_at(service.id, until);
+            }
+            if started.is_some() { Progress::Started } else { Progress::Waiting }
+        }
+    };
+    for (release, _) in watched.into_iter().filter(|(_, change)| change.progress < progress) {
+        let task = started.filter(|_| is_job);
+        let report = ProgressReport { release: release.number, service: name.to_owned(), progress, task };
+        changes.report_progress(&stack.name, report);
+    }
+    false
+}
+
+/// Proposes what follows the failure of the service's new tasks. Returns true if that is a rollback.
+pub(super) fn fail(context: &Context<'_>, message: &str, changes: &mut ReconciliationBuilder) -> bool {
+    let command = plan_failure(context.state, context.service, message);
+    let rolls_back = matches!(command, Command::RollBack { .. });
+    if rolls_back {
+        changes.reconcile_at(context.service.id, context.now.plus(REPLAN_DELAY));
+    }
+    changes.end_release(command);
+    rolls_back
+}
+
+/// Returns whether a task runs what the service's last change asks for.
+fn is_new(context: &Context<'_>, task: &Task) -> bool {
+    if context.service.spec.mode.is_job() {
+        job::is_in_current_execution(context, task)
+    } else {
+        context.current.is_equivalent_version(task.template_version)
+    }
+}
+
+/// Returns whether the program of a task of the last change may have started.
+fn has_started(context: &Context<'_>, task: &Task) -> bool {
+    task.status.state >= TaskState::Starting
+        && task.node.is_some()
+        && !task.status.never_started
+        && task.created >= context.rollout_start(context.service.template_version)
+        && is_new(context, task)
+}
+
+fn judge(context: &Context<'_>) -> Verdict {
+    let Context { state, service, .. } = *context;
+    // These jobs have no run that a release could wait for.
+    if service.spec.has_runs() || service.skips_run() {
+        return Verdict::Works;
+    }
+    let Some(rollout) = service.rollout.as_ref().filter(|_| !service.spec.mode.is_job()) else {
+        return judge_slots(context);
+    };
+    if service.is_paused() {
+        return Verdict::Failed(rollout.message.to_string());
+    }
+    if service.runs_canary() {
+        return Verdict::Pending(None);
+    }
+    // A rollout cannot end while a slot that the stack itself has preempted has no node.
+    let can_end = state.count_preempted_slots(service) == 0;
+    let is_active = rollout.state.is_active();
+    if context.update_config().failure_action == FailureAction::Continue {
+        return match judge_slots(context) {
+            Verdict::Works if is_active && can_end => Verdict::Pending(None),
+            verdict => verdict,
+        };
+    }
+    match (is_active, can_end) {
+        (false, _) => Verdict::Works,
+        (true, true) => Verdict::Pending(None),
+        (true, false) => match judge_slots(context) {
+            Verdict::Failed(_) => Verdict::Pending(None),
+            verdict => verdict,
+        },
+    }
+}
+
+/// Judges a service by its tasks. A job has to complete in all slots. For a server, slots that find no node
+/// do not count once another one works: they say nothing about the release, and may wait for weeks.
+fn judge_slots(context: &Context<'_>) -> Verdict {
+    let Context { state, service, now, .. } = *context;
+    let spec = &service.spec;
+    let must_end = is_one_shot(state, service);
+    let may_end = must_end || spec.template.restart.condition != RestartCondition::Any;
+    let find_proof = |task: &Task| match task.status.state {
+        TaskState::Complete if may_end && is_new(context, task) => Some(Timestamp::default()),
+        TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {
+            Some(task.status.running?.plus(spec.update.monitor))
+        }
+        _ => None,
+    };
+    let is_open = |slot: &SlotTasks<'_>| {
+        let is_awaited = |task: &Task| task.is_wanted() && (must_end || context.is_live(task));
+        !slot.is_leaving()
+            && slot
+                .tasks
+                .iter()
+                .any(|task| is_awaited(task) || (is_new(context, task) && ended_by_itself(task)))
+    };
+    let mut working: u32 = 0;
+    let mut has_open_slots = false;
+    let mut has_ended_tasks = false;
+    let mut times: Vec<Timestamp> = Vec::new();
+    let mut overdue = None;
+    for slot in context.slots() {
+        let proof = slot.tasks.iter().filter_map(|task| find_proof(task)).min();
+        if proof.is_some_and(|proof| proof <= now) {
+            working += 1;
+            continue;
+        }
+        has_open_slots |= is_open(&slot);
+        has_ended_tasks |= slot.tasks.iter().any(|task| task.is_final());
+        times.extend(proof);
+        for task in slot.wanted().filter(|task| is_new(context, task)) {
+            match context.find_health_deadline(task) {
+                Some(deadline) if deadline <= now => overdue = Some(task),
+                deadline => times.extend(deadline),
+            }
+        }
+    }
+    // Preempted slots are empty because of other services.
+    let reached = working.saturating_add(state.count_preempted_slots(service));
+    let works = match spec.mode {
+        Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { completions: wanted, .. }
+            if must_end || wanted == 0 =>
+        {
+            reached >= wanted
+        }
+        _ => reached > 0 && !has_open_slots,
+    };
+    if works {
+        return Verdict::Works;
+    }
+    if let Some(task) = overdue {
+        let name = state.task_name(task);
+        return Verdict::Failed(format!("{name} has not become healthy in time: {}", task.status.message));
+    }
+    let started = context.rollout_start(service.template_version);
+    let is_recent = |task: &Task| is_new(context, task) && (spec.mode.is_job() || task.created >= started);
+    let failed = if has_ended_tasks { find_lasting_failure(state, service) } else { None };
+    match failed.filter(|task| is_recent(task)) {
+        Some(task) => Verdict::Failed(describe_end(state, task)),
+        None => Verdict::Pending(times.into_iter().min()),
+    }
+}

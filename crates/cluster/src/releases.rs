@@ -1,0 +1,19 @@
+//! The way back: decides what follows the failure of a service, and plans a user's undo. Only the leader
+//! calls these functions, and its commands carry the results. `orchestrator/verdict.rs` judges the services.
+//!
+//! * `scope`: which releases are taken back together
+//! * `plan`: the one function that plans a rollback; `targets`: what each service returns to, or why it stays
+//! * `failures`: whether a failure is rolled back; `undo`: the requests of users
+//! * `builds`: images that were rolled back
+
+mod builds;
+mod failures;
+mod plan;
+mod scope;
+mod targets;
+mod undo;
+
+pub use builds::{RolledBackBuild, list_rolled_back_builds};
+pub(crate) use failures::{plan_automatic_rollback, plan_failure};
+pub use plan::limit_restored_routes;
+pub use undo::{create_undo, plan_service_undo, plan_stack_undo};

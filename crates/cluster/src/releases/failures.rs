@@ -1,0 +1,142 @@
+//! Decides whether the failure of a service is rolled back.
+
+use super::{
+    plan::{explain_no_change, limit_restored_routes, plan_rollback},
+    scope::list_abandoned,
+    targets::Scope,
+};
+use crate::{
+    access::Rights,
+    command::{Command, Failure, Rollback},
+    handlers::{check_command, check_quotas},
+    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, Service, Stack},
+    state::State,
+};
+use std::collections::BTreeSet;
+
+const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
+
+/// Returns the command that follows the failure of a service's new tasks: a rollback, or else the verdict
+/// that its release has failed.
+pub(crate) fn plan_failure(state: &State, service: &Service, message: &str) -> Command {
+    let message = match plan_automatic_rollback(state, service, message) {
+        Ok(Some(rollback)) => return Command::RollBack { rollback },
+        Ok(None) => message.to_owned(),
+        Err(obstacle) => format!("{message}; {obstacle}"),
+    };
+    let pauses = service.active_update_config().failure_action != FailureAction::Continue
+        || service.runs_canary()
+        || service.is_installing_image();
+    Command::FailRelease { service: service.id, version: service.version, message, pauses }
+}
+
+/// Returns the rollback after the failure of a service, or `None` if nobody wants one.
+///
+/// # Errors
+/// When a rollback is wanted, but not possible. The text follows the reason of the failure.
+pub(crate) fn plan_automatic_rollback(
+    state: &State,
+    service: &Service,
+    message: &str,
+) -> Result<Option<Box<Rollback>>, String> {
+    let Some(stack) = state.stack(&service.name.stack) else { return Ok(None) };
+    let name = &*service.name.service;
+    let releases = list_abandoned(state, stack, name);
+    // A restart only continues the release before it, if that is unfinished.
+    let cause = stack
+        .list_changes(name)
+        .find(|(release, _)| releases.contains(&release.number) && release.origin != ReleaseOrigin::Restart);
+    let is_wanted = match cause {
+        _ if releases.is_empty() => false,
+        // Nobody watches these.
+        Some((release, _)) if matches!(release.origin, ReleaseOrigin::Commit | ReleaseOrigin::Image) => true,
+        // Swarm never removes a service that a client has created.
+        Some((release, change)) if release.origin == ReleaseOrigin::Service && change.before.is_none() => {
+            false
+        }
+        _ => asks_for_rollback(service, /* is_changed */ cause.is_some()),
+    };
+    if !is_wanted {
+        return Ok(None);
+    }
+    if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
+        return Err(NO_EARLIER_VERSION.to_owned());
+    }
+    if let Some((commit, _)) = cause.filter(|(release, _)| release.commit.is_some())
+        && stack.releases.iter().any(|later| later.number > commit.number && is_by_hand(later))
+    {
+        return Err("it is not rolled back, because somebody has changed the stack".to_owned());
+    }
+    // The slot of a rejected canary gets the old version anyway, and Swarm's rollback knows nothing of data.
+    let forces_subject = service.runs_canary() || !state.follows_compose(service);
+    let scope = Scope { state, stack, releases: &releases, subject: Some(name), forces_subject };
+    let targets = scope.find_targets();
+    if targets
+        .iter()
+        .any(|(name, target)| target.reverted.is_some_and(|first| has_never_worked(stack, name, first)))
+    {
+        return Err(NO_EARLIER_VERSION.to_owned());
+    }
+    let refuse = |reason: String| format!("it can't go back: {reason}");
+    let failure = Failure { service: name.to_owned(), message: message.to_owned() };
+    let mut rollback =
+        plan_rollback(scope, targets, Some(failure)).map_err(|rejection| refuse(rejection.to_string()))?;
+    if let Some(reason) = explain_no_change(scope, &rollback) {
+        return Err(refuse(reason));
+    }
+    // Everybody whose changes are taken back must be allowed to do that by hand. Otherwise, a user could
+    // restore an admin's privileged service by making a release fail.
+    let all_rights = list_rights(scope);
+    if !all_rights.iter().all(Rights::is_admin) {
+        limit_restored_routes(state, &mut rollback);
+    }
+    let rollback = Box::new(rollback);
+    let command = Command::RollBack { rollback: rollback.clone() };
+    let checked = all_rights.iter().try_for_each(|rights| check_command(state, rights, &command));
+    checked.and_then(|()| check_quotas(state, &command)).map_err(|refusal| refuse(refusal.0))?;
+    Ok(Some(rollback))
+}
+
+/// Returns whether the settings of a service ask for a rollback. The default does not apply to a mere
+/// restart, which has changed nothing that could return.
+fn asks_for_rollback(service: &Service, is_changed: bool) -> bool {
+    let spec = &service.spec;
+    // A client of Swarm's API keeps the hints when it sets `failure_action`.
+    let is_default = spec.rollback_hints.is_default && spec.docker_settings.is_empty();
+    service.runs_canary()
+        || service.is_installing_image()
+        || match spec.update.failure_action {
+            FailureAction::Rollback => true,
+            FailureAction::Pause => is_default && is_changed,
+            FailureAction::Continue => false,
+        }
+}
+
+fn is_by_hand(release: &Release) -> bool {
+    matches!(release.origin, ReleaseOrigin::Apply | ReleaseOrigin::Service | ReleaseOrigin::Undo)
+}
+
+/// Returns whether the version that a service had before the release `number` was its first one, and failed.
+fn has_never_worked(stack: &Stack, name: &str, number: u64) -> bool {
+    let previous =
+        stack.list_changes(name).find(|(release, change)| release.number < number && change.replaces_tasks);
+    previous.is_some_and(|(_, change)| change.before.is_none() && change.progress == Progress::Failed)
+}
+
+/// Returns the rights of the users and the source that have made the releases. Specs of admins have no
+/// author.
+fn list_rights(scope: Scope<'_>) -> Vec<Rights> {
+    let Scope { state, stack, .. } = scope;
+    let releases = || scope.releases.iter().filter_map(|number| stack.release(*number));
+    let names: BTreeSet<&String> = releases().flat_map(|release| release.services.keys()).collect();
+    let mut authors: Vec<&Author> = Vec::new();
+    for author in names.into_iter().filter_map(|name| scope.find_service(name)?.spec.author.as_ref()) {
+        if !authors.contains(&author) {
+            authors.push(author);
+        }
+    }
+    let has_commit = releases().any(|release| release.commit.is_some());
+    let source = state.find_source_of(&stack.name).filter(|_| has_commit);
+    let of_source = source.map(|source| source.find_rights(state, &stack.name));
+    authors.into_iter().map(Author::to_rights).chain(of_source).collect()
+}

@@ -1,0 +1,209 @@
+//! Plans a rollback: the whole spec that a stack gets when releases are taken back. The rollback after a
+//! failure and each kind of undo come through here.
+//!
+//! Everything returns, with these exceptions:
+//!
+//! * Some services stay (see `targets`).
+//! * Volumes keep their settings, so that no backup or standby ends.
+//! * Published ports keep their limits, so that none is opened.
+
+use super::targets::{Scope, Targets};
+use crate::{
+    access::limit_routes,
+    command::{Failure, Rollback},
+    directories::mount_current_volumes,
+    handlers::derive_rollback,
+    model::{
+        ContainerSpec, FileUse, Release, ReleaseOrigin, RestartCondition, Service, ServiceName, ServiceSpec,
+        StackSpec,
+    },
+    state::{
+        Rejection, State,
+        dependency::{has_finished, is_one_shot},
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Returns the rollback that gives the services their `targets`. Without a `failure`, a user has asked for
+/// it.
+///
+/// # Errors
+/// When the state machine would reject it, for example because another stack has taken a port.
+pub(super) fn plan_rollback(
+    scope: Scope<'_>,
+    targets: Targets,
+    failure: Option<Failure>,
+) -> Result<Rollback, Rejection> {
+    let Scope { state, stack, .. } = scope;
+    let mut rollback = Rollback {
+        version: stack.version,
+        undoes: scope.releases.clone(),
+        named: scope.subject.filter(|_| failure.is_none()).map(str::to_owned),
+        failure,
+        ..Rollback::default()
+    };
+    let mut services = state.list_declared_specs(&stack.name);
+    let mut restored = BTreeSet::new();
+    for (name, target) in targets {
+        rollback.kept.extend(target.obstacle.map(|reason| (name.clone(), reason)));
+        rollback.unstarted.extend(target.unstarted);
+        let service = scope.find_service(&name);
+        let Some(mut spec) = target.spec else {
+            services.remove(&name);
+            continue;
+        };
+        if service.is_some_and(|service| *service.spec == spec) {
+            continue;
+        }
+        if let Some(service) = service {
+            adapt(scope, service, &mut spec, &rollback);
+        }
+        if !spec.has_runs() && (target.had_completed || has_ever_completed(scope, &name, &spec)) {
+            rollback.skipped.insert(name.clone());
+        }
+        restored.insert(name.clone());
+        services.insert(name, spec);
+    }
+    rollback.spec = complete_spec(scope, services, &restored)?;
+    derive_rollback(state, &rollback)?;
+    Ok(rollback)
+}
+
+/// Makes the routes that a rollback restores need permits, because a non-admin user causes it. An admin may
+/// have written them.
+pub fn limit_restored_routes(state: &State, rollback: &mut Rollback) {
+    let StackSpec { name: stack, services, .. } = &mut rollback.spec;
+    for (name, spec) in services {
+        if state.service_named(&ServiceName::new(stack, name)).is_none_or(|present| *present.spec != *spec) {
+            limit_routes(spec);
+        }
+    }
+}
+
+/// Adapts an earlier spec of a service to the present.
+fn adapt(scope: Scope<'_>, service: &Service, spec: &mut ServiceSpec, rollback: &Rollback) {
+    if !service.spec.allowed_sources.is_empty() {
+        spec.allowed_sources.clone_from(&service.spec.allowed_sources);
+    }
+    // Relative paths that the earlier template mounts may have become volumes since. After a failure, a
+    // changed template would replace the earlier tasks that still run.
+    if rollback.failure.is_none() && spec.template != service.spec.template {
+        mount_current_volumes(scope.state, service, &mut spec.template.container);
+    }
+    // A restart that has worked is not repeated backwards.
+    let is_subject = scope.subject == Some(&*service.name.service);
+    if spec.template.has_same_settings(&service.spec.template) && !service.has_open_update() && !is_subject {
+        spec.template.restarted = service.spec.template.restarted;
+    }
+}
+
+/// Returns whether a service that returns to `spec` is a job of which any version has completed. The data may
+/// have a newer schema since, so an earlier migration could fail or destroy it.
+fn has_ever_completed(scope: Scope<'_>, name: &str, spec: &ServiceSpec) -> bool {
+    let Some(job) = scope.find_service(name).filter(|service| is_one_shot(scope.state, service)) else {
+        return false;
+    };
+    (spec.mode.is_job() || spec.template.restart.condition != RestartCondition::Any)
+        && (has_finished(scope.state, job)
+            || scope.stack.list_changes(name).any(|(_, change)| change.had_completed))
+}
+
+/// Returns the spec of the stack with these services, and with the objects that the `restored` ones had.
+fn complete_spec(
+    scope: Scope<'_>,
+    services: BTreeMap<String, ServiceSpec>,
+    restored: &BTreeSet<String>,
+) -> Result<StackSpec, Rejection> {
+    let undone = Vec::from_iter(scope.releases.iter().filter_map(|number| scope.stack.release(*number)));
+    let mut stack = scope.stack.clone();
+    let containers =
+        || restored.iter().filter_map(|name| services.get(name)).map(|spec| &spec.template.container);
+    let mounted: BTreeSet<&str> = containers().flat_map(ContainerSpec::volume_names).collect();
+    for (name, spec) in scope.stack.releases.iter().rev().flat_map(|release| &release.dropped_volumes) {
+        if !mounted.contains(name.as_str()) || stack.volumes.contains_key(name) {
+            continue;
+        }
+        // The volume of a relative path gets the project's files again. Any other one would be empty.
+        let is_lost = match scope.state.volume(name).filter(|volume| !volume.removing) {
+            Some(volume) => {
+                !spec.external && volume.stack.as_deref().is_some_and(|owner| owner != stack.name)
+            }
+            None => spec.directory.is_none(),
+        };
+        if is_lost {
+            return Err(Rejection::Precondition(format!(
+                "the stack no longer has the data of volume {name}; to start without it, apply the earlier file"
+            )));
+        }
+        stack.volumes.insert(name.clone(), spec.clone());
+    }
+    let files: Vec<FileUse> = containers().flat_map(|container| container.files.iter().cloned()).collect();
+    let mut spec = scope.state.complete_spec(&stack, services);
+    restore_networks(scope, &undone, &mut spec);
+    if let Some(first) = undone.first() {
+        restore_files(scope, &files, &mut spec);
+        // The project is the text from which the console edits the stack, so a separate change keeps its own.
+        let is_separate = |release: &Release| {
+            release.number > first.number
+                && !scope.releases.contains(&release.number)
+                && release.origin != ReleaseOrigin::Restart
+        };
+        let is_stored = scope.state.project_content(&stack.name, &first.earlier_project).is_some();
+        if is_stored && !stack.releases.iter().any(|release| is_separate(release)) {
+            spec.project.clone_from(&first.earlier_project);
+        }
+    }
+    Ok(spec)
+}
+
+/// Gives the networks the settings that they had before the `undone` releases, and declares those again that
+/// restored services use.
+fn restore_networks(scope: Scope<'_>, undone: &[&Release], spec: &mut StackSpec) {
+    let containers = spec.services.values().map(|service| &service.template.container);
+    let used: BTreeSet<&String> = containers.flat_map(|container| container.networks.keys()).collect();
+    for (name, earlier) in undone.iter().rev().flat_map(|release| &release.earlier_networks) {
+        let is_own =
+            scope.state.network(name).is_none_or(|found| found.stack.as_deref() == Some(&*spec.name));
+        match earlier {
+            Some(earlier) if is_own => drop(spec.networks.insert(name.clone(), earlier.clone())),
+            None if !used.contains(name) => drop(spec.networks.remove(name)),
+            _ => {}
+        }
+    }
+    for name in used.into_iter().filter(|name| scope.state.network(name).is_none()) {
+        let mut releases = scope.stack.releases.iter().rev();
+        if spec.networks.get(name).is_none_or(|declared| declared.external)
+            && let Some(earlier) = releases.find_map(|release| release.earlier_networks.get(name)?.as_ref())
+        {
+            spec.networks.insert(name.clone(), earlier.clone());
+        }
+    }
+}
+
+/// Makes the versions of secrets and configs that restored services use the current ones, unless another
+/// service keeps a different version. Otherwise the next `wharf update` would bring the newer content back.
+fn restore_files(scope: Scope<'_>, files: &[FileUse], spec: &mut StackSpec) {
+    for file in files {
+        let is_disputed =
+            spec.services.values().flat_map(|service| &service.template.container.files).any(|other| {
+                other.kind == file.kind && other.source == file.source && other.version != file.version
+            });
+        if !is_disputed
+            && let Some(stored) = scope.state.file_version(file.kind, &file.source, &file.version)
+            && let Some(declared) =
+                spec.files_mut(file.kind).get_mut(&file.source).filter(|found| !found.external)
+        {
+            declared.version.clone_from(&file.version);
+            declared.size = stored.size;
+        }
+    }
+}
+
+/// Returns why a rollback would change no service, or `None` if it changes one.
+pub(super) fn explain_no_change(scope: Scope<'_>, rollback: &Rollback) -> Option<String> {
+    let present = scope.state.list_declared_specs(&scope.stack.name);
+    (present == rollback.spec.services).then(|| match rollback.kept.iter().next() {
+        Some((name, reason)) => format!("{name} stays, because {reason}"),
+        None => "its services are the same as before".to_owned(),
+    })
+}

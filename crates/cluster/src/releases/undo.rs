@@ -1,0 +1,160 @@
+//! Plans what users ask for: the return of a stack to a release, or of one service to an earlier template.
+//! The caller checks the user's rights on the resulting command.
+
+use super::{
+    plan::{explain_no_change, plan_rollback},
+    scope::list_abandoned,
+    targets::{Scope, Target, revert},
+};
+use crate::{
+    access::credit_template,
+    command::{Command, Rollback},
+    level::Level,
+    model::{ReleaseOrigin, ReleaseOutcome, Rollout, Service, ServiceName, ServiceSpec, Stack},
+    state::{Rejection, State},
+};
+use std::collections::BTreeSet;
+
+/// Returns the command that undoes the last update of a service, or gives it the template version `to`.
+///
+/// # Errors
+/// When the service cannot return.
+pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Command, Rejection> {
+    if state.level() < Level::RELEASES {
+        return Ok(Command::UndoRollout { service: name.clone(), to });
+    }
+    Ok(Command::RollBack { rollback: Box::new(plan_service_undo(state, name, to)?) })
+}
+
+fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> {
+    if state.level() < Level::RELEASES {
+        return Err(Rejection::Precondition(
+            "the cluster stores no releases yet; upgrade every controller first (see wharf get controllers)"
+                .to_owned(),
+        ));
+    }
+    state.stack(name).map(|stack| &**stack).ok_or_else(|| Rejection::missing("stack", name))
+}
+
+/// Plans the return of a stack to the release `to`, by default to the last good one that differs from the
+/// present. Returns the number of that release, too.
+///
+/// # Errors
+/// When there is no such release, or the stack cannot return to it.
+pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u64, Rollback), Rejection> {
+    let stack = find_stack(state, name)?;
+    let history = format!("wharf rollout history {name}");
+    let candidates = match to {
+        Some(number) if stack.release(number).is_none() => {
+            return Err(Rejection::not_found(format!(
+                "stack {name} lists no release {number}; see: {history}"
+            )));
+        }
+        Some(number) => vec![number],
+        None => {
+            let mut changes =
+                stack.releases.iter().rev().skip_while(|last| last.origin == ReleaseOrigin::Restart);
+            if changes.next().is_some_and(|last| last.origin == ReleaseOrigin::Rollback) {
+                return Err(Rejection::Precondition(format!(
+                    "stack {name}: the last release failed and was rolled back automatically, so there is nothing to \
+                     undo. To choose an older release: {history}"
+                )));
+            }
+            changes
+                .filter(|release| release.outcome == ReleaseOutcome::Good)
+                .map(|release| release.number)
+                .collect()
+        }
+    };
+    let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {history}");
+    for number in candidates {
+        let later = stack.releases.iter().map(|release| release.number);
+        let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();
+        let scope = Scope { state, stack, releases: &releases, subject: None, forces_subject: false };
+        let rollback = plan_rollback(scope, scope.find_targets(), /* failure */ None)?;
+        let Some(reason) = explain_no_change(scope, &rollback) else { return Ok((number, rollback)) };
+        // An even older release would take back more than the user expects.
+        if to.is_some() || !rollback.kept.is_empty() {
+            refusal = format!("stack {name} cannot return to release {number}: {reason}");
+            break;
+        }
+    }
+    Err(Rejection::Precondition(refusal))
+}
+
+/// Plans the undo of a service's last update, or its return to the template version `to`. If the update is
+/// unfinished, the rest of its release returns too. The service returns even if it may have converted data.
+///
+/// # Errors
+/// When there is no such version, or the service cannot return to it.
+pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result<Rollback, Rejection> {
+    let service = state.service_named(name).ok_or_else(|| Rejection::missing("service", name))?;
+    crate::handlers::check_not_a_run(service)?;
+    let stack = find_stack(state, &name.stack)?;
+    let version = choose_version(service, to)?;
+    let short_name = &*name.service;
+    let mut releases = list_abandoned(state, stack, short_name);
+    if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
+        releases.clear();
+    }
+    let scope = Scope { state, stack, releases: &releases, subject: Some(short_name), forces_subject: true };
+    let mut targets = scope.find_targets();
+    let returned = targets.get(short_name).and_then(|target| target.spec.as_ref());
+    if to.is_some() || returned.is_none_or(|spec| spec.template == service.spec.template) {
+        targets.insert(short_name.to_owned(), find_version(stack, service, version)?);
+    }
+    let reverted = targets.get(short_name).and_then(|target| stack.release(target.reverted?));
+    let mut rollback = plan_rollback(scope, targets, /* failure */ None)?;
+    // A finished release counts as undone if it has changed nothing else.
+    rollback
+        .undoes
+        .extend(reverted.filter(|release| release.services.len() == 1).map(|release| release.number));
+    Ok(rollback)
+}
+
+/// Returns the template version to which a service returns by itself.
+fn choose_version(service: &Service, to: Option<u64>) -> Result<u64, Rejection> {
+    let name = &service.name;
+    let present = service.template_version;
+    // The previous version would be the one that has failed.
+    if to.is_none() && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
+        return Err(Rejection::Precondition(format!(
+            "service {name}: the last update failed and was undone automatically, so there is nothing to undo. To choose an \
+             older version: wharf rollout history {name}"
+        )));
+    }
+    let previous = service.rollout.as_ref().map(|rollout| rollout.from).filter(|from| *from != present);
+    let next_older = service.templates.keys().rev().find(|version| **version < present).copied();
+    match to.or(previous).or(next_older) {
+        None => Err(Rejection::Precondition(format!("service {name} has no older version to return to"))),
+        Some(version) if version == present => {
+            Err(Rejection::Precondition(format!("service {name} already has version {version}")))
+        }
+        Some(version) => Ok(version),
+    }
+}
+
+/// Returns the spec that a service had last with a template version, with its routes and dependencies. If no
+/// listed release has that template, only the template returns.
+fn find_version(stack: &Stack, service: &Service, version: u64) -> Result<Target, Rejection> {
+    let template = service.templates.get(&version).ok_or_else(|| {
+        let versions: Vec<String> = service.templates.keys().map(u64::to_string).collect();
+        let name = &service.name;
+        Rejection::not_found(format!(
+            "service {name} has no version {version}; available versions: {}",
+            versions.join(", ")
+        ))
+    })?;
+    let replacement = stack
+        .list_changes(&service.name.service)
+        .find(|(_, change)| change.before.as_ref().is_some_and(|before| before.template == *template.spec));
+    if let Some((release, change)) = replacement {
+        let spec = revert(Some(&*service.spec), change);
+        let reverted = Some(release.number);
+        return Ok(Target { spec, had_completed: change.had_completed, reverted, ..Target::default() });
+    }
+    let mut spec = ServiceSpec { template: (*template.spec).clone(), ..(*service.spec).clone() };
+    spec.allowed_sources.clone_from(service.find_allowed_sources(version));
+    credit_template(&mut spec, template);
+    Ok(Target { spec: Some(spec), ..Target::default() })
+}

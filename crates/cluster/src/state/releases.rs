@@ -1,0 +1,207 @@
+//! Stores the releases of stacks, and derives the outcome of each from the progress of its services.
+
+use super::{
+    ReconcileQueue, State,
+    domain::{Domain, change, get_mut},
+};
+use crate::{
+    command::ProgressReport,
+    event::Event,
+    ids::Timestamp,
+    model::{
+        Progress, Release, ReleaseOutcome, Service, ServiceChange, ServiceName, ServiceSpec, Stack, Task,
+    },
+};
+use std::sync::Arc;
+
+/// Number of releases that a stack lists. It keeps more while none of the later ones is good.
+const KEPT_RELEASES: usize = 10;
+/// Largest number of releases that a stack lists.
+const MAX_RELEASES: usize = 30;
+
+impl State {
+    /// Returns the spec that a release gave a service; `None` if it has removed the service.
+    #[must_use]
+    pub fn find_released_spec(&self, stack: &Stack, number: u64, name: &str) -> Option<ServiceSpec> {
+        let mode = stack.release(number)?.services.get(name)?.mode?;
+        let next = stack.list_changes(name).take_while(|(release, _)| release.number > number).last();
+        let spec = match next {
+            Some((_, change)) => change.before.as_ref()?,
+            None => &self.service_named(&ServiceName::new(&stack.name, name))?.spec,
+        };
+        Some(ServiceSpec { mode, ..(**spec).clone() })
+    }
+
+    /// Returns the specs that the services of all stacks have in earlier releases.
+    pub fn list_earlier_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.stacks.values().flat_map(|stack| stack.list_earlier_specs())
+    }
+
+    /// Returns whether a task that was created with this image at `since` or later may have started, or may
+    /// start at any moment.
+    pub(crate) fn may_have_run(&self, service: &Service, image: &str, since: Timestamp) -> bool {
+        let has_image =
+            |task: &Task| self.template_of(task).is_some_and(|found| found.container.image == image);
+        self.tasks_of(service.id).any(|task| {
+            task.created >= since && task.node.is_some() && !task.status.never_started && has_image(task)
+        })
+    }
+
+    /// Returns whether a service is in a release that has no verdict on it yet.
+    pub(crate) fn awaits_verdict(&self, service: &Service) -> bool {
+        self.stack(&service.name.stack).is_some_and(|stack| {
+            stack.list_watched_changes(&service.name.service).any(|(_, change)| change.is_pending())
+        })
+    }
+}
+
+/// Records the user who has asked for the release that `events` have begun.
+pub(super) fn record_author(state: &mut State, events: &[Event], user: &str) {
+    for event in events {
+        if let Event::ReleaseBegan { stack, release } = event {
+            edit_release(state, stack, release.number, |stored| user.clone_into(&mut stored.author));
+        }
+    }
+}
+
+fn edit_release(state: &mut State, stack: &Arc<str>, number: u64, edit: impl FnOnce(&mut Release)) {
+    change(&mut state.stacks, stack, |stack| {
+        if let Some(release) = stack.releases.iter_mut().find(|release| release.number == number) {
+            edit(Arc::make_mut(release));
+        }
+    });
+}
+
+/// Adds a release. Its services still have their earlier specs.
+fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
+    let Some(stack) = state.stack(name) else { return };
+    let mut releases = stack.releases.clone();
+    for earlier in releases.iter_mut().filter(|earlier| earlier.is_watched()) {
+        supersede(state, name, earlier, release);
+    }
+    let mut release = release.clone();
+    settle(&mut release, state.now);
+    releases.push(Arc::new(release));
+    while releases.len() > MAX_RELEASES
+        || (releases.len() > KEPT_RELEASES
+            && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good))
+    {
+        releases.remove(0);
+    }
+    if let Some(stack) = get_mut(&mut state.stacks, name) {
+        stack.releases = releases;
+    }
+}
+
+/// Ends the judging of the services of `earlier` whose tasks `next` replaces.
+fn supersede(state: &State, stack: &str, earlier: &mut Arc<Release>, next: &Release) {
+    let mut is_changed = false;
+    for (name, _) in next.services.iter().filter(|(_, change)| change.replaces_tasks) {
+        let Some(replaced) = earlier.services.get(name) else { continue };
+        if replaced.progress == Progress::Done || replaced.is_superseded {
+            continue;
+        }
+        // A task that has a node may still start, and nobody would record that.
+        let may_have_run = state.service_named(&ServiceName::new(stack, name)).is_some_and(|service| {
+            state.may_have_run(service, &service.spec.template.container.image, earlier.created)
+        });
+        let progress =
+            if may_have_run { replaced.progress.max(Progress::Started) } else { replaced.progress };
+        let replaced = ServiceChange { progress, is_superseded: true, ..replaced.clone() };
+        Arc::make_mut(earlier).services.insert(name.clone(), replaced);
+        is_changed = true;
+    }
+    if is_changed {
+        settle(Arc::make_mut(earlier), state.now);
+    }
+}
+
+fn record_progress(state: &mut State, stack: &Arc<str>, reports: &[ProgressReport]) {
+    let now = state.now;
+    let Some(stack) = get_mut(&mut state.stacks, stack) else { return };
+    let is_reported = |release: &Release| reports.iter().any(|report| report.release == release.number);
+    for release in stack.releases.iter_mut().filter(|release| is_reported(release)).map(Arc::make_mut) {
+        for report in reports {
+            if report.release == release.number
+                && let Some(change) = release.services.get_mut(&report.service)
+            {
+                change.progress = report.progress;
+                change.task = report.task;
+            }
+        }
+        settle(release, now);
+    }
+}
+
+/// Gives a release the outcome that follows from the progress of its services.
+fn settle(release: &mut Release, now: Timestamp) {
+    let changes = || release.services.values();
+    let outcome = if changes().any(|change| change.progress == Progress::Failed) {
+        ReleaseOutcome::Failed
+    } else if changes().any(ServiceChange::is_pending) {
+        ReleaseOutcome::Open
+    } else if changes().any(|change| change.is_superseded) {
+        ReleaseOutcome::Superseded
+    } else {
+        ReleaseOutcome::Good
+    };
+    if outcome != release.outcome {
+        release.outcome = outcome;
+        release.since = now;
+        release.reason.clear();
+    }
+}
+
+/// Events about releases.
+pub(crate) struct Releases;
+
+impl Domain for Releases {
+    fn apply(&self, state: &mut State, event: &Event) {
+        let now = state.now;
+        match event {
+            Event::ReleaseBegan { stack, release } => begin(state, stack, release),
+            Event::ReleaseProgressed { stack, reports } => record_progress(state, stack, reports),
+            Event::ReleaseEnded { stack, number, outcome, reason } => {
+                edit_release(state, stack, *number, |release| {
+                    release.outcome = *outcome;
+                    release.since = now;
+                    release.reason.clone_from(reason);
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
+        let mut add = |stack: &str, name: &str| {
+            queue
+                .services
+                .extend(state.service_named(&ServiceName::new(stack, name)).map(|service| service.id));
+        };
+        match event {
+            // The release may change what the services of earlier ones have to reach, such as the end of a
+            // run.
+            Event::ReleaseBegan { stack, .. } => {
+                let releases = state.stack(stack).into_iter().flat_map(|stack| &stack.releases);
+                for release in releases.filter(|release| release.is_watched()) {
+                    let unproven =
+                        release.services.iter().filter(|(_, change)| change.progress != Progress::Done);
+                    unproven.for_each(|(name, _)| add(stack, name));
+                }
+            }
+            Event::ReleaseProgressed { stack, reports } => {
+                for report in reports {
+                    add(stack, &report.service);
+                }
+            }
+            // The rollout of a job may have waited for the verdict.
+            Event::ReleaseEnded { stack, number, .. } => {
+                let release = state.stack(stack).and_then(|stack| stack.release(*number));
+                for name in release.into_iter().flat_map(|release| release.services.keys()) {
+                    add(stack, name);
+                }
+            }
+            _ => {}
+        }
+    }
+}
