@@ -12,6 +12,7 @@
 
 pub mod dispatcher;
 pub mod membership;
+mod monitor_ends;
 mod orchestrator;
 mod reachability;
 mod scheduler;

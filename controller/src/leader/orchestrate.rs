@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 
-use super::{LoopResult, decide::Orchestrator, offload};
+use super::{LoopResult, decide::Orchestrator, dispatcher::Dispatcher, offload};
 use crate::{
     core::Core,
     raft::ProposeError,
@@ -44,8 +44,17 @@ pub(super) async fn run(core: Arc<Core>) -> LoopResult {
         };
         // `state` only tells how large the decision is, and so whether it runs on another thread.
         match offload::run_decision(&state, decide).await {
-            Some((returned_orchestrator, commands)) => {
+            Some((returned_orchestrator, mut commands)) => {
                 orchestrator = returned_orchestrator;
+                if let Some(sessions) = core.extension::<Dispatcher>().current_sessions() {
+                    let find_silence = |node| sessions.find_silence(node);
+                    orchestrator.postpone_unconfirmed(
+                        &state,
+                        core.proposer.now(),
+                        &mut commands,
+                        find_silence,
+                    );
+                }
                 let pause = choose_pause(state.task_count(), started.elapsed());
                 let ended = Instant::now();
                 // Dropped before the waits below, because this version of the state would keep the old values

@@ -9,6 +9,7 @@ mod failure_detection;
 mod history;
 mod joins;
 mod preemptions;
+mod releases;
 mod replacements;
 mod responses;
 mod returning_tasks;
@@ -24,6 +25,7 @@ pub use failure_detection::FailureDetection;
 pub use history::ExpectedHistory;
 pub use joins::Joins;
 pub use preemptions::check_preemptions;
+pub use releases::Releases;
 pub use replacements::check_replacements;
 pub use responses::Responses;
 pub use returning_tasks::check_returning_tasks;
@@ -58,7 +60,8 @@ pub enum Check {
     TwoWriters,
     /// A slot started on a node without the data of its bind mount.
     EmptyDirectory,
-    /// A container used outdated data of a volume, or the latest data was deleted.
+    /// A container used outdated data of a volume, the latest data was deleted, or a rollback gave converted
+    /// data to an earlier image.
     DataLost,
     /// A due time of a job has neither started a run nor is reported as skipped.
     RunLost,
@@ -103,7 +106,8 @@ pub enum Check {
     RequestUnanswered,
     /// A task runs although a service that it needs sleeps.
     NeedAsleep,
-    /// A task runs a release that its dependency should have got first, or has given up.
+    /// A task runs a release that its dependency should have got first, or has given up, or a rollback has
+    /// silently left a service behind.
     WrongVersion,
     /// A rollback ran a job of an earlier release again.
     MigrationRepeated,
@@ -214,6 +218,8 @@ pub struct Checks {
     pub joins: Joins,
     /// Updates that were rolled back.
     pub rollouts: Rollouts,
+    /// Specs before and after rollbacks.
+    pub releases: Releases,
     /// Runs of jobs with a schedule.
     pub runs: Runs,
     /// Data of volumes that move.

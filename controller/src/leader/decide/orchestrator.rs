@@ -1,13 +1,19 @@
 //! Decisions of the orchestrators, which create, replace and stop tasks. Only services that an event
 //! concerned, and those whose next deadline has passed, are checked.
 
+use std::time::Duration;
+
+use super::monitor_ends::find_unconfirmed;
 use wharf_cluster::{
     command::Command,
     event::Event,
-    ids::Timestamp,
-    orchestrator::{Limits, ReconcileQueue, reconcile},
+    ids::{NodeId, Timestamp},
+    orchestrator::{Limits, ReconcileQueue, Reconciliation, reconcile},
     state::State,
 };
+
+/// Time after which the end of an update is decided again, if it waits for a message of a node.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Orchestrators of the current leader.
 #[derive(Debug)]
@@ -57,6 +63,24 @@ impl Orchestrator {
         let changes = reconcile(state, &scope, now, &self.limits);
         self.queue.add_later_reconciliations(&changes);
         changes.commands
+    }
+
+    /// Removes the commands that complete an update before its nodes have confirmed the end of `monitor`, and
+    /// schedules another decision. `find_silence` returns the time since a node's last message.
+    pub fn postpone_unconfirmed(
+        &mut self,
+        state: &State,
+        now: Timestamp,
+        commands: &mut Vec<Command>,
+        find_silence: impl Fn(NodeId) -> Option<Duration>,
+    ) {
+        let mut postponed = Reconciliation::default();
+        commands.retain(|command| {
+            let service = find_unconfirmed(state, command, now, &find_silence);
+            postponed.later_reconciliations.extend(service.map(|id| (id, now.plus(CONFIRMATION_INTERVAL))));
+            service.is_none()
+        });
+        self.queue.add_later_reconciliations(&postponed);
     }
 }
 

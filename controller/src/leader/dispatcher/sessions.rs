@@ -153,6 +153,11 @@ impl Sessions {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.is_responding(node, now))
     }
 
+    /// Returns the time since a node's last message, unless the node was declared down or unknown.
+    pub(in crate::leader) fn find_silence(&self, node: NodeId) -> Option<Duration> {
+        self.with_dispatcher(|dispatcher, _, now| dispatcher.find_silence(node, now))
+    }
+
     /// Counts the agents that reach this leader, and those that reach only another controller. The leader
     /// compares these numbers, to transfer its leadership to a controller that more agents can reach.
     ///

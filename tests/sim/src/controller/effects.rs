@@ -78,6 +78,7 @@ impl World {
                         let checked = self.checks.tasks.apply_events(state, &events);
                         let checked = checked.and_then(|()| check_returning_tasks(state, &events));
                         let checked = checked.and(self.checks.rollouts.apply_events(state, &events));
+                        let checked = checked.and(self.checks.releases.apply_events(state, &events));
                         let checked = checked.and(self.checks.runs.apply_events(state, &events));
                         self.checks.volumes.apply_events(state, &events);
                         self.checks.agents.apply_events(state, &events);

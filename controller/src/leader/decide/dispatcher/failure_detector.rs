@@ -146,6 +146,11 @@ impl FailureDetector {
         self.is_responding(node, self.last_check, heartbeat)
     }
 
+    /// Returns the time of a monitored node's last message.
+    pub(super) fn find_last_message(&self, node: NodeId) -> Option<Duration> {
+        self.deadlines.last_message(node)
+    }
+
     /// Returns whether a node is monitored: it has connected, and was not declared down or unknown since.
     pub(super) fn is_monitored(&self, node: NodeId) -> bool {
         self.deadlines.last_message(node).is_some()

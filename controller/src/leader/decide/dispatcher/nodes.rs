@@ -96,6 +96,12 @@ impl DispatcherState {
             && self.failure_detector.is_responding(node, now, self.heartbeat_interval())
     }
 
+    /// Returns the time since a node's last message, unless the node was declared down or unknown.
+    #[must_use]
+    pub fn find_silence(&self, node: NodeId, now: Duration) -> Option<Duration> {
+        self.failure_detector.find_last_message(node).map(|at| now.saturating_sub(at))
+    }
+
     /// Returns the number of nodes whose agents respond (see [`DispatcherState::is_responding`]).
     #[must_use]
     pub fn count_responding(&self, now: Duration) -> usize {

@@ -3,7 +3,7 @@
 
 use super::{LeaderView, NODES, Platform};
 use crate::{
-    checks::{Checked, Runs, check_batches, check_preemptions, check_replacements},
+    checks::{Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
     features::{Climate, compose::is_never_healthy},
     program::Program,
     rng::Rng,
@@ -64,6 +64,7 @@ pub struct QuickCluster {
     /// Commands that are on their way. The state can change before they arrive.
     proposals: Vec<Command>,
     runs: Runs,
+    releases: Releases,
     checked: Checked,
 }
 
@@ -126,6 +127,7 @@ impl QuickCluster {
             events: Vec::new(),
             proposals: Vec::new(),
             runs: Runs::default(),
+            releases: Releases::default(),
             checked: Ok(()),
         };
         let id = "simulated".to_owned();
@@ -173,6 +175,7 @@ impl QuickCluster {
             self.scheduler.observe(&self.state, event);
         }
         let checked = self.runs.apply_events(&self.state, &events);
+        let checked = checked.and(self.releases.apply_events(&self.state, &events));
         self.record_check(checked);
         self.commands += 1;
         self.events.extend(events);
