@@ -138,6 +138,20 @@ pub(crate) async fn resolve_service(client: &Client, name: &str) -> Result<Strin
     find_service(&services, name).map_err(|failure| stack_error(&services, name).unwrap_or(failure))
 }
 
+/// Returns the stack that a name means, if any. A service has precedence, unless the name ends with a slash.
+///
+/// # Errors
+/// If the request for the services fails.
+pub(crate) async fn find_stack(client: &Client, name: &str) -> Result<Option<String>> {
+    if let Some((stack, service)) = name.split_once('/') {
+        return Ok((service.is_empty() && !stack.is_empty()).then(|| stack.to_owned()));
+    }
+    Ok(match resolve_in_services(&list_services(client).await?, name) {
+        Ok(ResolvedName::Stack(stack)) => Some(stack),
+        _ => None,
+    })
+}
+
 /// Returns the full name of a service or task, or the id of a task.
 ///
 /// # Errors

@@ -1,10 +1,10 @@
 //! Texts with which `wharf` and the console show objects to people.
 
-use crate::v1::{Node, Route, Service, Stack, Task, TemplateVersion};
+use crate::v1::{KeptService, Node, Release, ReleaseService, Route, Service, Stack, Task, TemplateVersion};
 use std::collections::BTreeMap;
 use wharf_cluster::{
     access::is_route_label,
-    model::{Activity, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
+    model::{Activity, Commit, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
     preview::{Difference, diff_templates, list_settings},
 };
 pub use wharf_units::format_bytes;
@@ -205,6 +205,40 @@ pub fn compare_versions(stack: &str, from: &TemplateVersion, to: &TemplateVersio
     let template = |version: &TemplateVersion| TaskTemplate::try_from(version.template.clone()?).ok();
     let (Some(from), Some(to)) = (template(from), template(to)) else { return Vec::new() };
     diff_templates(stack, &from, &to)
+}
+
+/// Returns the start of an image's digest, which tells the builds of one tag apart; empty without a digest.
+pub fn shorten_image_digest(image: &str) -> &str {
+    let digest = image.split_once('@').and_then(|(_, digest)| digest.split_once(':'));
+    digest.and_then(|(_, hex)| hex.get(..12)).unwrap_or_default()
+}
+
+/// Returns the release that has created a version of a service, and its change of that service. Both were
+/// made by one command, so they have the same time.
+pub fn find_release_of<'a>(
+    releases: &'a [Release],
+    service: &str,
+    version: &TemplateVersion,
+) -> Option<(&'a Release, &'a ReleaseService)> {
+    let mut candidates = releases.iter().filter(|release| release.created == version.created);
+    candidates
+        .find_map(|release| Some((release, release.services.iter().find(|change| change.name == service)?)))
+}
+
+/// Says how a release was made, and by whom: `apply by ann`, `commit 1a2b3c4 by Ann`, `rollback of 7`.
+pub fn describe_origin(release: &Release) -> String {
+    let undone = Vec::from_iter(release.undoes.iter().map(u64::to_string));
+    let (what, author) = match &release.commit {
+        Some(commit) => (format!("commit {}", Commit::shorten(&commit.id)), &commit.author),
+        None if undone.is_empty() => (release.origin.clone(), &release.author),
+        None => (format!("{} of {}", release.origin, undone.join(", ")), &release.author),
+    };
+    if author.is_empty() { what } else { format!("{what} by {author}") }
+}
+
+/// Says that a rollback leaves a service as it is, and why.
+pub fn describe_kept(kept: &KeptService) -> String {
+    format!("{} stays, because {}", kept.name, kept.reason)
 }
 
 /// Settings that have their own lines in the description of a service, so `list_further_settings` omits them.

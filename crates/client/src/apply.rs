@@ -144,7 +144,9 @@ impl Client {
             report(Step::Unpinned(problem));
         }
         self.keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys).await?;
-        let image_notes = self.keep_data_images(&mut stack.spec, &stack.outside_services).await?;
+        let mut image_notes =
+            self.keep_builds(&mut stack.spec, &stack.outside_services, /* has_built */ false).await?;
+        image_notes.extend(self.keep_data_images(&mut stack.spec, &stack.outside_services).await?);
         let mut plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
         plan.notes.extend(image_notes);
         report(Step::Planned(&plan));

@@ -1,15 +1,16 @@
-//! Keeps a change of one service from installing a new version of another one's database. The cluster decides
-//! which images should stay, because it knows the data. The client knows whether the user has asked for them.
+//! Keeps a change from installing an image that nobody has asked for: a new version of a database, or a build
+//! that was rolled back. The cluster decides which images should stay, because it knows the data and the
+//! releases. The client knows whether the user has asked for them.
 
 use crate::{
     Client, Result,
     images::{CurrentImages, Image, list_images},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_compose::Project;
 use wharf_proto::{
     display::strip_digest,
-    v1::{PlannedNote, StackSpec},
+    v1::{PlanStackResponse, PlannedNote, StackSpec},
 };
 
 /// Returns the services with an *outside image*: the files name no digest, and the project does not build it.
@@ -40,31 +41,72 @@ impl Client {
         spec: &mut StackSpec,
         outside_services: &[String],
     ) -> Result<Vec<PlannedNote>> {
-        let is_outside = |service: &str| outside_services.iter().any(|outside| outside == service);
+        let explain = |service: &str, tag: &str| {
+            format!(
+                "a newer image of {tag} exists, but data was written with the present one, so that stays; to take \
+                 it: wharf update {service} --image {tag}, or apply with --resolve-image always"
+            )
+        };
+        self.keep_images(spec, outside_services, |plan| plan.images_to_keep, explain).await
+    }
+
+    /// Changes `spec` so that a service keeps its image if its tag names a build that was rolled back.
+    /// Returns notes for the plan. `has_built` is true if the caller has just built the images of the
+    /// project.
+    ///
+    /// # Errors
+    /// As [`Client::plan_stack`].
+    pub async fn keep_builds(
+        &self,
+        spec: &mut StackSpec,
+        outside_services: &[String],
+        has_built: bool,
+    ) -> Result<Vec<PlannedNote>> {
+        // The cluster itself chooses the image of a service that follows new images.
+        let candidates = spec.services.iter().filter(|(name, service)| {
+            service.image_policy.is_none()
+                && ((service.built && !has_built) || outside_services.contains(*name))
+        });
+        let services = Vec::from_iter(candidates.map(|(name, _)| name.clone()));
+        let explain = |_: &str, tag: &str| {
+            format!(
+                "the newest build of {tag} was rolled back, so the present one stays; to make a new one, apply with \
+                 --build; to take that one again, with --resolve-image always"
+            )
+        };
+        self.keep_images(spec, &services, |plan| plan.builds_to_keep, explain).await
+    }
+
+    /// Gives `services` the images that `select` finds in the plan. `explain` takes the full name of a
+    /// service and its tag.
+    async fn keep_images(
+        &self,
+        spec: &mut StackSpec,
+        services: &[String],
+        select: fn(PlanStackResponse) -> BTreeMap<String, String>,
+        explain: fn(&str, &str) -> String,
+    ) -> Result<Vec<PlannedNote>> {
+        let may_keep = |service: &str| services.iter().any(|candidate| candidate == service);
         let current = CurrentImages::fetch(self, &spec.name).await?;
         // Usually no tag has moved, which saves a plan.
         let has_moved_tag = list_images(spec).iter().any(|image| {
             let pinned = &image.container.image;
             let present = current.find(image.service, strip_digest(pinned));
-            is_outside(image.service) && present.is_some_and(|present| present != pinned)
+            may_keep(image.service) && present.is_some_and(|present| present != pinned)
         });
         if !has_moved_tag {
             return Ok(Vec::new());
         }
-        let plan = self.plan_stack(spec, /* completing_services */ &[]).await?;
+        let images = select(self.plan_stack(spec, /* completing_services */ &[]).await?);
         let stack = spec.name.clone();
         let mut notes = Vec::new();
         for Image { service, container } in list_images(spec) {
-            if is_outside(service)
-                && let Some(kept) = plan.images_to_keep.get(service)
+            if may_keep(service)
+                && let Some(kept) = images.get(service)
             {
                 container.image.clone_from(kept);
-                let tag = strip_digest(kept);
                 let service = format!("{stack}/{service}");
-                let text = format!(
-                    "a newer image of {tag} exists, but data was written with the present one, so that stays; to take \
-                     it: wharf update {service} --image {tag}, or apply with --resolve-image always"
-                );
+                let text = explain(&service, strip_digest(kept));
                 notes.push(PlannedNote { service, text, is_warning: false });
             }
         }

@@ -1,16 +1,18 @@
 //! Waits until services have reached their desired state, and reports the progress.
 //!
 //! A command calls [`record_state`] before it makes a change, so that earlier rollouts and failed tasks are
-//! not blamed on the change. Afterwards, [`wait_until_running`] watches the services and tasks of a
+//! not blamed on the change. Afterwards, [`wait_until_running`] watches the releases, services and tasks of a
 //! [`Scope`], and computes a [`ServiceStatus`] for each service after every batch of updates. The wait ends
-//! when all services are done, when a service has failed and no automatic rollback is in progress, or at the
-//! timeout.
+//! when all services are done, when a release or a service has failed and no rollback is in progress, or at
+//! the timeout.
 //!
-//! Services and tasks arrive in two separate watches, so either can be slightly ahead of the other.
+//! Stacks, services and tasks arrive in separate watches, so each can be slightly ahead of the others.
 
+mod legacy;
 mod monitor;
 mod removal;
 mod status;
+mod verdict;
 
 use crate::{
     Client, Result,
@@ -22,18 +24,23 @@ use futures::StreamExt;
 use monitor::TaskMonitor;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
-use status::{monitor_time, scheduled_job_status, service_status};
+use status::{
+    explain_exhausted_attempts, monitor_time, released_status, scheduled_job_status, service_status,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
     time::Duration,
 };
 use tokio::time::{timeout, timeout_at};
-use wharf_cluster::model::{RolloutState, TaskState};
-use wharf_proto::v1::{GetRequest, Kind, Object, Service, StackSpec, Task, object};
+use verdict::{EarlierReleases, Verdicts, is_pending, list_failed};
+use wharf_cluster::model::{ReleaseOutcome, RolloutState, TaskState};
+use wharf_proto::v1::{GetRequest, Kind, Object, Release, Service, Stack, StackSpec, Task, object};
 
 /// Maximum number of watch updates that are processed together.
 const MAX_BATCH: usize = 1024;
+/// Kinds of objects that a wait watches.
+const WATCHED_KINDS: [Kind; 3] = [Kind::Stack, Kind::Service, Kind::Task];
 /// Maximum number of reasons in an error message.
 const MAX_REASONS: usize = 10;
 
@@ -90,10 +97,17 @@ impl Scope {
         Scope::Stack { name: spec.name.clone(), services }
     }
 
-    /// Returns the request that lists the services or the tasks of the scope. `all` includes tasks that have
-    /// ended.
+    /// Returns the request that lists the stacks, services or tasks of the scope. `all` includes tasks that
+    /// have ended.
     fn request(&self, kind: Kind) -> GetRequest {
         match (self, kind) {
+            (Scope::Stack { name, .. }, Kind::Stack) => request_verdicts(name),
+            (Scope::Services(names), Kind::Stack) => {
+                let stacks =
+                    BTreeSet::from_iter(names.iter().filter_map(|name| Some(name.split_once('/')?.0)));
+                // A request selects one stack, or all.
+                request_verdicts(if stacks.len() == 1 { stacks.first().copied().unwrap_or("") } else { "" })
+            }
             (Scope::Stack { name, .. }, _) => {
                 GetRequest { stack: name.clone(), all: true, ..list_request(kind) }
             }
@@ -116,11 +130,25 @@ impl Scope {
             Scope::Stack { services, .. } => services,
         }
     }
+
+    /// Returns whether a service of the scope's stacks belongs to the scope.
+    fn contains(&self, service: &str) -> bool {
+        match self {
+            Scope::Services(names) => names.iter().any(|name| name == service),
+            Scope::Stack { .. } => true,
+        }
+    }
+}
+
+/// Returns the request for a stack with its releases, without their differences.
+fn request_verdicts(stack: &str) -> GetRequest {
+    GetRequest { stack: stack.to_owned(), all: true, brief: true, ..list_request(Kind::Stack) }
 }
 
 /// State of stacks before a change, to ignore earlier rollouts and failures.
 #[derive(Debug, Default)]
 pub struct StateBeforeChange {
+    releases: EarlierReleases,
     /// Time at which the last rollout of each service entered its state. A rollout that later has the same
     /// time is the old one, and was not caused by the change.
     rollouts: BTreeMap<String, u64>,
@@ -140,6 +168,12 @@ impl StateBeforeChange {
     pub fn for_rollback(self, is_rollback: bool) -> Self {
         StateBeforeChange { is_rollback, ..self }
     }
+
+    /// Makes earlier failures of tasks count, to follow a change that has already begun.
+    #[must_use]
+    pub fn for_running_change(self) -> Self {
+        StateBeforeChange { releases: self.releases, ..StateBeforeChange::default() }
+    }
 }
 
 /// Records the state of stacks before a change.
@@ -149,6 +183,9 @@ impl StateBeforeChange {
 pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBeforeChange> {
     let mut before = StateBeforeChange::default();
     for stack in BTreeSet::from_iter(stacks.to_vec()) {
+        for found in client.list::<Stack>(&request_verdicts(stack)).await? {
+            before.releases.record(&found);
+        }
         for service in list_stack_services(client, stack).await? {
             if let Some(run) = service.runs.last() {
                 before.runs.insert(service.name.clone(), run.number);
@@ -169,13 +206,13 @@ pub async fn record_state(client: &Client, stacks: &[&str]) -> Result<StateBefor
     Ok(before)
 }
 
-/// Waits until every service has the desired number of tasks of its current version, and no others. New tasks
-/// have to stay up for the monitoring period of updates, unless they have passed a health check. A canary
-/// that only a user can promote ends the wait when it runs.
+/// Waits until every service has the desired number of tasks of its current version, and no others. The
+/// leader decides whether the tasks of a release work. Other new tasks have to stay up for the monitoring
+/// period of updates, unless they have passed a health check. A canary that only a user can promote ends the
+/// wait when it runs.
 ///
 /// # Errors
-/// If an update is paused or rolled back, tasks fail repeatedly, no node can run them, or the timeout
-/// expires.
+/// If a release fails or is taken back, tasks fail repeatedly, no node can run them, or the timeout expires.
 pub async fn wait_until_running(
     client: &Client,
     scope: &Scope,
@@ -186,6 +223,7 @@ pub async fn wait_until_running(
     let mut watcher = RolloutWatcher {
         scope,
         before,
+        stacks: BTreeMap::new(),
         services: BTreeMap::new(),
         tasks: BTreeMap::new(),
         removed_failures: BTreeMap::new(),
@@ -203,6 +241,8 @@ pub async fn wait_until_running(
 struct RolloutWatcher<'a> {
     scope: &'a Scope,
     before: &'a StateBeforeChange,
+    /// Stacks of the scope by name, with their releases.
+    stacks: BTreeMap<String, Stack>,
     /// Services of the scope by name.
     services: BTreeMap<String, Service>,
     /// Tasks of the scope by ID.
@@ -218,17 +258,16 @@ struct RolloutWatcher<'a> {
 }
 
 impl RolloutWatcher<'_> {
-    /// Applies the updates of both watches, and checks the services after each batch, until they are done or
+    /// Applies the updates of all watches, and checks the services after each batch, until they are done or
     /// one has failed.
     async fn run(&mut self, client: &Client, report: Report<'_>) -> Result<(), ApplyError> {
         let watch = |kind| {
             let updates = Watch::new(client, self.scope.request(kind)).updates();
             updates.map(move |update| (kind, update)).boxed()
         };
-        let updates = futures::stream::select(watch(Kind::Service), watch(Kind::Task));
+        let updates = futures::stream::select_all(WATCHED_KINDS.map(watch));
         let mut batches = pin!(updates.ready_chunks(MAX_BATCH));
-        let mut services_listed = false;
-        let mut tasks_listed = false;
+        let mut unlisted = WATCHED_KINDS.to_vec();
         loop {
             // At the end of a monitoring period, an empty batch causes another check.
             let next = match self.monitor.take_next_end() {
@@ -239,8 +278,7 @@ impl RolloutWatcher<'_> {
             let Some(batch) = next else { return Ok(()) };
             for (kind, update) in batch {
                 match update? {
-                    Update::Listed if kind == Kind::Service => services_listed = true,
-                    Update::Listed => tasks_listed = true,
+                    Update::Listed => unlisted.retain(|other| *other != kind),
                     Update::Removed(Object { object: Some(object::Object::Service(service)) }) => {
                         report(Progress::Removed(&service.name));
                         self.handle_removal(client, &service).await?;
@@ -248,15 +286,81 @@ impl RolloutWatcher<'_> {
                     other => self.apply(other),
                 }
             }
-            // Before both initial lists are complete, a check would judge by incomplete data.
-            if services_listed && tasks_listed && self.check(report)? {
+            // Before the initial lists are complete, a check would judge by incomplete data.
+            if !unlisted.is_empty() {
+                continue;
+            }
+            if self
+                .list_verdicts(self.stacks.values())
+                .find_failure()
+                .is_some_and(|failed| !failed.is_rolling_back())
+            {
+                // The error says what still runs, so the other watches must not lag behind the verdict.
+                self.read_again(client).await?;
+                self.check(report)?;
+                return Err(self.create_release_error("", /* is_timeout */ false));
+            }
+            if self.check(report)? {
                 return Ok(());
             }
         }
     }
 
+    fn list_verdicts<'a>(&self, stacks: impl IntoIterator<Item = &'a Stack>) -> Verdicts<'a> {
+        Verdicts::select(stacks, &self.before.releases, |service| self.scope.contains(service))
+    }
+
+    /// Replaces the services and tasks by their present state.
+    async fn read_again(&mut self, client: &Client) -> Result<()> {
+        // A rollback may have removed a service of the scope, so none is requested by name.
+        let stacks = self.scope.request(Kind::Stack).stack;
+        let services = list_stack_services(client, &stacks).await?;
+        let request = GetRequest { stack: stacks, all: true, ..list_request(Kind::Task) };
+        let tasks = into_tasks(client.get(&request).await?);
+        let scope = self.scope;
+        let services = services.into_iter().filter(|service| scope.contains(&service.name));
+        self.services = services.map(|service| (service.name.clone(), service)).collect();
+        let tasks = tasks.into_iter().filter(|task| scope.contains(&task.service));
+        self.tasks = tasks.map(|task| (task.id.clone(), task)).collect();
+        Ok(())
+    }
+
+    /// Returns the error for a release that has failed or was taken back. `more` follows the verdict.
+    fn create_release_error(&mut self, more: &str, is_timeout: bool) -> ApplyError {
+        let mut message = String::new();
+        let mut logged = Vec::new();
+        if let Some(failed) = self.list_verdicts(self.stacks.values()).find_failure() {
+            message = failed.describe();
+            self.failed_services = list_failed(failed.release).map(|change| change.name.clone()).collect();
+            for change in list_failed(failed.release) {
+                // The cluster may have removed the task, but its node still has the log.
+                let removed = Task { id: change.task.clone(), name: change.name.clone(), ..Task::default() };
+                let task = if change.task.is_empty() {
+                    self.find_latest_failed_task(&change.name)
+                } else {
+                    self.tasks.get(&change.task)
+                };
+                logged.push(task.cloned().unwrap_or(removed));
+                let tasks = Vec::from_iter(self.tasks.values().filter(|task| task.service == change.name));
+                if failed.release.outcome() == Some(ReleaseOutcome::Failed)
+                    && let Some(service) = self.services.get(&change.name)
+                    && let Some(reason) = explain_exhausted_attempts(service, &tasks)
+                {
+                    message += &format!("\n  {reason}");
+                }
+            }
+        }
+        logged.retain(|task| !task.id.is_empty());
+        self.create_error_with_tasks(self.add_task_reasons(&(message + more)), is_timeout, logged)
+    }
+
     /// Returns the error for a wait that has timed out.
     fn into_timeout_error(mut self, wait_timeout: Duration) -> ApplyError {
+        if self.list_verdicts(self.stacks.values()).find_failure().is_some() {
+            let more =
+                format!("\n  the rollback has not ended after {}", humantime::format_duration(wait_timeout));
+            return self.create_release_error(&more, /* is_timeout */ true);
+        }
         let has_canary = |service: &Service| service.rollout.as_ref().is_some_and(|rollout| rollout.canary);
         let incomplete = self
             .services
@@ -273,19 +377,22 @@ impl RolloutWatcher<'_> {
         self.create_error(self.add_task_reasons(&message), /* is_timeout */ true)
     }
 
-    /// Fails if a service that must exist is gone, unless another service is being rolled back. A rollback
-    /// removes the new services that were waiting for the failed service, and that failure is the more useful
-    /// error.
+    /// Fails if a service that must exist is gone, unless a rollback has removed it. The cause of that
+    /// rollback is the more useful error.
     async fn handle_removal(&mut self, client: &Client, removed: &Service) -> Result<(), ApplyError> {
         self.services.remove(&removed.name);
         if !self.scope.expected_services().contains(&removed.name) {
             return Ok(());
         }
-        // The watch may deliver the removal before the rollback that has caused it, so the services are read
+        // The watch may deliver the removal before the rollback that has caused it, so the state is read
         // anew.
+        let stacks: Vec<Stack> = client.list(&request_verdicts(&removed.stack)).await?;
+        if self.list_verdicts(&stacks).find_failure().is_some() {
+            return Ok(());
+        }
         let current = list_stack_services(client, &removed.stack).await?;
         let mut watched = current.iter().filter(|service| self.services.contains_key(&service.name));
-        if watched.any(|service| self.find_automatic_rollback(service).is_some()) {
+        if watched.any(|service| self.before.find_automatic_rollback(service).is_some()) {
             return Ok(());
         }
         Err(self.create_error(
@@ -294,9 +401,12 @@ impl RolloutWatcher<'_> {
         ))
     }
 
-    /// Stores a new or changed service or task, or forgets a removed task.
+    /// Stores a new or changed object, or forgets a removed task.
     fn apply(&mut self, update: Update) {
         match update {
+            Update::Set(Object { object: Some(object::Object::Stack(stack)) }) => {
+                self.stacks.insert(stack.name.clone(), stack);
+            }
             Update::Set(Object { object: Some(object::Object::Service(service)) }) => {
                 self.services.insert(service.name.clone(), *service);
             }
@@ -318,7 +428,7 @@ impl RolloutWatcher<'_> {
     /// Reports the status of all services. Returns:
     ///
     /// * `Ok(true)` if all services have reached their desired state,
-    /// * an error if a service has failed, and no automatic rollback is in progress,
+    /// * an error if a service has failed, but no release, and no automatic rollback is in progress,
     /// * `Ok(false)` otherwise, to keep waiting.
     fn check(&mut self, report: Report<'_>) -> Result<bool, ApplyError> {
         let mut by_service: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
@@ -329,18 +439,28 @@ impl RolloutWatcher<'_> {
         let mut rollouts = self.services.values().filter_map(|service| service.rollout.as_ref());
         let any_canary_awaits_promotion = rollouts.any(|rollout| rollout.awaits_promotion);
         let mut failures = Vec::new();
+        let verdicts = self.list_verdicts(self.stacks.values());
         for service in self.services.values() {
             let tasks = by_service.remove(service.name.as_str()).unwrap_or_default();
-            let service = self.without_old_rollout(service);
+            let service = self.before.without_old_rollout(service);
+            let change = verdicts.find_change(&service.name);
             // `has_runs` means a job that runs by a schedule or on request.
             let mut status = if service.has_runs() && !service.removing {
                 let last_run_before_change = self.before.runs.get(&service.name).copied().unwrap_or(0);
                 scheduled_job_status(&service, last_run_before_change)
+            } else if let Some((release, change)) = change {
+                if release.outcome() != Some(ReleaseOutcome::Open)
+                    && list_failed(release).any(|failed| failed.name == change.name)
+                {
+                    ServiceStatus::Failed(release.reason.clone())
+                } else {
+                    released_status(&service, &tasks, is_pending(release, change))
+                }
             } else {
                 service_status(&service, &tasks, |task| self.before.ended.contains(&task.id))
             };
             // `monitor_time` is `None` for jobs, and for updates that the cluster monitors itself.
-            if let (ServiceStatus::Done, Some(period)) = (&status, monitor_time(&service)) {
+            if let (ServiceStatus::Done, None, Some(period)) = (&status, change, monitor_time(&service)) {
                 status = monitor_new_tasks(&mut self.monitor, self.before, &service, &tasks, period);
             }
             report(Progress::Status(&service, &status));
@@ -366,45 +486,27 @@ impl RolloutWatcher<'_> {
         }
         // Services that were changed together are rolled back together. Wait for the end of the rollback, so
         // that the error can describe its result.
-        let is_rolling_back = self.list_automatic_rollbacks().any(|state| state == RolloutState::RollingBack);
-        if failures.is_empty() || is_rolling_back {
+        let mut rollbacks =
+            self.services.values().filter_map(|service| self.before.find_automatic_rollback(service));
+        let is_rolling_back = rollbacks.any(|state| state == RolloutState::RollingBack);
+        let has_failed_release = verdicts.find_failure().is_some();
+        if failures.is_empty() || is_rolling_back || has_failed_release {
             self.failed_services.clear();
-            return Ok(is_done && failures.is_empty());
+            return Ok(is_done && failures.is_empty() && !has_failed_release);
         }
         Err(self.create_error(self.add_task_reasons(&failures.join("\n")), /* is_timeout */ false))
     }
 
-    /// Returns the states of the rollbacks that the cluster has begun since the change.
-    fn list_automatic_rollbacks(&self) -> impl Iterator<Item = RolloutState> {
-        self.services.values().filter_map(|service| self.find_automatic_rollback(service))
-    }
-
-    /// Returns the state of a service's rollback, if the cluster has begun it by itself since the change.
-    fn find_automatic_rollback(&self, service: &Service) -> Option<RolloutState> {
-        let rollout = service.rollout.as_ref().filter(|rollout| rollout.automatic)?;
-        let is_new = self.before.rollouts.get(&service.name) != Some(&rollout.since);
-        if is_new { rollout.state() } else { None }
-    }
-
-    /// Returns the service, without its rollout if that had finished before the change. A requested rollback
-    /// that has ended counts as a completed update.
-    fn without_old_rollout(&self, service: &Service) -> Service {
-        let mut service = service.clone();
-        let time_before_change = self.before.rollouts.get(&service.name).copied();
-        service.rollout = service.rollout.filter(|rollout| {
-            let has_changed = Some(rollout.since) != time_before_change;
-            rollout.state() == Some(RolloutState::Updating) || has_changed
-        });
-        if self.before.is_rollback
-            && let Some(rollout) = &mut service.rollout
-            && rollout.state() == Some(RolloutState::RolledBack)
-        {
-            rollout.state = RolloutState::Completed.to_string();
-        }
-        service
-    }
-
     fn create_error(&self, message: String, is_timeout: bool) -> ApplyError {
+        self.create_error_with_tasks(message, is_timeout, self.latest_failed_tasks())
+    }
+
+    fn create_error_with_tasks(
+        &self,
+        message: String,
+        is_timeout: bool,
+        failed_tasks: Vec<Task>,
+    ) -> ApplyError {
         let mut services = self.services.clone();
         // Services and tasks are watched separately, so a service may still count the task whose failure has
         // ended the wait. Its count is therefore limited to the tasks that have not ended.
@@ -413,7 +515,6 @@ impl RolloutWatcher<'_> {
             service.running = service.running.min(u32::try_from(live.count()).unwrap_or(u32::MAX));
         }
         let failed_services = self.failed_services.clone();
-        let failed_tasks = self.latest_failed_tasks();
         ApplyError::Rollout(Box::new(RolloutError {
             message,
             is_timeout,
@@ -509,6 +610,16 @@ fn describe_state(task: &Task) -> String {
         Some(TaskState::Failed | TaskState::Rejected) => task.state.clone(),
         _ => format!("is {}", task.state),
     }
+}
+
+/// Returns the releases of a stack with their differences, oldest first. Controllers below feature level 8
+/// store none.
+///
+/// # Errors
+/// If the request fails.
+pub async fn list_releases(client: &Client, stack: &str) -> Result<Vec<Release>> {
+    let stacks: Vec<Stack> = client.list(&GetRequest { brief: false, ..request_verdicts(stack) }).await?;
+    Ok(stacks.into_iter().flat_map(|stack| stack.releases).collect())
 }
 
 /// Returns the services of a stack.

@@ -124,10 +124,17 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
     Ok(draft)
 }
 
-/// Lets services with data keep their images, and adds a finding for each. If the cluster refuses the spec,
-/// the reason is a finding, too.
+/// Lets services keep their images, because of their data or because the newer build was rolled back. Adds a
+/// finding for each. If the cluster refuses the spec, the reason is a finding, too.
 async fn keep_data_images(client: &Client, draft: &mut Draft) -> Result<()> {
-    match client.keep_data_images(&mut draft.spec, &draft.outside_services).await.map_err(Status::from) {
+    let Draft { spec, outside_services, .. } = &mut *draft;
+    let kept = async {
+        let mut notes = client.keep_builds(spec, outside_services, /* has_built */ false).await?;
+        notes.extend(client.keep_data_images(spec, outside_services).await?);
+        Ok::<_, Status>(notes)
+    }
+    .await;
+    match kept {
         Ok(notes) => {
             let texts = notes.iter().map(|note| format!("service {}: {}", note.service, note.text));
             draft.findings.extend(texts.map(Finding::warning));

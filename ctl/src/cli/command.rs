@@ -67,14 +67,14 @@ Examples:
   wharf rm node a3 --force"
     )]
     Rm(Rm),
-    /// Manage the rollout of a service
+    /// List and undo releases, and manage rollouts
     #[command(
         subcommand,
         after_help = "\
 Examples:
-  wharf rollout status shop/web
-  wharf rollout promote shop/web
-  wharf rollout undo shop/web --to 3"
+  wharf rollout history shop
+  wharf rollout undo shop
+  wharf rollout status shop/web"
     )]
     Rollout(RolloutCommand),
     /// Start and cancel runs of jobs with parameters

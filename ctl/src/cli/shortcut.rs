@@ -162,7 +162,7 @@ impl Shortcut {
                 ServiceCommand::Scale(args) => Command::Scale(args),
                 ServiceCommand::Update(args) => Command::Update(args),
                 ServiceCommand::Rollback { service, detach } => {
-                    Command::Rollout(RolloutCommand::Undo { service, to: None, detach })
+                    Command::Rollout(RolloutCommand::Undo { name: service, to: None, yes: false, detach })
                 }
                 ServiceCommand::Rm(args) => remove("service", args),
             },

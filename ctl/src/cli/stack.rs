@@ -218,10 +218,11 @@ pub enum RolloutCommand {
         #[arg(long)]
         now: bool,
     },
-    /// List the versions of a service
+    /// List the releases of a stack, or the versions of a service
     History {
-        /// Service, as STACK/SERVICE
-        service: String,
+        /// Stack or service; STACK/ always means a stack
+        #[arg(value_name = "STACK|SERVICE")]
+        name: String,
         /// Output format
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
@@ -239,17 +240,22 @@ Example:
         #[arg(short, long)]
         detach: bool,
     },
-    /// Roll back a service to an earlier version
+    /// Return a stack to an earlier release, or a service to an earlier version
     #[command(after_help = "\
 Examples:
-  wharf rollout undo shop/web
-  wharf rollout undo shop/web --to 3")]
+  wharf rollout undo shop
+  wharf rollout undo shop --to 12
+  wharf rollout undo shop/web")]
     Undo {
-        /// Service, as STACK/SERVICE
-        service: String,
-        /// Version to roll back to [default: the previous version]
-        #[arg(long, value_name = "VERSION")]
+        /// Stack or service; STACK/ always means a stack
+        #[arg(value_name = "STACK|SERVICE")]
+        name: String,
+        /// Release or version to return to [default: the last good release, or the previous version]
+        #[arg(long, value_name = "NUMBER")]
         to: Option<u64>,
+        /// Do not prompt for confirmation
+        #[arg(short, long)]
+        yes: bool,
         /// Exit immediately instead of waiting until the rollback finishes
         #[arg(short, long)]
         detach: bool,

@@ -15,4 +15,5 @@ pub(super) mod pin;
 pub(super) mod plan;
 pub(super) mod project;
 pub(super) mod published;
+pub(super) mod releases;
 pub(super) mod rm;

@@ -291,7 +291,7 @@ mod tests {
             ("exec -it ", vec![Kind::Task, Kind::Service]),
             ("scale ", vec![Kind::Service]),
             ("update --image x ", vec![Kind::Service]),
-            ("rollout undo ", vec![Kind::Service]),
+            ("rollout undo ", vec![Kind::Stack, Kind::Service]),
             ("rm node ", vec![Kind::Node]),
             ("volume move data --to ", vec![Kind::Node]),
             ("volume create --node ", vec![Kind::Node]),

@@ -1,7 +1,8 @@
 //! Decides whether a service has reached its desired state, is still changing, or has failed. Commands that
 //! change services wait for this.
 //!
-//! `service_status` checks, in this order:
+//! If a release replaces the tasks of a service, `released_status` follows the leader's verdict. For other
+//! changes, such as scaling, `service_status` checks, in this order:
 //!
 //! 1. The service is being removed: pending.
 //! 2. No node can ever run the service: failed.
@@ -33,10 +34,11 @@
 //! | `unplaceable` | true if that reason lasts until a user changes the service or a node |
 //! | `waiting` | text that names what the service waits for, such as a dependency or its first node; else empty |
 
+use super::legacy::{continues_on_failure, decide_by_rollout};
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::{
     keywords::Keyword,
-    model::{ExecutionState, FailureAction, NodeState, RestartCondition, RolloutState, TaskState},
+    model::{ExecutionState, NodeState, RestartCondition, RolloutState, TaskState},
 };
 use wharf_proto::v1::{Rollout, Service, Task};
 
@@ -54,36 +56,76 @@ pub enum ServiceStatus {
     Failed(String),
 }
 
-/// Returns the status of a service. `is_old` returns whether a task had already ended before the change.
+/// Returns the status of a service for which no release has a verdict, as after scaling. `is_old` returns
+/// whether a task had already ended before the change.
 pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task) -> bool) -> ServiceStatus {
-    if service.removing {
-        return ServiceStatus::Pending("removing".to_owned());
-    }
-    // This comes before the rollout, which would wait for a suitable node for ever.
-    if let Some(reason) = explain_no_matching_node(service) {
-        return ServiceStatus::Failed(reason);
-    }
-    if let Some(status) = decide_by_rollout(service) {
+    if let Some(status) = find_obstacle(service).or_else(|| decide_by_rollout(service)) {
         return status;
     }
     if let Some(reason) = explain_exhausted_attempts(service, tasks) {
         return ServiceStatus::Failed(reason);
     }
-    let stopping = tasks.iter().filter(|task| is_stopping(task)).count();
+    if count_settled(service, tasks) < service.desired
+        && let Some(reason) = explain_repeated_failures(service, tasks, is_old)
+    {
+        return ServiceStatus::Failed(reason);
+    }
+    compare_counts(service, tasks)
+}
+
+/// Returns the status of a service whose tasks a release replaces. Only the leader decides that they have
+/// failed. `is_pending` is true until it has decided that they work.
+pub fn released_status(service: &Service, tasks: &[&Task], is_pending: bool) -> ServiceStatus {
+    if let Some(status) = find_obstacle(service) {
+        return status;
+    }
+    let rollout =
+        service.rollout.as_ref().filter(|rollout| rollout.state().is_some_and(RolloutState::is_active));
+    // A rollout never ends while the slot of a preempted task has no node.
+    let awaits_verdict = service.preempted == 0 || rollout.is_some_and(|rollout| rollout.canary);
+    match rollout {
+        // Only a user can promote the canary, so waiting longer is useless.
+        Some(rollout) if rollout.awaits_promotion => return ServiceStatus::Done,
+        Some(rollout) if awaits_verdict => return ServiceStatus::Pending(describe_rollout(service, rollout)),
+        _ => {}
+    }
+    if !is_pending && let Some(reason) = explain_exhausted_attempts(service, tasks) {
+        return ServiceStatus::Failed(reason);
+    }
+    match compare_counts(service, tasks) {
+        ServiceStatus::Done if is_pending && awaits_verdict => {
+            ServiceStatus::Pending("monitoring new tasks".to_owned())
+        }
+        status => status,
+    }
+}
+
+/// Returns the status of a service that is being removed, or that no node can run. The cluster would wait for
+/// a suitable node for ever.
+fn find_obstacle(service: &Service) -> Option<ServiceStatus> {
+    if service.removing {
+        return Some(ServiceStatus::Pending("removing".to_owned()));
+    }
+    explain_no_matching_node(service).map(ServiceStatus::Failed)
+}
+
+/// Returns the number of slots that a command need not wait for.
+fn count_settled(service: &Service, tasks: &[&Task]) -> u32 {
     // Tasks that more important tasks of their stack have preempted count as reached. The plan has announced
     // the preemption, so the command does not wait for them.
-    let reached = count_reached_with_fallback(service, tasks).saturating_add(service.preempted);
+    count_reached_with_fallback(service, tasks).saturating_add(service.preempted)
+}
+
+/// Returns whether a service has its desired tasks and no others, or else what it waits for.
+fn compare_counts(service: &Service, tasks: &[&Task]) -> ServiceStatus {
+    let stopping = tasks.iter().filter(|task| is_stopping(task)).count();
+    let reached = count_settled(service, tasks);
     let has_surplus = !service.is_job() && service.running > service.desired;
     // A global service without a suitable node has no desired tasks, but is not done. It is recognized by
     // `waiting`, which names what a service waits for: a dependency, or a node that may become suitable.
     let waits_for_first_node = service.desired == 0 && is_global(service) && !service.waiting.is_empty();
     if reached >= service.desired && !has_surplus && stopping == 0 && !waits_for_first_node {
         return ServiceStatus::Done;
-    }
-    if reached < service.desired
-        && let Some(reason) = explain_repeated_failures(service, tasks, is_old)
-    {
-        return ServiceStatus::Failed(reason);
     }
     if !service.waiting.is_empty() {
         // This comes before `unplaced_reason`, which would present the wait for a dependency as a lack of
@@ -96,44 +138,6 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
         None if reached >= service.desired && stopping > 0 => format!("{stopping} tasks are stopping"),
         None => String::new(),
     })
-}
-
-/// Returns the status of a service if its rollout decides it. Returns `None` if the tasks have to decide.
-fn decide_by_rollout(service: &Service) -> Option<ServiceStatus> {
-    let rollout = service.rollout.as_ref()?;
-    let describe = || format!("{}{}", rollout.state, format_rollout_reason(service, rollout));
-    match rollout.state() {
-        Some(RolloutState::Paused | RolloutState::RollbackPaused | RolloutState::RolledBack) => {
-            Some(ServiceStatus::Failed(format!("the update is {}", describe())))
-        }
-        Some(RolloutState::Updating | RolloutState::RollingBack) => {
-            if rollout.awaits_promotion {
-                // Only a user can promote the canary, so waiting longer is useless.
-                Some(ServiceStatus::Done)
-            } else if should_await_rollout(service, rollout) {
-                Some(ServiceStatus::Pending(describe()))
-            } else {
-                None
-            }
-        }
-        // After a completed rollout, the tasks may still differ from the desired state. An unknown state
-        // comes from a newer controller.
-        Some(RolloutState::Completed) | None => None,
-    }
-}
-
-/// Returns whether the client leaves the outcome of a rollout in progress to the cluster, instead of judging
-/// the tasks itself.
-fn should_await_rollout(service: &Service, rollout: &Rollout) -> bool {
-    // The cluster judges a canary itself, and gives it up after failures even if the update is set to
-    // continue. So the client waits for that verdict, and the exceptions below do not apply.
-    if rollout.canary {
-        return true;
-    }
-    // In two cases, the client cannot rely on the cluster:
-    // * A rollout never ends while the slot of a preempted task has no node.
-    // * The cluster does not report failures of a rollout that continues after failures.
-    service.preempted == 0 && !continues_on_failure(service)
 }
 
 /// Returns `count_reached`, with a fallback for controllers of Wharf 0.1.0. They do not count completed tasks
@@ -207,7 +211,7 @@ pub fn monitor_time(service: &Service) -> Option<Duration> {
 }
 
 /// Returns the reason why the cluster starts no further task, if a slot has no restart attempts left.
-fn explain_exhausted_attempts(service: &Service, tasks: &[&Task]) -> Option<String> {
+pub(super) fn explain_exhausted_attempts(service: &Service, tasks: &[&Task]) -> Option<String> {
     // `given_up` contains the IDs of failed tasks that the cluster does not replace.
     let id = service.given_up.first()?;
     let name = &service.name;
@@ -248,25 +252,18 @@ fn explain_no_matching_node(service: &Service) -> Option<String> {
     Some(format!("no node matches: {reason}"))
 }
 
-/// Returns the text that follows the state of a rollout: a colon with the rollout's message or the reason why
-/// tasks have no node, or nothing. While the rollout is updating, it has both.
-fn format_rollout_reason(service: &Service, rollout: &Rollout) -> String {
-    let has_message = !rollout.message.is_empty();
+/// Returns the state of a rollout, followed by its message or the reason why tasks have no node. While the
+/// rollout is updating, it has both.
+pub(super) fn describe_rollout(service: &Service, rollout: &Rollout) -> String {
+    let Rollout { state, message, .. } = rollout;
     match unplaced_reason(service) {
-        Some(why) if has_message && rollout.state() == Some(RolloutState::Updating) => {
-            format!(": {}; {}", rollout.message, explain_unplaced(service, why))
+        Some(why) if !message.is_empty() && rollout.state() == Some(RolloutState::Updating) => {
+            format!("{state}: {message}; {}", explain_unplaced(service, why))
         }
-        _ if has_message => format!(": {}", rollout.message),
-        Some(why) => format!(": {}", explain_unplaced(service, why)),
-        None => String::new(),
+        _ if !message.is_empty() => format!("{state}: {message}"),
+        Some(why) => format!("{state}: {}", explain_unplaced(service, why)),
+        None => state.clone(),
     }
-}
-
-/// Returns whether updates of a service continue when tasks fail. The cluster never reports such updates as
-/// failed.
-fn continues_on_failure(service: &Service) -> bool {
-    let update = service.spec.as_ref().and_then(|spec| spec.update.as_ref());
-    update.is_some_and(|update| update.failure_action == FailureAction::Continue.keyword())
 }
 
 /// Returns whether a task has ended.
@@ -362,7 +359,9 @@ fn explain_repeated_failures(
     let state = if last.state() == Some(TaskState::Complete) { "ended" } else { &last.state };
     let has_no_restarts_left =
         condition == Some(RestartCondition::None) || max_restarts.is_some_and(|restarts| count > restarts);
-    let hint = if has_no_restarts_left { restart_hint(&service.name) } else { String::new() };
+    // A task that has not started may have failed because of its node. The cluster then tries again anyway.
+    let has_started = last.started.is_some() || last.exit_code.is_some();
+    let hint = if has_no_restarts_left && has_started { restart_hint(&service.name) } else { String::new() };
     Some(format!("{} {state}{times}: {reason}{hint}", last.name))
 }
 
@@ -438,6 +437,16 @@ mod tests {
                 ServiceStatus::Pending(_)
             ));
         }
+    }
+
+    #[test]
+    fn only_the_leader_decides_about_the_tasks_of_a_release() {
+        let failures = [task(1, "failed", 11), task(1, "failed", 12), task(1, "failed", 13)];
+        let never = with_restart(service("", 2), "none", None);
+        let pending = released_status(&never, &Vec::from_iter(&failures), true);
+        assert_eq!(pending, ServiceStatus::Pending(String::new()));
+        assert!(matches!(released_status(&service("", 3), &[], true), ServiceStatus::Pending(_)));
+        assert_eq!(released_status(&service("rolled back", 3), &[], false), ServiceStatus::Done);
     }
 
     #[test]

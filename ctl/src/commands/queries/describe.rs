@@ -289,7 +289,7 @@ async fn describe_service(
     if service.history.len() > 1 {
         text.push('\n');
         text.push_str(
-            &crate::commands::services::rollout::version_table(service, &Default::default()).render(),
+            &crate::commands::services::rollout::version_table(service, &Default::default(), &[]).render(),
         );
     }
     Ok(text)

@@ -6,7 +6,10 @@
 
 use crate::commands::{
     source,
-    stacks::follow::{self, Scope, StateBeforeChange},
+    stacks::{
+        follow::{self, Scope},
+        releases,
+    },
 };
 use crate::{
     cli::{Format, RolloutCommand},
@@ -21,10 +24,9 @@ use std::{
     time::Duration,
 };
 use wharf_cluster::model::RolloutState;
-use wharf_proto::display::compare_versions;
+use wharf_proto::display::{compare_versions, find_release_of, shorten_image_digest};
 use wharf_proto::v1::{
-    GetRequest, Kind, PromoteRolloutRequest, RestartServiceRequest, Service, TemplateVersion,
-    UndoRolloutRequest,
+    GetRequest, Kind, PromoteRolloutRequest, Release, RestartServiceRequest, Service, TemplateVersion,
 };
 
 /// Runs a subcommand of `wharf rollout`.
@@ -36,9 +38,13 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Status { service, now } => {
             show_status(client, names::resolve_service(client, &service).await?, now, wait_timeout).await
         }
-        RolloutCommand::History { service, output } => {
-            let service = get_service(client, &names::resolve_service(client, &service).await?).await?;
-            print_history(&service, &source::list_commits(client, &service.stack).await, output)
+        RolloutCommand::History { name, output } => {
+            if let Some(stack) = names::find_stack(client, &name).await? {
+                return releases::print_history(client, &stack, output).await;
+            }
+            let service = get_service(client, &names::resolve_service(client, &name).await?).await?;
+            let releases = follow::list_releases(client, &service.stack).await?;
+            print_history(&service, &source::list_commits(client, &service.stack).await, &releases, output)
         }
         RolloutCommand::Promote { service, detach } => {
             let service = names::resolve_service(client, &service).await?;
@@ -50,27 +56,17 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             }
             follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
-        RolloutCommand::Undo { service, to, detach } => {
-            let service = names::resolve_service(client, &service).await?;
-            let before = follow::record_state_of_services(client, std::slice::from_ref(&service)).await?;
-            let request = UndoRolloutRequest {
-                request_id: request_id(),
-                service: service.clone(),
-                to,
-                ..Default::default()
+        RolloutCommand::Undo { name, to, yes, detach } => {
+            let (scope, before) = match names::find_stack(client, &name).await? {
+                Some(stack) => releases::undo_stack(client, stack, to, yes).await?,
+                None => {
+                    releases::undo_service(client, names::resolve_service(client, &name).await?, to).await?
+                }
             };
-            client.write(request, async |mut api, request| api.undo_rollout(request).await).await?;
-            print_joint_rollbacks(client, &service).await?;
             if detach {
                 return Ok(());
             }
-            follow::wait_until_running(
-                client,
-                &Scope::Services(vec![service]),
-                &before.for_rollback(true),
-                wait_timeout,
-            )
-            .await
+            follow::wait_until_running(client, &scope, &before.for_rollback(true), wait_timeout).await
         }
         RolloutCommand::Restart { service, detach } => {
             let service = names::resolve_service(client, &service).await?;
@@ -85,28 +81,8 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
     }
 }
 
-/// Names the other services that were rolled back together with a service, because they were part of the same
-/// change. Their rollbacks have the same start time.
-async fn print_joint_rollbacks(client: &Client, name: &str) -> Result<()> {
-    let Some((stack, _)) = name.split_once('/') else { return Ok(()) };
-    let services = follow::list_stack_services(client, stack).await?;
-    let rollbacks: Vec<(&str, u64)> = services
-        .iter()
-        .filter_map(|service| {
-            let rollout = service.rollout.as_ref().filter(|rollout| is_requested_rollback(rollout))?;
-            Some((service.name.as_str(), rollout.started))
-        })
-        .collect();
-    for (other, started) in &rollbacks {
-        if *other != name && rollbacks.contains(&(name, *started)) {
-            eprintln!("{other} is rolled back too, because it was to change together with {name}");
-        }
-    }
-    Ok(())
-}
-
 /// Returns whether a user requested the rollback. Automatic rollbacks have a message with the reason.
-fn is_requested_rollback(rollout: &wharf_proto::v1::Rollout) -> bool {
+pub(crate) fn is_requested_rollback(rollout: &wharf_proto::v1::Rollout) -> bool {
     matches!(rollout.state(), Some(RolloutState::RollingBack | RolloutState::RolledBack))
         && rollout.message.is_empty()
 }
@@ -136,16 +112,21 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
         Some(state) if state.is_active() && !now => {}
         _ => return Ok(()),
     }
-    // The rollout has started before this command. With an empty earlier state, its previous failures count
-    // as well.
-    let before = StateBeforeChange::default().for_rollback(is_requested_rollback(rollout));
+    // The rollout has started before this command, so its previous failures count as well.
+    let before = follow::record_state(client, &[&service.stack]).await?;
+    let before = before.for_running_change().for_rollback(is_requested_rollback(rollout));
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
 }
 
-fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: Format) -> Result<()> {
+fn print_history(
+    service: &Service,
+    commits: &BTreeMap<u64, String>,
+    releases: &[Release],
+    format: Format,
+) -> Result<()> {
     match format {
         Format::Table | Format::Wide => {
-            Ok(write!(stdout().lock(), "{}", version_table(service, commits).render())?)
+            Ok(write!(stdout().lock(), "{}", version_table(service, commits, releases).render())?)
         }
         Format::Json | Format::Yaml => output::print_value(&service.history, format),
         Format::Name => {
@@ -156,11 +137,14 @@ fn print_history(service: &Service, commits: &BTreeMap<u64, String>, format: For
 
 /// Returns a table of the versions of a service, with the differences from the previous version. If the stack
 /// follows a Git repository, `commits` has the applied commits by the time of their change, which is also the
-/// creation time of a version.
-pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Table {
+/// creation time of a version. With `releases`, each version has the outcome of the release that created it.
+pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>, releases: &[Release]) -> Table {
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
     if !commits.is_empty() {
         headings.push("COMMIT");
+    }
+    if !releases.is_empty() {
+        headings.push("RELEASE");
     }
     headings.push("CHANGES");
     let mut rows = Vec::new();
@@ -170,6 +154,10 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Tabl
         let image = container.map_or("", |container| &container.image);
         let changes =
             previous.iter().flat_map(|previous| compare_versions(&service.stack, previous, version));
+        let changes = changes.map(|change| match shorten_image_digest(image) {
+            digest if change.setting == "image" && !digest.is_empty() => format!("{change} ({digest})"),
+            _ => change.to_string(),
+        });
         let mut row = vec![
             version.version.to_string(),
             strip_digest(image).to_owned(),
@@ -181,7 +169,15 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>) -> Tabl
         if !commits.is_empty() {
             row.push(commits.get(&version.created).cloned().unwrap_or_default());
         }
-        row.push(changes.map(|change| change.to_string()).collect::<Vec<_>>().join("; "));
+        if !releases.is_empty() {
+            let release = find_release_of(releases, &service.name, version);
+            row.push(
+                release
+                    .map(|(release, _)| format!("{} {}", release.number, release.outcome))
+                    .unwrap_or_default(),
+            );
+        }
+        row.push(changes.collect::<Vec<_>>().join("; "));
         rows.push(row);
         previous = Some(version);
     }

@@ -54,6 +54,7 @@ pub(crate) async fn apply<'a>(
     pin::reject_missing(&missing, &project)?;
     client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
     if args.resolve_image.is_none() {
+        notes.extend(client.keep_builds(&mut spec, &outside_services, args.build).await?);
         notes.extend(client.keep_data_images(&mut spec, &outside_services).await?);
     }
     let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;

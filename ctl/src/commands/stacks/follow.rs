@@ -11,7 +11,9 @@ use crate::{
 use display::Display;
 use std::time::Duration;
 use tokio::time::timeout;
-pub use wharf_client::rollout::{Scope, StateBeforeChange, is_final, list_stack_services, record_state};
+pub use wharf_client::rollout::{
+    Scope, StateBeforeChange, is_final, list_releases, list_stack_services, record_state,
+};
 use wharf_client::{apply::ApplyError, rollout};
 use wharf_proto::v1::Kind;
 

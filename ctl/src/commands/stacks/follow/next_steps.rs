@@ -42,6 +42,11 @@ pub fn describe_next_steps(
         if service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired {
             lines.push(format!("to return to the previous version: wharf rollout undo {}", service.name));
         }
+        // The tag still names the build that has failed.
+        if service.spec.as_ref().is_some_and(|spec| spec.built) && !service.unplaceable {
+            lines
+                .push(format!("to deploy a correction of the code of {}: wharf apply --build", service.name));
+        }
     }
     lines.iter().map(|line| format!("\n  {line}")).collect()
 }

@@ -1,0 +1,171 @@
+//! Reads the leader's verdicts on the releases that a command waits for.
+
+use std::collections::BTreeMap;
+use wharf_cluster::model::{Progress, ReleaseOrigin, ReleaseOutcome};
+use wharf_proto::{
+    display::describe_kept,
+    v1::{Release, ReleaseService, Stack},
+};
+
+/// Releases that existed before a change, and whether each was still open.
+#[derive(Debug, Default)]
+pub(super) struct EarlierReleases(BTreeMap<(String, u64, u64), bool>);
+
+impl EarlierReleases {
+    pub(super) fn record(&mut self, stack: &Stack) {
+        for release in &stack.releases {
+            self.0.insert(identify(stack, release), release.outcome() == Some(ReleaseOutcome::Open));
+        }
+    }
+
+    /// Returns whether a release is new, or was still open. An open one no longer counts once a user has
+    /// undone it, because the command itself may have done that.
+    fn is_current(&self, stack: &Stack, release: &Release) -> bool {
+        release.origin() != Some(ReleaseOrigin::Existing)
+            && self
+                .0
+                .get(&identify(stack, release))
+                .is_none_or(|was_open| *was_open && release.outcome() != Some(ReleaseOutcome::Undone))
+    }
+}
+
+/// The time is a part of the key, because a stack that is created again repeats its numbers.
+fn identify(stack: &Stack, release: &Release) -> (String, u64, u64) {
+    (stack.name.clone(), release.number, release.created)
+}
+
+/// Current releases that concern the services of a command, each with its stack, oldest first.
+pub(super) struct Verdicts<'a>(Vec<(&'a Stack, &'a Release)>);
+
+/// Release that has failed, or was taken back.
+pub(super) struct FailedRelease<'a> {
+    pub(super) release: &'a Release,
+    /// Release that has taken it back.
+    rollback: Option<&'a Release>,
+}
+
+impl<'a> Verdicts<'a> {
+    /// `is_selected` takes the full name of a service.
+    pub(super) fn select(
+        stacks: impl IntoIterator<Item = &'a Stack>,
+        earlier: &EarlierReleases,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Self {
+        let mut releases = Vec::new();
+        for stack in stacks {
+            for release in &stack.releases {
+                if earlier.is_current(stack, release)
+                    && release.services.iter().any(|change| is_selected(&change.name))
+                {
+                    releases.push((stack, release));
+                }
+            }
+        }
+        Verdicts(releases)
+    }
+
+    /// Returns the newest release that creates or replaces the tasks of a service, with that change.
+    pub(super) fn find_change(&self, service: &str) -> Option<(&'a Release, &'a ReleaseService)> {
+        self.0.iter().rev().copied().find_map(|(_, release)| {
+            let change = release.services.iter().find(|change| change.name == service)?;
+            matches!(change.action.as_str(), "create" | "update").then_some((release, change))
+        })
+    }
+
+    /// Returns the oldest release that has failed, unless later ones have replaced its failed services.
+    pub(super) fn find_failure(&self) -> Option<FailedRelease<'a>> {
+        self.0.iter().copied().find_map(|(stack, release)| {
+            let is_replaced = |change: &ReleaseService| {
+                self.find_change(&change.name).is_some_and(|(newest, _)| newest.number > release.number)
+            };
+            let is_corrected = list_failed(release).next().is_some() && list_failed(release).all(is_replaced);
+            let outcome = release.outcome()?;
+            let has_failed = outcome.is_taken_back() || (outcome == ReleaseOutcome::Failed && !is_corrected);
+            let rollback = stack.releases.iter().find(|other| other.number == release.undone_by);
+            has_failed.then_some(FailedRelease { release, rollback })
+        })
+    }
+}
+
+impl FailedRelease<'_> {
+    pub(super) fn is_rolling_back(&self) -> bool {
+        self.rollback.is_some_and(|rollback| rollback.outcome() == Some(ReleaseOutcome::Open))
+    }
+
+    /// Returns the outcome with its reason, and a line for each service that the rollback leaves as it is.
+    pub(super) fn describe(&self) -> String {
+        let Release { number, outcome, reason, .. } = self.release;
+        let mut text = match self.release.outcome() {
+            Some(ReleaseOutcome::Failed) => format!("release {number} has failed"),
+            _ => format!("release {number} is {outcome}"),
+        };
+        if !reason.is_empty() {
+            text += &format!(": {reason}");
+        }
+        if let Some(rollback) = self.rollback {
+            text.extend(rollback.kept.iter().map(|kept| format!("\n  {}", describe_kept(kept))));
+            if rollback.outcome() == Some(ReleaseOutcome::Failed) {
+                text += &format!("\n  the rollback has failed, too: {}", rollback.reason);
+            }
+        }
+        text
+    }
+}
+
+/// Returns the changes of a release whose tasks do not work.
+pub(super) fn list_failed(release: &Release) -> impl Iterator<Item = &ReleaseService> {
+    release.services.iter().filter(|change| change.progress() == Some(Progress::Failed))
+}
+
+/// Returns whether the leader has yet to end a release with its verdict on one of its services.
+pub(super) fn is_pending(release: &Release, change: &ReleaseService) -> bool {
+    release.outcome() == Some(ReleaseOutcome::Open)
+        && !change.superseded
+        && change.progress() != Some(Progress::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::KeptService;
+
+    fn create_release(number: u64, outcome: &str, progress: &str) -> Release {
+        let change = ReleaseService {
+            name: "shop/web".to_owned(),
+            action: "update".to_owned(),
+            progress: progress.to_owned(),
+            ..ReleaseService::default()
+        };
+        Release { number, outcome: outcome.to_owned(), services: vec![change], ..Release::default() }
+    }
+
+    fn describe_failure(before: Vec<Release>, after: Vec<Release>) -> Option<String> {
+        let mut earlier = EarlierReleases::default();
+        earlier.record(&Stack { releases: before, ..Stack::default() });
+        let stack = Stack { releases: after, ..Stack::default() };
+        Verdicts::select([&stack], &earlier, |_| true).find_failure().map(|failed| failed.describe())
+    }
+
+    #[test]
+    fn only_the_failure_of_a_current_release_counts() {
+        let open = || create_release(2, "open", "started");
+        let failed = || create_release(2, "failed", "failed");
+        assert_eq!(describe_failure(vec![open()], vec![failed()]).unwrap(), "release 2 has failed");
+        assert_eq!(describe_failure(vec![failed()], vec![failed()]), None);
+        assert_eq!(
+            describe_failure(vec![open()], vec![failed(), create_release(3, "open", "waiting")]),
+            None
+        );
+        assert_eq!(describe_failure(vec![open()], vec![create_release(2, "undone", "started")]), None);
+    }
+
+    #[test]
+    fn a_rollback_names_what_stays() {
+        let failed =
+            Release { undone_by: 3, reason: "why".to_owned(), ..create_release(2, "rolled back", "failed") };
+        let kept = vec![KeptService { name: "shop/db".to_owned(), reason: "it has data".to_owned() }];
+        let text =
+            describe_failure(Vec::new(), vec![failed, Release { kept, ..create_release(3, "good", "done") }]);
+        assert_eq!(text.unwrap(), "release 2 is rolled back: why\n  shop/db stays, because it has data");
+    }
+}
