@@ -11,7 +11,7 @@
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
-//! * `updates`: names a recent update as a suspect
+//! * `updates`: names a recent release as a suspect, and what a rollback has left
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
@@ -85,5 +85,5 @@ pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
-pub use updates::suspect_update;
+pub use updates::{explain_rollback, suspect_update};
 pub use volume_copies::advise_spare_copy;

@@ -82,7 +82,18 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: Timestamp) -
     } else {
         find_problem(service, tasks, now)?
     };
-    Some(add_service(service, explain_memory(service, tasks, problem)))
+    Some(add_service(service, advise_build(service, explain_memory(service, tasks, problem))))
+}
+
+/// Adds `--build` to the remedies of a service whose image the project builds. A correction of its code would
+/// not be deployed otherwise.
+fn advise_build(service: &Service, mut problem: Problem) -> Problem {
+    if service.spec.as_ref().is_some_and(|spec| spec.built) {
+        for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.command == APPLY) {
+            remedy.command.push_str(" --build");
+        }
+    }
+    problem
 }
 
 /// Returns a problem if a server (a service with a published port or a route) has exited with code 0, and is
@@ -385,7 +396,7 @@ fn find_automatic_rollback(service: &Service, now: Timestamp) -> Option<Problem>
     let (rollout, _) = find_open_rollback(service).filter(|(_, until)| now < *until)?;
     let Rollout { failed_task, failed_service, message, .. } = rollout;
     let mut remedies = Vec::from_iter((!failed_task.is_empty()).then(|| offer_log(failed_task)));
-    remedies.push(advise("Correct the Compose file or undo its change, and run:", APPLY));
+    remedies.push(advise("Correct the cause or undo the change, and run:", APPLY));
     let title = format!("The update of {} was rolled back", service.name);
     Some(Problem {
         since: rollout.since,

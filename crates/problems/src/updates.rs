@@ -1,22 +1,87 @@
-//! Suggests a rollback when a service has a problem soon after its last update.
+//! Connects problems with releases: suggests an undo when a problem begins soon after one, and says what a
+//! rollback has left as it is.
 
 use std::time::Duration;
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, RolloutState, Service},
+    model::{Commit, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
     state::State,
 };
 use wharf_proto::v1::Problem;
 
-use crate::problem::{advise, offer_rollback};
+use crate::{
+    Kind, TypedProblem,
+    problem::{advise, offer_rollback},
+};
 
 /// Time after its completion for which an update is suspected of causing the service's problems.
 const SUSPECT_TIME: Duration = Duration::from_secs(3600);
+/// Largest number of services of a release that a problem names.
+const MAX_NAMED_SERVICES: usize = 5;
 
-/// Adds a remedy that reverts the service's last update, if that has completed within the last hour. The
-/// faults of an update do not always show during its rollout.
+/// Names the stack's last release with its undo, if that has completed within the last hour. The faults of a
+/// release do not always show during its rollout.
 pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: Timestamp) {
+    match state.stack(&service.name.stack) {
+        Some(stack) if !stack.releases.is_empty() => suspect_release(problem, state, stack, service, now),
+        _ => suspect_rollout(problem, state, service, now),
+    }
+}
+
+fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service: &Service, now: Timestamp) {
+    // Taking back a restart would not help.
+    let mut releases =
+        stack.releases.iter().rev().skip_while(|release| release.origin == ReleaseOrigin::Restart);
+    let Some(release) = releases.next() else { return };
+    let Some(earlier) = releases.find(|release| release.outcome == ReleaseOutcome::Good) else { return };
+    // A route also fails because of the services behind its own, such as an application behind nginx.
+    let is_concerned =
+        problem.kind() == Some(Kind::RouteErrors) || release.services.contains_key(&*service.name.service);
+    let is_recent = release.outcome == ReleaseOutcome::Good && now < release.since.plus(SUSPECT_TIME);
+    if !is_concerned || !is_recent || release.origin.is_return() {
+        return;
+    }
+    let name = &*service.name.stack;
+    let mut subject = format!("release {}", release.number);
+    let mut text = format!("If it began with {subject}, take that back:");
+    if let Some((commit, _)) = &release.commit {
+        subject += &format!(" (commit {})", Commit::shorten(&commit.id));
+        text = format!("If it began with {subject}, revert the commit. To go back at once:");
+    }
+    let changed = Vec::from_iter(release.services.keys().take(MAX_NAMED_SERVICES).map(String::as_str));
+    let more = if release.services.len() > changed.len() { " and others" } else { "" };
+    let changes =
+        if changed.is_empty() { String::new() } else { format!(", for {}{more}", changed.join(", ")) };
+    append_sentence(problem, &format!("The last change of {name} was {subject}{changes}."));
+    // Without the slash, the command would mean a service with the name of the stack.
+    let slash = if state.services().any(|other| *other.name.service == *name) { "/" } else { "" };
+    problem.remedies.push(advise(&text, format!("wharf rollout undo {name}{slash} --to {}", earlier.number)));
+}
+
+/// Adds to the problem of an automatic rollback which release it took back, and what it has left as it is.
+pub fn explain_rollback(problem: &mut Problem, state: &State, service: &Service) {
+    let Some(stack) = state.stack(&service.name.stack) else { return };
+    let mut changes = stack.list_changes(&service.name.service);
+    let Some((rollback, _)) = changes.find(|(release, _)| release.origin == ReleaseOrigin::Rollback) else {
+        return;
+    };
+    let undone = Vec::from_iter(rollback.undoes.iter().map(u64::to_string));
+    append_sentence(problem, &format!("Release {} was taken back.", undone.join(", ")));
+    for (name, reason) in rollback.kept.iter().take(MAX_NAMED_SERVICES) {
+        append_sentence(problem, &format!("{}/{name} stays, because {reason}.", service.name.stack));
+    }
+}
+
+fn append_sentence(problem: &mut Problem, sentence: &str) {
+    problem.reason = match problem.reason.trim_end_matches('.') {
+        "" => sentence.to_owned(),
+        reason => format!("{reason}. {sentence}"),
+    };
+}
+
+/// Suggests to revert the last update of a service. Clusters below feature level 8 store no releases.
+fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now: Timestamp) {
     let Some(update) = service
         .rollout
         .as_ref()

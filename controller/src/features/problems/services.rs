@@ -17,8 +17,9 @@ use wharf_cluster::{
 };
 use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_busy_volume,
-    explain_parted_volumes, explain_stranded_volume, explain_takeover, find_ended_server, find_image_problem,
-    find_logged_task, find_next_deadline, find_service_problem, is_settled, suspect_update,
+    explain_parted_volumes, explain_rollback, explain_stranded_volume, explain_takeover, find_ended_server,
+    find_image_problem, find_logged_task, find_next_deadline, find_service_problem, is_settled,
+    suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -114,6 +115,9 @@ pub(super) fn examine_service(
             } else if let Some(task) = unplaced().next() {
                 explain_parted_volumes(problem, &list_volume_homes(state, task));
             }
+        }
+        Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {
+            explain_rollback(problem, state, service)
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
         Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {

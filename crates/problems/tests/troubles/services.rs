@@ -177,6 +177,18 @@ fn a_task_that_has_failed_on_a_lost_node_does_not_count_against_its_successor() 
 }
 
 #[test]
+fn the_correction_of_a_build_needs_another_build() {
+    for (built, command) in [(false, "wharf apply"), (true, "wharf apply --build")] {
+        let rollout =
+            Rollout { state: "rolled back".to_owned(), automatic: true, started: NOW, ..Rollout::default() };
+        let spec = Some(ServiceSpec { built, ..ServiceSpec::default() });
+        let service = Service { rollout: Some(rollout), spec, ..create_service() };
+        let problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+        assert_eq!(list_commands(&problem), [command]);
+    }
+}
+
+#[test]
 fn a_rollback_is_critical_only_while_tasks_are_missing() {
     let rollout = Some(Rollout {
         state: "rolled-back".to_owned(),
