@@ -9,11 +9,13 @@
 //! * `api`: the gRPC service; `keys`: deploy keys
 //! * `polls`: polls a repository; `git`: runs the `git` program; `checkout`: downloads a commit
 //! * `deployment`: deploys a commit, with `project` (Compose files) and `builds` (images)
+//! * `build_logs`: the output of the latest builds
 //! * `forges`: webhooks, and the statuses of commits
 //! * `parser`: parses the repository's files with limited memory and time
 //! * `shares`: limits the resources that the sources of one user can take
 
 mod api;
+mod build_logs;
 mod builds;
 mod checkout;
 mod deployment;
@@ -90,6 +92,7 @@ pub(crate) struct SourceWork {
     polls: Semaphore,
     downloads: Semaphore,
     shares: shares::Shares,
+    build_logs: build_logs::BuildLogs,
 }
 
 impl Extension<Core> for SourceWork {
@@ -103,6 +106,7 @@ impl Extension<Core> for SourceWork {
             polls: Semaphore::new(PARALLEL_POLLS),
             downloads: Semaphore::new(PARALLEL_DOWNLOADS),
             shares: shares::Shares::default(),
+            build_logs: build_logs::BuildLogs::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! of its action, such as `scale`. The gRPC API checks the visitor's permissions for each call.
 
 mod notifications;
+mod releases;
 mod secrets;
 mod stacks;
 mod users;
@@ -59,6 +60,8 @@ pub(crate) fn execute<'a>(
         "stop-stack" => Box::pin(stacks::switch(visitor, name, Switch::Stop)),
         "start-stack" => Box::pin(stacks::switch(visitor, name, Switch::Start)),
         "remove-stack" => Box::pin(stacks::remove(visitor, form)),
+        "plan-undo" => Box::pin(releases::plan_undo(visitor, form)),
+        "undo" => Box::pin(releases::undo(visitor, form)),
         "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
         "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
         "volume-job" => Box::pin(volumes::start_job(visitor, form)),
@@ -90,7 +93,10 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         }
         // A source is a Git repository from which a stack is deployed.
         "deploy-source" => {
-            visitor.source_api().deploy_source(SourceRequest { request_id, name: name.clone() }).await?;
+            visitor
+                .source_api()
+                .deploy_source(SourceRequest { request_id, name: name.clone(), ..Default::default() })
+                .await?;
             format!("Fetching the newest commit of {name}.")
         }
         "approve" => {

@@ -1,7 +1,7 @@
 //! WebSockets of open pages. Each message is HTML, whose elements replace the elements of the page with the
 //! same ids.
 
-mod colours;
+pub(crate) mod colours;
 pub(crate) mod logs;
 mod refresh;
 mod shell;

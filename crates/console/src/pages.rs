@@ -7,6 +7,7 @@ mod lists;
 mod logs;
 mod nodes;
 mod notifications;
+pub(crate) mod releases;
 mod routes;
 mod secrets;
 mod service;
@@ -92,6 +93,7 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
         "stack" => Box::pin(stack::load(visitor, name)),
         "service" => Box::pin(service::load(visitor, query)),
         "source" => Box::pin(source::load(visitor, name)),
+        "build" => Box::pin(source::load_build_log(visitor, query)),
         "routes" => Box::pin(routes::load_list(visitor, filter)),
         "route" => Box::pin(routes::load(visitor, query)),
         "jobs" => Box::pin(jobs::load(visitor, filter)),

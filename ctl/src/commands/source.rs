@@ -103,7 +103,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             StartedDeployment { stack: name, min_number: source.version + 1, detach }
         }
         SourceCommand::Deploy { name, detach } => {
-            let request = SourceRequest { request_id: request_id(), name: name.clone() };
+            let request =
+                SourceRequest { request_id: request_id(), name: name.clone(), ..Default::default() };
             call_source_api(client, async |mut api| api.deploy_source(request.clone()).await).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
@@ -278,7 +279,7 @@ async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -
 
 async fn remove(client: &Client, name: String) -> Result<()> {
     let source = fetch_source(client, &name).await?;
-    let request = SourceRequest { request_id: request_id(), name };
+    let request = SourceRequest { request_id: request_id(), name, ..Default::default() };
     call_source_api(client, async |mut api| api.remove_source(request.clone()).await).await?;
     print_line(&format!("source {} removed", request.name))?;
     // `applied` is the time at which a deployment changed the stack, or 0 if it did not.

@@ -108,7 +108,7 @@ fn a_bad_version_reaches_at_most_its_share_and_a_good_one_fails_no_request() {
     let old_tasks = list_tasks(&cluster);
     let answers = run_under_load(&mut cluster, |cluster, _| {
         let (has_succeeded, printed) = apply(cluster, &write_stack(cluster, &image, 2, 500, ""));
-        assert!(!has_succeeded && printed.contains("rolled back: the canary has more errors: "));
+        assert!(!has_succeeded && printed.contains("rolled back: service web: the canary has more errors: "));
         assert!(printed.contains("requests failed") && printed.contains("(old version: 0 of "));
     });
     assert_eq!(Vec::from_iter(answers.keys()), ["200 v1", "500 v2"]);

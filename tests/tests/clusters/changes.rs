@@ -52,10 +52,7 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     let front = format!("  front: {{{sleeper}, depends_on: [web]}}\n");
     let file = cluster.write_file("broken.yaml", &create_stack(&cluster, "BAD", &front));
     let (_, error) = cluster.run_err(&["apply", "--yes", "-f", &file]);
-    assert!(
-        error.contains("service shop/web: the update is rolled back") && error.contains("exit code 3"),
-        "{error}"
-    );
+    assert!(error.contains("is rolled back: service web: ") && error.contains("exit code 3"), "{error}");
     cluster.apply(&create_stack(&cluster, "GOOD", ""));
     assert_eq!(read_runs(), "one two two1 ");
     assert!(!cluster.run_line("get services").contains("front"));

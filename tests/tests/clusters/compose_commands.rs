@@ -139,7 +139,9 @@ volumes: {{data: }}
     cluster.wait_for_running("blog/web", 3, 60);
     assert_eq!(read_log(), once);
 
-    let file = cluster.write_file("failing.yaml", &format_stack("echo not today; exit 3"));
+    let pausing = "scale: 2\n    deploy: {update_config: {failure_action: pause}}";
+    let file = cluster
+        .write_file("failing.yaml", &format_stack("echo not today; exit 3").replace("scale: 2", pausing));
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let list_messages = || Vec::from_iter(cluster.all_tasks("blog/web").into_iter().map(|task| task.message));
     let has_failure = |messages: &Vec<String>| {

@@ -91,7 +91,9 @@ fn check_restart_policies(cluster: &Cluster, image: &str) {
     cluster.run_ok(&["apply", "--yes", "-f", &write("")]);
     assert_eq!([read_condition("seeded/seed"), read_condition("seeded/web")], ["on-failure", "any"]);
 
-    // The stack is now as an older client would have created it from the first file.
+    // The stack is now as an older client would have created it from the first file. As an update, the
+    // loop of `seed` would be rolled back.
+    cluster.run_line("rm stack seeded --yes");
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &write(", restart: always")]);
     let expected = ["Nothing changes", "Warning on seeded/seed:", "on-failure"];
     cluster.wait_for_output(&format!("plan -f {}", write("")), &expected);

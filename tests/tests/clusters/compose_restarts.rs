@@ -82,7 +82,10 @@ fn check_mistyped_mounts(cluster: &Cluster, image: &str) {
         ("./passwd:/etc/passwd", "begins as an empty directory", "/etc/passwd needs a file"),
         ("./html:/html:ro", "does not exist in the project", "cannot be mounted at /html"),
     ] {
-        let file = cluster.write_file("stack.yaml", &create_stack(image, 2, &format!("'{mount}'")));
+        // A rollback would end the failed attempts.
+        let yaml = create_stack(image, 2, &format!("'{mount}'"))
+            + "    deploy: {update_config: {failure_action: pause}}\n";
+        let file = cluster.write_file("stack.yaml", &yaml);
         cluster.wait_for_output(&format!("plan -f {file}"), &[planned]);
         cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
         cluster.wait_for_output("get tasks own/app --all -o json", &[reason]);

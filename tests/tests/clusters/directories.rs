@@ -72,7 +72,12 @@ secrets: {word: {file: ./password}}
 
 const MIGRATED: &str = r"name: blog
 services:
-  migrate: {image: $IMAGE, command: [sh, /app/migrate], restart: 'no', volumes: ['./app:/app']}
+  migrate:
+    image: $IMAGE
+    command: [sh, /app/migrate]
+    restart: 'no'
+    volumes: ['./app:/app']
+    deploy: {update_config: {failure_action: pause}}
   web:
     image: $IMAGE
     command: [sleep, '1000000']

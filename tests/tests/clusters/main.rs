@@ -83,6 +83,7 @@ mod published_dockerfiles;
 mod real_servers;
 mod rebalance;
 mod registries;
+mod releases;
 mod removed_nodes;
 mod restic_confinement;
 mod rootless;

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use tonic::{Request, Response, Status};
 
-use super::{keys, polls::poll_now};
+use super::{SourceWork, build_logs::LogName, keys, polls::poll_now};
 use crate::{
     access::{Call, refuse, write},
     core::Core,
@@ -92,6 +92,19 @@ impl SourceApi for SourceService {
         let state = call.read_latest().await?.state;
         let source = state.find_source_of(name).ok_or_else(|| missing_error("source", name))?;
         let mut response = ReadSourceResponse::default();
+        let logged = request.get_ref().build_log;
+        if logged > 0 {
+            let mut deployments = source
+                .stacks
+                .get(name.as_str())
+                .into_iter()
+                .flat_map(|stack| stack.deployments.iter().chain(&stack.running));
+            if let Some(deployment) = deployments.find(|deployment| deployment.number == logged) {
+                response.build_log =
+                    call.extension::<SourceWork>().build_logs.read(&LogName::new(name, deployment));
+            }
+            return Ok(Response::new(response));
+        }
         // Include the plan of a deployment that waits for approval.
         let waiting =
             source.stacks.get(name.as_str()).and_then(|stack| stack.find_in_state(DeploymentState::Waiting));

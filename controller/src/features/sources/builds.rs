@@ -66,6 +66,8 @@ pub(super) struct Builder<'a> {
     pub(super) vault_key: &'a VaultKey,
     /// Images of earlier builds that still exist, by the digests of their inputs.
     pub(super) earlier: BTreeMap<String, String>,
+    /// Receiver of the output of the builds.
+    pub(super) log: &'a (dyn Fn(&[u8]) + Sync),
 }
 
 /// Result of a build, or of an earlier build with the same inputs.
@@ -217,6 +219,7 @@ impl Builder<'_> {
         }
         request.created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let pushed_name = request.names.first().cloned().unwrap_or_default();
+        (self.log)(format!("Building {pushed_name}\n").as_bytes());
         let digest = self.run_build(pushed_name.clone(), request, files).await?;
         Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}") })
     }
@@ -344,7 +347,7 @@ impl Builder<'_> {
         };
         tokio::select! {
             Err(error) = upload.run(request, missing) => Err(AttemptError::transient(error)),
-            built = receive_result(frames, missing_sender) => built,
+            built = receive_result(frames, missing_sender, self.log) => built,
         }
     }
 }
@@ -354,6 +357,7 @@ impl Builder<'_> {
 async fn receive_result(
     mut frames: wharf_client::Frames,
     missing_sender: MissingSender,
+    log: &(dyn Fn(&[u8]) + Sync),
 ) -> Result<String, AttemptError> {
     let mut decoder = Decoder::default();
     let mut missing = Vec::new();
@@ -383,7 +387,9 @@ async fn receive_result(
                     // An upload that has failed reports that itself.
                     let _ = missing_sender.send(std::mem::take(&mut missing)).await;
                 }
+                Message::Event(Event::Started { name, .. }) => log(format!("=> {name}\n").as_bytes()),
                 Message::Event(Event::Log { step, bytes }) => {
+                    log(&bytes);
                     let output = outputs.entry(step).or_default();
                     output.extend(bytes);
                     output.drain(..output.len().saturating_sub(KEPT_OUTPUT_BYTES));

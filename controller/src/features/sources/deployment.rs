@@ -221,8 +221,19 @@ impl Attempt<'_> {
         warnings.extend(stack.warnings.iter().map(|warning| checkout.shorten_paths(&warning.to_string())));
         warnings.extend(super::builds::list_ignored_settings(&stack.project));
         let earlier = self.list_earlier_builds(&state);
-        let builder =
-            Builder { client, state: &state, share, checkout, keys: &keys, vault_key: &vault_key, earlier };
+        let logs = &self.core.extension::<SourceWork>().build_logs;
+        let log_name = super::build_logs::LogName::new(self.name, self.deployment);
+        let log = &|bytes: &[u8]| logs.append(&log_name, bytes);
+        let builder = Builder {
+            client,
+            state: &state,
+            share,
+            checkout,
+            keys: &keys,
+            vault_key: &vault_key,
+            earlier,
+            log,
+        };
         let builds = builder.build_images(&mut stack).await?;
         // This precedes the fingerprint, or a new default would make an unchanged stack look changed.
         client

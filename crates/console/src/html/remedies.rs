@@ -92,6 +92,7 @@ fn replace_command(command: &str, problem: &Problem, rights: &Rights) -> Option<
         ["volume", "check", volume] if may_deploy => buttons::render_check(volume),
         ["volume", "rm", volume] if may_deploy => render_link(&link("volume", "name", volume), "Delete…"),
         ["rollout", "promote", service] if may_deploy => buttons::render_promote(service),
+        ["rollout", "undo", ..] => render_link(&link("stack", "name", stack), "Show the releases"),
         ["volume", "ls"] => render_link("volumes", "Show the volumes"),
         ["volume", "jobs"] => render_link("jobs", "Show the backups"),
         ["certificate", "renew", name] if rights.is_admin() => buttons::render_renew(name),

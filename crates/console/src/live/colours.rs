@@ -66,7 +66,7 @@ impl TextStyle {
 }
 
 /// Returns a text without escape sequences, and without the characters that browsers would show as boxes.
-pub(super) fn make_plain(text: &str) -> String {
+pub(crate) fn make_plain(text: &str) -> String {
     let mut text = remove_escapes(text);
     text.retain(|c| c == '\t' || !c.is_control());
     text

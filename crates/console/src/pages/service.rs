@@ -5,19 +5,23 @@
 //! a stack in a label.
 
 use maud::{Markup, html};
+use wharf_client::rollout::list_releases;
 use wharf_cluster::{
     access::{Action, Rights},
-    model::{RUN_STACK, RolloutState, TaskState},
+    model::{Progress, RUN_STACK, ReleaseOutcome, RolloutState, TaskState},
 };
 use wharf_proto::{
     display::{
-        compare_versions, describe_routes, format_bytes, format_cpus, format_ports, format_running,
-        list_further_settings, service_image, strip_digest,
+        compare_versions, describe_origin, describe_routes, find_release_of, format_bytes, format_cpus,
+        format_ports, format_running, list_further_settings, service_image, shorten_image_digest,
+        strip_digest,
     },
-    v1::{Event, GetRequest, ImageUpdate, Kind, Reservation, Route, Service, Task, service_spec::Mode},
+    v1::{
+        Event, GetRequest, ImageUpdate, Kind, Release, Reservation, Route, Service, Task, service_spec::Mode,
+    },
 };
 
-use super::{View, jobs, select_kinds};
+use super::{View, jobs, releases::render_outcome, select_kinds};
 use crate::{
     api::{Result, Visitor},
     graphs::{self, Limits, Subject},
@@ -57,6 +61,8 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
     // listed for it.
     let stack = if service.stack == RUN_STACK { "" } else { &service.stack };
     let routes = visitor.list_routes(stack).await?;
+    let releases =
+        if stack.is_empty() { Vec::new() } else { list_releases(&visitor.client(), stack).await? };
     let (mut ended, current): (Vec<Task>, Vec<Task>) =
         tasks.into_iter().partition(|task| task.state().is_some_and(TaskState::is_final));
     ended.sort_by_key(|task| std::cmp::Reverse(task.since));
@@ -102,7 +108,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
         }
         section #versions {
             h2 { "Versions" }
-            (render_image_form(&service, rights)) (render_versions(&service, rights))
+            (render_image_form(&service, rights)) (render_versions(&service, &releases, rights))
         }
         (graphs)
         section #settings { h2 { "Settings" } (render_settings(&service, &routes)) }
@@ -197,7 +203,7 @@ pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
     }
 }
 
-fn render_versions(service: &Service, rights: &Rights) -> Markup {
+fn render_versions(service: &Service, releases: &[Release], rights: &Rights) -> Markup {
     let columns = &[
         Main("Version"),
         Main("Differences from the one before"),
@@ -214,13 +220,24 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
     let newest_first: Vec<_> = service.history.iter().enumerate().rev().collect();
     table.render(&newest_first, |(index, version)| {
         let is_current = version.version == service.template;
+        let release = find_release_of(releases, &service.name, version);
+        let has_failed = release.is_some_and(|(release, change)| {
+            change.progress() == Some(Progress::Failed)
+                || release.outcome() == Some(ReleaseOutcome::RolledBack)
+        });
+        let container = version.template.as_ref().and_then(|template| template.container.as_ref());
+        let digest = container.map_or("", |container| shorten_image_digest(&container.image));
         let number = html! {
             span .narrow { "Version " }
             (version.version)
             @if is_current { " " span .tag { "current" } }
+            @if !digest.is_empty() { small { "image " code .whole { (digest) } } }
         };
         let previous = index.checked_sub(1).map(|before| &service.history[before]);
         let differences = html! {
+            @if let Some((release, _)) = release {
+                p { (render_outcome(release)) " release " (release.number) ", " (describe_origin(release)) }
+            }
             @match previous.map(|previous| compare_versions(&service.stack, previous, version)) {
                 None => span .muted { "The oldest version that is kept" },
                 Some(differences) => ul .differences {
@@ -231,7 +248,7 @@ fn render_versions(service: &Service, rights: &Rights) -> Markup {
             }
         };
         let undo = html! {
-            @if !is_current && rights.allows(Action::Deploy, &service.stack) {
+            @if !is_current && !has_failed && rights.allows(Action::Deploy, &service.stack) {
                 (buttons::render_rollback(&service.name, version.version))
             }
         };

@@ -7,7 +7,10 @@
 
 use maud::{Markup, html};
 use tonic::{Code, Status};
-use wharf_cluster::{access::Action, model::DeploymentState};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::DeploymentState,
+};
 use wharf_problems::{Subject, find_subject};
 use wharf_proto::{
     kinds::Described,
@@ -16,6 +19,7 @@ use wharf_proto::{
 
 use super::{View, deploy::render_changes};
 use crate::{
+    actions::parse_number,
     api::{Result, Visitor, list_request},
     html::{
         Tone, buttons,
@@ -26,7 +30,8 @@ use crate::{
             Table, cells,
         },
     },
-    route::link,
+    live::colours::make_plain,
+    route::{Fields, link},
 };
 
 /// Lines of `wharf describe` that the page shows in places of their own.
@@ -111,7 +116,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 ul .card .changes .differences { @for change in &stack.changes_by_hand { li { (change) } } }
             }
         }
-        section #commits { h2 { "Commits" } (render_commits(&stack)) }
+        section #commits { h2 { "Commits" } (render_commits(&stack, may_deploy)) }
         @if !previews.is_empty() { section #previews { h2 { "Previews" } (render_list(&previews, "")) } }
         section #settings {
             h2 { "Settings" }
@@ -195,11 +200,77 @@ pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
     }
 }
 
+/// Renders the lines after the first of a deployment's message. They quote a file, or the output of a build.
+fn render_output(deployment: &SourceDeployment) -> Markup {
+    html! { @if let Some((_, output)) = deployment.message.split_once('\n') { (render_lines(output)) } }
+}
+
+fn render_lines(text: &str) -> Markup {
+    html! { code .excerpt { @for line in text.trim_end().lines() { (make_plain(line)) "\n" } } }
+}
+
+pub(super) fn link_build_log(stack: &str, deployment: u64) -> Markup {
+    html! { a .button href={ (link("build", "name", stack)) "&deployment=" (deployment) } { "Log of the build" } }
+}
+
+/// Renders the wanted commit of a stack as an entry of its releases, if it has not changed the stack yet: it
+/// is being built, waits for approval, or was refused.
+pub(super) fn render_unapplied(source: &Source, stack: &str, rights: &Rights) -> Markup {
+    let wanted = find_stack(source, stack).and_then(SourceStack::wanted);
+    let unapplied =
+        wanted.filter(|wanted| wanted.applied == 0 && wanted.state() != Some(DeploymentState::Unchanged));
+    html! {
+        @if let Some(deployment) = unapplied {
+            li .release data-key="commit" {
+                p {
+                    (render_result(deployment)) " " (render_commit(deployment))
+                    @if let Some(reason) = deployment.message.lines().next() { small { (reason) } }
+                }
+                (render_output(deployment))
+                @if rights.allows(Action::Deploy, stack) { div .actions { (link_build_log(stack, deployment.number)) } }
+            }
+        }
+    }
+}
+
+/// Loads the page with the output of a commit's builds. It grows with each refresh of the page.
+pub(super) async fn load_build_log(visitor: &Visitor, query: &Fields) -> Result<View> {
+    let name = query.get("name");
+    let number: u64 = parse_number(query, "deployment")?;
+    let source = find_source(visitor, name).await?.unwrap_or_default();
+    let deployment = find_stack(&source, name)
+        .and_then(|stack| stack.deployments.iter().chain(&stack.running).find(|known| known.number == number))
+        .ok_or_else(|| Status::not_found(format!("{name} no longer lists this commit")))?;
+    let request = SourceRequest { name: name.to_owned(), build_log: number, ..SourceRequest::default() };
+    let log = visitor.source_api().read_source(request).await?.into_inner().build_log;
+    let content = html! {
+        header #heading {
+            div {
+                h1 { "Build of " a href=(link("source", "name", name)) { (name) } }
+                p .muted { span role="status" { (render_result(deployment)) } " " (render_commit(deployment)) }
+            }
+        }
+        @if !deployment.message.is_empty() { section #result { h2 { "Result" } (render_lines(&deployment.message)) } }
+        section #output {
+            h2 { "Output" }
+            @if log.is_empty() {
+                p .card .empty { "There is no output. Nothing was built for this commit so far, or the leader no longer has it." }
+            } @else {
+                (render_lines(&log))
+            }
+        }
+    };
+    Ok(View {
+        watches: vec![list_request(Kind::Source)],
+        ..View::new(&format!("Build of {name}"), "stacks", content)
+    })
+}
+
 fn render_commit(deployment: &SourceDeployment) -> Markup {
     html! { code .whole { (deployment.short_commit()) } " " span .subject { (deployment.subject) } }
 }
 
-fn render_commits(stack: &SourceStack) -> Markup {
+fn render_commits(stack: &SourceStack, may_deploy: bool) -> Markup {
     let table = Table {
         name: "commits",
         columns: &[Main("Commit"), Main("Result"), Main("Differences"), Extra("Found")],
@@ -222,9 +293,11 @@ fn render_commits(stack: &SourceStack) -> Markup {
             },
             html! {
                 (render_result(deployment))
-                @if !deployment.message.is_empty() { small { (deployment.message) } }
+                @if let Some(reason) = deployment.message.lines().next() { small { (reason) } }
+                @if may_deploy { (link_build_log(&stack.name, deployment.number)) }
             },
             html! {
+                (render_output(deployment))
                 @if !deployment.changes.is_empty() {
                     ul .differences { @for change in &deployment.changes { li { (change) } } }
                 }

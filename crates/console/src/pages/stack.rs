@@ -20,20 +20,20 @@ use wharf_cluster::{
     model::RUN_STACK,
 };
 use wharf_problems::judge_stack;
-use wharf_proto::v1::{Event, GetRequest, Kind, Node, Problem, Route, Service, Source, Stack, Task};
+use wharf_proto::v1::{Event, GetRequest, Kind, Node, Problem, Route, Service, Source, Stack, Task, Volume};
 
-use super::{View, select_kinds, source};
+use super::{View, releases, select_kinds, source, volume};
 use crate::{
     api::{Result, Visitor, list_request},
     html::{
         Tone,
         addresses::{Addresses, load_publishers},
         buttons, count,
-        objects::{render_events, render_services, render_tasks},
+        objects::{link_node, render_events, render_services, render_tasks},
         problems::render_problems,
         render_age, render_commands, render_list_heading, render_state,
         table::{
-            Column::{Extra, Main},
+            Column::{Actions, Extra, Main},
             Selection, Table, cells,
         },
     },
@@ -136,12 +136,17 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     // label.
     let scope = GetRequest { stack: name.to_owned(), by_owner: true, ..GetRequest::default() };
     let select = |kind: Kind| GetRequest { kind: kind.into(), ..scope.clone() };
-    let (stacks, services, tasks, events) = tokio::try_join!(
-        visitor.get::<Stack>(select(Kind::Stack)),
+    let (stacks, services, tasks, events, mut volumes) = tokio::try_join!(
+        visitor.get::<Stack>(GetRequest { all: true, ..select(Kind::Stack) }),
         visitor.get::<Service>(select(Kind::Service)),
         visitor.get::<Task>(select(Kind::Task)),
         visitor.get::<Event>(select(Kind::Event)),
+        visitor.get::<Volume>(list_request(Kind::Volume)),
     )?;
+    // The services may also use volumes that another stack has declared, or none.
+    volumes.retain(|volume| {
+        volume.stack == name || services.iter().any(|service| volume.used_by.contains(&service.name))
+    });
     // `RUN_STACK` has services but no `Stack` object, so either of them shows that the stack exists.
     if name.is_empty() || (stacks.is_empty() && services.is_empty()) {
         return Err(Status::not_found(format!("there is no stack {name}")));
@@ -183,9 +188,11 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             }
         }
         (render_problems(&problems, &visitor.rights))
+        @if let Some(stack) = declared { (releases::render(name, &stack.releases, source.as_ref(), &visitor.rights)) }
         @for service in &services { (super::service::render_rollout(service, &visitor.rights)) }
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
+        @if !volumes.is_empty() { section #volumes { h2 { "Volumes" } (render_volumes(&volumes, &visitor.rights)) } }
         (render_events("Events", events.iter()))
         @if declared.is_some() {
             (render_commands(&[
@@ -202,8 +209,24 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     };
     // The page is loaded again when an object in `watches` changes. `measured` has the ids of the running
     // tasks whose use of CPU and memory it shows live.
-    let watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
+    let mut watches = select_kinds(&scope, &[Kind::Service, Kind::Task, Kind::Event]);
+    watches.push(GetRequest { all: true, brief: true, ..select(Kind::Stack) });
     Ok(View { watches, measured: select_measured(&tasks), ..View::new(name, "stacks", content) })
+}
+
+fn render_volumes(volumes: &[Volume], rights: &Rights) -> Markup {
+    let columns = &[Main("Volume"), Main("Node"), Main("Last backup"), Extra("Next backup"), Actions];
+    let table = Table { name: "volumes", columns, empty: "", command: "wharf volume ls" };
+    table.render(volumes, |shown| {
+        let cells = cells![
+            volume::link_volume(&shown.name),
+            html! { @for home in &shown.homes { (link_node(&home.node)) " " } },
+            volume::render_last_backup(shown),
+            volume::render_next_backup(shown),
+            html! { @if volume::may_change(shown, rights) { (volume::render_backup_button(shown)) } },
+        ];
+        (shown.name.clone(), cells)
+    })
 }
 
 fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, rights: &Rights) -> Markup {
