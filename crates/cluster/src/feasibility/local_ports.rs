@@ -2,7 +2,8 @@
 //!
 //! A port at `127.0.0.1`, or at the address of one machine, is *local*: it is for the programs of that
 //! machine, such as its reverse proxy. On a Docker host, all such ports of a project are on the same machine.
-//! The services that have them are the stack's *publishers*.
+//! The services that have them are the stack's *publishers*. So are those with `network_mode: host`, which
+//! open and use such ports.
 //!
 //! This is no placement filter, so that it never keeps a task from its data. The scheduler prefers the common
 //! node (`scheduler/port_node.rs`), and `State::find_split_ports` finds the publishers that run apart.
@@ -10,7 +11,7 @@
 use super::{Candidate, Locations, check_placement_rules, check_port_addresses};
 use crate::{
     ids::NodeId,
-    model::{Mode, Node, PortMode, Service, Slot, Task},
+    model::{Mode, NetworkMode, Node, PortMode, Service, Slot, Task},
     state::{NodeLoad, State},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -59,10 +60,12 @@ impl State {
         let container = &service.spec.template.container;
         let placement = &service.spec.template.placement;
         let Mode::Replicated { replicas } = service.spec.mode else { return false };
-        if replicas == 0 || container.list_port_addresses().next().is_none() {
+        let uses_host_network = container.network_mode == NetworkMode::Host;
+        if replicas == 0 || (!uses_host_network && container.list_port_addresses().next().is_none()) {
             return false;
         }
-        let is_spread = placement.max_replicas_per_node > 0
+        let is_spread = uses_host_network
+            || placement.max_replicas_per_node > 0
             || !placement.preferences.is_empty()
             || container.published_ports().any(|(.., mode)| mode == PortMode::Host);
         (replicas == 1 || !is_spread)

@@ -439,9 +439,8 @@ fn restart_standby(roles: &RegistryRoles, report: &ReplicaReport) -> Decision {
 
 /// Ties the address of a replica that has a role to the identity of its sender.
 fn record_identity(decision: Decision, current: Option<&RegistryRoles>, report: &ReplicaReport) -> Decision {
-    let roles = match (&decision, current) {
-        (Decision::Change(roles), _) | (Decision::Keep, Some(roles)) => roles,
-        _ => return decision,
+    let ((Decision::Change(roles), _) | (Decision::Keep, Some(roles))) = (&decision, current) else {
+        return decision;
     };
     let is_listed = roles.replicas().any(|replica| *replica == report.replica);
     if !is_listed || roles.guards.identities.get(&report.replica.address) == Some(&report.identity) {

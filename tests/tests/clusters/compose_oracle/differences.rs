@@ -90,7 +90,11 @@ pub fn find_differences(project: &Project, event: Event, docker: &Facts, wharf: 
         let [docker, wharf] =
             [docker, wharf].map(|facts| facts.get(key).map_or(ABSENT, String::as_str).to_owned());
         let is_fault_of_runc = has_lost_mode && fact.ends_with(" /scratch") && !fact.starts_with("mount");
-        if docker != wharf && !is_consequence && !is_fault_of_runc {
+        // The test cuts the power process by process. If the shim ends first, a terminal hangs up.
+        let is_hangup = event == Event::Reboot
+            && project.text.contains("tty: true")
+            && wharf.split_once(" × signal 1 | ").is_some_and(|(_, rest)| rest == docker);
+        if docker != wharf && !is_consequence && !is_fault_of_runc && !is_hangup {
             found.push(Difference { seed: project.seed, event, service, fact, docker, wharf });
         }
     }

@@ -110,7 +110,8 @@ services: {db: {volumes: ["data:/volume"]}, web: {volumes_from: [db]}}
 volumes: {data: {}}
 --- # tmpfs 1 scratch
 services: {@ANY: {tmpfs: [/scratch]}}
---- # tmpfs-mount 4 scratch
+--- # tmpfs-mount 4 scratch steps
+# Compose fails to pass such a mount on to a step of `pre_start`.
 # The images lack the target, because runc before 1.1.8 would prefer its mode.
 services: {@ANY: {volumes: [{type: tmpfs, target: /scratch, tmpfs: {size: 1m, mode: 0750}}]}}
 --- # project-files 1 project
@@ -197,7 +198,7 @@ services: {db: {ipc: shareable, sysctls: {kernel.shmmni: 555}}, side: {restart: 
 --- # no-network 5 solo
 services: {solo: {restart: "no", network_mode: none, uts: host, dns: [127.0.1.53],
   environment: {READ_DNS: "/etc/resolv.conf#nameserver 127.0.1.53"}}}
---- # host-network 0 solo
+--- # host-network 6 solo
 #ask 127.0.0.1:1@N5
 services: {solo: {restart: on-failure, network_mode: host, environment: {PORT: 1@N5}}}
 --- # default-restart 0 solo default-restart
@@ -237,6 +238,6 @@ services: {@ANY: {stop_grace_period: 1s, environment: {STUBBORN: "1"}}}
 services: {@ANY: {
   post_start: [{command: [/probe, post_start], user: app, working_dir: /own, environment: {HOOK: a}, privileged: false}],
   pre_stop: [{command: [/probe, pre_stop], user: root, working_dir: /own, environment: {HOOK: b}, privileged: false}]}}
---- # pre-start 5
+--- # pre-start 5 steps
 #order up: db pre_start < db start
 services: {db: {pre_start: [{command: [/probe, pre_start], user: app, working_dir: /own, environment: {HOOK: c}}]}}

@@ -32,7 +32,7 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
             let is_spare = |copy: &VolumeCopy| matches!(copy.role, CopyRole::Standby | CopyRole::Former);
             match state.volume(name) {
                 Some(volume) if volume.copies.get(&id) != Some(reported) => {
-                    events.push(record(name, reported))
+                    events.push(record(name, reported));
                 }
                 // The volume is younger than a recovered state, and must not start empty.
                 None if reported.iter().any(is_spare) => {
