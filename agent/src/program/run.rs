@@ -92,9 +92,10 @@ fn listen_for_stop() -> Result<impl Future<Output = ()>> {
 /// Stops the containers if the machine shuts down and `timeout` is not 0. Otherwise they keep running.
 /// `worker` is absent until the agent has started it, and during other actions.
 async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Duration) {
+    let is_shutdown = worker.is_some() && machine::is_shutting_down().await;
+    let worker = worker.filter(|_| is_shutdown);
     if let Some(worker) = worker
         && !timeout.is_zero()
-        && machine::is_shutting_down().await
     {
         let start = std::time::Instant::now();
         worker.shut_down(timeout).await;
@@ -102,6 +103,10 @@ async fn stop_containers_on_shutdown(worker: Option<&Arc<Worker>>, timeout: Dura
         worker.wait_for_handovers(timeout.saturating_sub(start.elapsed())).await;
     } else {
         tracing::info!("stopping; containers keep running");
+    }
+    // This comes last, because a handover makes this node a standby.
+    if let Some(worker) = worker {
+        worker.standbys().release_writers().await;
     }
 }
 

@@ -22,6 +22,7 @@
 //! * `former`: keeps the data of a former role; `ancestors`: tells when it may go; `inventory`: reports it
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
 //!   `stream`: validates what a writer sends; `fallback`: replaces a failing stream with a full one
+//! * `release`: frees the writer from its lease while the standby's machine reboots
 //! * `comparison`: verifies the standby's copy; `digest`: reads a snapshot for that
 
 mod ancestors;
@@ -35,6 +36,7 @@ mod leader;
 mod link;
 mod placement;
 mod receiver;
+mod release;
 mod sender;
 mod size_limit;
 mod space;
@@ -185,7 +187,9 @@ impl Standbys {
         let mut renewals = JoinSet::new();
         for unit in units {
             let services = services.clone();
-            renewals.spawn(async move { sender::ask_standby(&services, &unit).await });
+            // These units are read a second time for the agent's work, so their records must not change.
+            let may_change = false;
+            renewals.spawn(async move { sender::ask_standby(&services, &unit, may_change).await });
         }
         renewals
     }

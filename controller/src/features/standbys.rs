@@ -36,7 +36,10 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::StandbyChange,
-    standby::{Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors, stays_plain},
+    standby::{
+        Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors, must_release_writer,
+        stays_plain,
+    },
     state::State,
 };
 use wharf_proto::v1::{
@@ -98,6 +101,7 @@ impl NodeStandbys {
             was_copied: unit.record.was_copied,
             joining: unit.record.joining.iter().map(ToString::to_string).collect(),
             standby_has_copy: unit.record.has_copy,
+            releases_writer: order.standby == Some(node) && must_release_writer(state, node),
             grants_lease: grants_lease(order, node),
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             ..v1::StandbyOrder::from(order)

@@ -5,6 +5,7 @@ mod copies;
 mod database;
 mod disks;
 mod lost_store;
+mod reboot;
 mod recovery;
 mod streams;
 

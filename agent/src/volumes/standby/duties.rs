@@ -88,7 +88,7 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     };
     tokio::select! {
         () = Box::pin(duties.run()) => {}
-        never = Box::pin(ask_standby(&services, &unit)) => match never {},
+        never = Box::pin(ask_standby(&services, &unit, /* may_change */ true)) => match never {},
         never = keep_growing(&unit) => match never {},
     }
 }

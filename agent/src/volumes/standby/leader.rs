@@ -184,6 +184,7 @@ fn store_order(
     if record.member.is_writer() {
         record.written_epoch = order.epoch;
     }
+    record.releases_writer = message.releases_writer;
     record.was_copied = message.was_copied;
     record.joining.clone_from(&message.joining);
     record.leftover = None;

@@ -36,6 +36,7 @@ use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
 use super::link::{LinkError, receive, send};
+use super::release::Release;
 use super::run_blocking;
 use super::store::is_snapshot_name;
 use super::stream::StreamFilter;
@@ -57,20 +58,31 @@ const NOT_STANDBY: &str = "it is not the standby of this writer, or is taking ov
 /// Answers the requests of a node, until one fails.
 pub(super) async fn answer_writer(unit: Arc<Unit>, caller: NodeId, mut link: NodeLink) {
     while let Ok(request) = receive(&mut link).await {
+        let is_release = matches!(request, Frame::Ask(_))
+            && matches!(unit.status.lock().release, Some(Release::Stored | Release::Accepted));
         let result = match request {
             Frame::Ask(_) => confirm(&unit, caller),
+            Frame::Release(_) => confirm(&unit, caller).map(|()| note_accepted_release(&unit)),
             Frame::Start(epoch) => receive_round(&unit, caller, epoch, &mut link).await,
             Frame::Compare(request) => super::comparison::answer(&unit, caller, &request, &mut link).await,
             _ => return,
         };
         let has_failed = result.is_err();
         let answer = match result {
+            Ok(()) if is_release => Frame::Release(true),
             Ok(()) => Frame::Done(true),
             Err(error) => Frame::Error(unit.describe_failure(&error)),
         };
         if send(&mut link, answer).await.is_err() || has_failed {
             return;
         }
+    }
+}
+
+fn note_accepted_release(unit: &Unit) {
+    let mut status = unit.status.lock();
+    if status.release == Some(Release::Stored) {
+        status.release = Some(Release::Accepted);
     }
 }
 
@@ -101,6 +113,7 @@ async fn receive_round(unit: &Arc<Unit>, caller: NodeId, epoch: u64, link: &mut 
         let record = unit.read();
         ensure!(record.leftover.is_none() && record.member.accepts_round(caller, epoch), NOT_STANDBY);
         ensure!(unit.status.lock().can_receive, "it is not ready yet");
+        ensure!(unit.status.lock().release.is_none(), "its machine is shutting down");
         Ok(record)
     };
     // The first check rejects other nodes without waiting for the lock. The second sees changes during the
@@ -148,7 +161,8 @@ async fn store_round(
     // The roles may have changed during the round, so they are checked again. To save disk writes, an
     // unchanged copy updates the record only every `STORE_INTERVAL`.
     let is_stored = unit.change(|record| {
-        let is_accepted = record.leftover.is_none() && record.member.store_round(caller, epoch);
+        let is_standby = record.leftover.is_none() && unit.status.lock().release.is_none();
+        let is_accepted = is_standby && record.member.store_round(caller, epoch);
         let is_new = record.copy.as_ref() != Some(&name);
         let is_time_outdated = record.copied_at.is_none_or(|time| offered_at.abs_diff(time) > STORE_INTERVAL);
         if is_accepted && (is_new || is_time_outdated) {

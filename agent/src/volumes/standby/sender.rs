@@ -33,7 +33,7 @@ use wharf_runtime::lease::read_clock;
 
 use super::comparison::Comparisons;
 use super::fallback::StreamFailures;
-use super::link::{WriterLink, receive_done, receive_with_version, send};
+use super::link::{WriterLink, receive, receive_done, receive_with_version, send};
 use super::store::Store;
 use super::unit::{Record, Unit};
 use super::{Services, run_blocking};
@@ -49,7 +49,8 @@ const CHUNK_SIZE: usize = 64 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Renews the lease at the standby. This has a link of its own, so that it never waits behind a round.
-pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible {
+/// With `may_change`, it also stores a release.
+pub(super) async fn ask_standby(services: &Services, unit: &Unit, may_change: bool) -> Infallible {
     let mut link = WriterLink::default();
     loop {
         // A granted lease counts from this time. The clock is read before the record, so that a request which
@@ -61,11 +62,23 @@ pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible 
             let ask = async {
                 let link = link.open(services, &record).await?;
                 send(link, Frame::Ask(true)).await?;
-                receive_done(link).await?;
-                unit.update_lease(Some(sent_at))
+                let answer = receive(link).await?;
+                let is_release = matches!(answer, Frame::Release(_));
+                ensure!(
+                    is_release || matches!(answer, Frame::Done(_)),
+                    "the standby has sent an unexpected message"
+                );
+                unit.update_lease(Some(sent_at))?;
+                anyhow::Ok(is_release)
             };
-            let answer = timeout(ASK_TIMEOUT, ask).await.context("it does not answer");
-            if let Err(error) | Ok(Err(error)) = answer {
+            let answer = match timeout(ASK_TIMEOUT, ask).await.context("it does not answer") {
+                Ok(Ok(true)) if may_change => {
+                    store_release(services, unit, &record, &mut link, sent_at).await
+                }
+                Ok(Ok(_)) => Ok(()),
+                Err(error) | Ok(Err(error)) => Err(error),
+            };
+            if let Err(error) = answer {
                 tracing::debug!(
                     unit = unit.id,
                     error = format_error(&error),
@@ -78,6 +91,24 @@ pub(super) async fn ask_standby(services: &Services, unit: &Unit) -> Infallible 
         }
         sleep(ASK_INTERVAL).await;
     }
+}
+
+/// Stores the release that has answered a request of the time `sent_at`, and tells the standby.
+async fn store_release(
+    services: &Services,
+    unit: &Unit,
+    record: &Record,
+    link: &mut WriterLink,
+    sent_at: Duration,
+) -> Result<()> {
+    // This has no timeout, because a cancelled change could leave the disk ahead of the record in memory.
+    unit.accept_release(record.member.order().epoch, sent_at).await?;
+    let tell = async {
+        let link = link.open(services, record).await?;
+        send(link, Frame::Release(true)).await?;
+        receive_done(link).await
+    };
+    timeout(ASK_TIMEOUT, tell).await.context("it does not answer")?
 }
 
 /// State that a writer keeps between its rounds.
@@ -206,6 +237,8 @@ async fn send_round(
     let RoundPlan { base, has_changed } =
         run_blocking(move || prepare_round(&blocking_unit.store, offer, transaction)).await?;
     if !has_changed && let Some(last) = last {
+        // This round also ends a release.
+        unit.require_lease(epoch).await?;
         send(link, Frame::Unchanged(true)).await?;
         unit.run_in_epoch(epoch, receive_done(link)).await?;
         return Ok(last);

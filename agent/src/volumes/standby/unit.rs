@@ -33,6 +33,7 @@ use wharf_proto::v1::StandbyReport;
 use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 
 use super::former::FormerCopy;
+use super::release::Release;
 use super::store::{Store, delete};
 use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
@@ -100,6 +101,8 @@ pub(super) struct Record {
     pub(super) standby_has_copy: bool,
     /// Epoch in which this writer has found later data on its standby.
     pub(super) outdated_epoch: Option<u64>,
+    /// True if this standby has to release the writer from the lease when its machine shuts down.
+    pub(super) releases_writer: bool,
 }
 
 impl Record {
@@ -141,6 +144,10 @@ pub(super) struct Status {
     pub(super) safe_ancestors: BTreeMap<String, Vec<String>>,
     /// Time until which new tasks wait for the first comparison with the standby's copy.
     pub(super) unchecked_until: Option<Duration>,
+    /// On a standby whose machine shuts down, the progress of the writer's release. It then stores no round.
+    pub(super) release: Option<Release>,
+    /// On a writer, the time at which it was last about to complete a round.
+    pub(super) lease_required_at: Option<Duration>,
 }
 
 /// File with the deadline that shims enforce.
@@ -274,6 +281,7 @@ impl Unit {
     /// of a round, because the standby can take over afterwards. Fails if the epoch has ended.
     pub(super) async fn require_lease(&self, epoch: u64) -> Result<()> {
         let now = read_clock();
+        self.status.lock().lease_required_at = Some(now);
         let record = self.read();
         // The lease has been unlimited so far, and may never have been renewed. It is counted from now, or
         // the change below would end it at once.

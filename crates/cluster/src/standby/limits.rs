@@ -32,6 +32,14 @@ pub fn loses_quorum(state: &State, nodes: &BTreeSet<NodeId>) -> bool {
     lost > 0 && 2 * lost >= voters().count()
 }
 
+/// Returns whether a standby has to release its writer from the lease when its machine shuts down, because
+/// the leader may be away at the same time.
+#[must_use]
+pub fn must_release_writer(state: &State, standby: NodeId) -> bool {
+    state.controllers().filter(|controller| controller.votes).count() < MIN_VOTERS
+        || loses_quorum(state, &BTreeSet::from([standby]))
+}
+
 /// Returns the limits of the standby of a volume, each with its remedy.
 #[must_use]
 pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
@@ -60,7 +68,7 @@ fn explain_few_controllers(state: &State) -> Option<String> {
     (1..MIN_VOTERS).contains(&voters).then(|| {
         format!(
             "the cluster has fewer than {MIN_VOTERS} controllers. While one is away, nothing fails over, and if the \
-             standby is away too, as in a reboot of a machine with both, the tasks are killed after {} s; add \
+             standby is lost too, as in a crash of a machine with both, the tasks are killed after {} s; add \
              controllers, or remove x-wharf-standby",
             LEASE.as_secs()
         )

@@ -15,6 +15,8 @@
 //! 3. The standby then waits for [`FENCE_TIME`], and only after that can it be promoted.
 //! 4. A takeover needs a copy of the present epoch. So a writer needs no lease until it completes its first
 //!    round, and confirmations of an earlier standby were all requested before that round.
+//! 5. A standby that shuts down may *release* the writer. Its copy then counts no more, so the writer needs
+//!    no lease until it completes another round. The wait of rule 3 begins only after that round.
 
 use crate::{
     ids::{NodeId, TaskId},
@@ -50,6 +52,9 @@ pub struct Member {
     is_sealed: bool,
     /// True if this node has received a copy in this epoch.
     has_copy: bool,
+    /// True if this standby has released the writer in this epoch, and has received no round since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_released: bool,
 }
 
 /// Times that a standby has measured.
@@ -115,6 +120,8 @@ pub struct Report {
     pub has_bad_copy: bool,
     /// True if the standby knows that the lease of the writer has ended.
     pub has_fenced: bool,
+    /// True if the standby cannot take over, because it has released the writer from the lease.
+    pub has_released: bool,
     /// Age of the standby's copy, if it has one of this epoch.
     pub copy_age: Option<Duration>,
     /// Time since the standby has heard from the writer.
@@ -165,6 +172,7 @@ impl Member {
         if order.epoch != self.order.epoch {
             self.needs_lease = false;
             self.has_copy = false;
+            self.has_released = false;
         }
         // A new order that names this node as the writer ends its handover, so it may write again.
         if order.writer == node {
@@ -193,6 +201,23 @@ impl Member {
     pub fn require_lease(&mut self, epoch: u64) -> bool {
         let is_current = self.is_writer() && self.order.epoch == epoch;
         self.needs_lease |= is_current;
+        is_current
+    }
+
+    /// Lets this standby give up its right to take over. Returns false if it is no standby, or the roles are
+    /// changing. From then on, the node must store no round that has begun before it told the writer.
+    pub fn release_writer(&mut self) -> bool {
+        let may_release = self.order.standby == Some(self.node) && self.order.phase == StandbyPhase::Steady;
+        self.has_copy &= !may_release;
+        self.has_released |= may_release;
+        may_release
+    }
+
+    /// Records that the standby of `epoch` has released this writer. The writer must not have called
+    /// [`Member::require_lease`] since it has sent the request with that answer.
+    pub fn accept_release(&mut self, epoch: u64) -> bool {
+        let is_current = self.is_writer() && self.order.epoch == epoch;
+        self.needs_lease &= !is_current;
         is_current
     }
 
@@ -229,13 +254,15 @@ impl Member {
     pub fn store_round(&mut self, caller: NodeId, epoch: u64) -> bool {
         let is_accepted = self.accepts_round(caller, epoch);
         self.has_copy |= is_accepted;
+        self.has_released &= !is_accepted;
         is_accepted
     }
 
     /// Returns the report for the leader. The wait of a takeover begins with the first report about it.
     pub fn report(&self, observations: &mut Observations, now: Duration) -> Report {
         let StandbyOrder { version, epoch, phase, standby, .. } = self.order;
-        let is_taking_over = phase == StandbyPhase::Takeover && standby == Some(self.node);
+        let is_taking_over =
+            phase == StandbyPhase::Takeover && standby == Some(self.node) && !self.has_released;
         let refusing_since = match observations.refusal {
             Some(refusal) if refusal.version == version => refusal.since,
             _ => now,
@@ -246,6 +273,7 @@ impl Member {
             epoch,
             is_sealed: self.is_sealed,
             has_fenced: is_taking_over && now >= refusing_since + FENCE_TIME,
+            has_released: self.has_released,
             copy_age: if self.has_copy { observations.copy.map(|copy| copy.find_age(now)) } else { None },
             silence: observations.contact.map(|contact| contact.find_age(now)),
             ..Report::default()

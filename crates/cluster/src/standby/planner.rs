@@ -169,6 +169,11 @@ impl Planner {
         }
     }
 
+    /// Returns whether the standby has released the writer from the lease.
+    fn has_released(&self, order: &StandbyOrder, now: Timestamp) -> bool {
+        self.find_fresh(order, order.standby, now).is_some_and(|report| report.has_released)
+    }
+
     /// Returns the time of the data in the standby's copy.
     fn find_copy_time(&self, order: &StandbyOrder) -> Option<Timestamp> {
         let (time, report) = self.find_latest(order, order.standby)?;
@@ -266,6 +271,10 @@ impl Planner {
         if !unit.record.has_copy && self.find_copy_time(order).is_some() {
             return Some(StandbyStep::ConfirmCopy);
         }
+        // A new epoch shows that the standby cannot take over. Its data remains for a person to choose.
+        if unit.record.has_copy && self.has_released(order, now) {
+            return order.standby.map(StandbyStep::Choose);
+        }
         let is_lost = is_writer_lost(state, order);
         if is_lost || self.lost_stores.find(unit, now).is_some() {
             // A takeover ends the lease of a writer that may be alive. So it begins only if it can succeed,
@@ -313,7 +322,7 @@ impl Planner {
         let must_go_on = record.is_forced && unit.check_promotable(state).is_ok();
         let is_back = has_state(state.node(order.writer), NodeState::Ready)
             && self.lost_stores.find(unit, now).is_none();
-        if is_back && !must_go_on {
+        if (is_back && !must_go_on) || self.has_released(order, now) {
             return Some(StandbyStep::Resume);
         }
         // The standby reports `has_fenced` when the writer's lease has certainly ended.

@@ -15,8 +15,9 @@ use wharf_cluster::{
     },
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
-        Leftover, Planner, Report, find_former_epoch, find_round_time, format_standby_snapshot_name, is_home,
-        is_writer_outdated, judge_leftover, list_safe_ancestors, name_round,
+        FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
+        find_round_time, format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover,
+        list_safe_ancestors, name_round,
     },
     state::RecoveryController,
 };
@@ -140,6 +141,39 @@ fn an_old_copy_takes_over_only_on_request() {
     assert_eq!(read_record(&world).order.writer, writer, "the lease has to end first");
     lead(&mut world, age);
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
+}
+
+#[test]
+fn a_standby_that_has_released_its_writer_takes_over_only_after_a_new_lease() {
+    let (mut world, writer_id, standby_id) = start();
+    let mut order = read_record(&world).order;
+    let (mut writer, mut standby) = (Member::default(), Member::default());
+    writer.follow(writer_id, &order);
+    standby.follow(standby_id, &order);
+    assert!(writer.require_lease(order.epoch) && standby.store_round(writer_id, order.epoch));
+    assert!(standby.release_writer() && writer.accept_release(order.epoch));
+    assert_eq!(writer.find_deadline(None), Duration::MAX);
+
+    let mut seen = Observations::default();
+    let mut planner = Planner::new(world.now);
+    let report = standby.report(&mut seen, Duration::ZERO);
+    planner.receive(&world.state, standby_id, &order.unit, report, world.now);
+    for command in planner.decide(&world.state, world.now) {
+        world.propose(command).unwrap();
+    }
+    assert!(!read_record(&world).has_copy, "the state still promises a failover");
+
+    // Another leader has begun a takeover before it heard of the release.
+    order.version += 1;
+    order.phase = StandbyPhase::Takeover;
+    standby.follow(standby_id, &order);
+    let mut has_fenced =
+        |standby: &Member, waits: u32| standby.report(&mut seen, FENCE_TIME * waits).has_fenced;
+    assert!(!has_fenced(&standby, 1) && !has_fenced(&standby, 2));
+    assert!(writer.require_lease(order.epoch) && standby.store_round(writer_id, order.epoch));
+    assert_eq!(writer.find_deadline(Some(FENCE_TIME * 2)), FENCE_TIME * 2 + LEASE);
+    assert!(!has_fenced(&standby, 2) && has_fenced(&standby, 3));
+    assert!(!standby.release_writer(), "a takeover releases nobody");
 }
 
 #[test]

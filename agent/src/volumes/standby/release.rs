@@ -1,0 +1,126 @@
+//! Lets a writer outlive the reboot of a machine that has both its standby and a needed controller, which
+//! are the two sources of its lease. The rules are in `wharf_cluster::standby::Member`.
+//!
+//! ```text
+//! writer                        standby
+//!                               stores that its copy counts no more, and refuses rounds until it exits
+//! Ask                   ->
+//!                       <-      Release
+//! stores that it needs no lease
+//! Release               ->
+//!                       <-      Done; the agent exits
+//! ```
+//!
+//! The writer needs a lease again before it completes its next round, which gives the standby its right to
+//! take over back.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tokio::time::{sleep, timeout};
+
+use super::unit::Unit;
+use super::{POLL_INTERVAL, Standbys};
+use crate::error::format_error;
+
+/// Longest time for which a machine that shuts down waits until the writers have stored their release.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Progress of a release on the standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Release {
+    /// It is not durable yet, so the writer must not learn of it.
+    Begun,
+    Stored,
+    /// The writer has stored it, too.
+    Accepted,
+}
+
+impl Unit {
+    /// Gives up the right of this standby to take over, if the leader has asked for that. Returns whether it
+    /// did.
+    async fn release_writer(&self) -> Result<bool> {
+        // Rounds are stored under the same lock, so none can slip in between.
+        let change = self.change(|record| {
+            let copy_epoch = record.find_copy_epoch();
+            let is_released =
+                record.releases_writer && record.leftover.is_none() && record.member.release_writer();
+            if is_released {
+                record.copy_epoch = copy_epoch;
+                self.status.lock().release = Some(Release::Begun);
+            }
+            is_released
+        });
+        let is_released = change.await?;
+        if is_released {
+            self.status.lock().release = Some(Release::Stored);
+        }
+        Ok(is_released)
+    }
+
+    /// Ends the lease of this writer, after its standby has answered a request of the time `sent_at` with a
+    /// release.
+    pub(super) async fn accept_release(&self, epoch: u64, sent_at: Duration) -> Result<()> {
+        let change = self.change(|record| {
+            // The answer may be late, and the next agent of the standby may have stored a round since.
+            let is_latest = self.status.lock().lease_required_at.is_none_or(|time| time < sent_at);
+            is_latest && record.member.accept_release(epoch)
+        });
+        ensure!(change.await?, "its release is out of date");
+        Ok(())
+    }
+}
+
+impl Standbys {
+    /// Releases the writers of which this node is the standby. The agent must exit afterwards.
+    pub(crate) async fn release_writers(&self) {
+        let release = async {
+            let mut released = Vec::new();
+            for unit in self.list_units() {
+                match unit.release_writer().await {
+                    Ok(true) => released.push(unit),
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(
+                            unit = unit.id,
+                            error = format_error(&error),
+                            "cannot release a writer"
+                        );
+                    }
+                }
+            }
+            while released.iter().any(|unit| unit.status.lock().release != Some(Release::Accepted)) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        if timeout(TIMEOUT, release).await.is_err() {
+            tracing::warn!("some writers of volumes still need a lease while their standby is away");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharf_cluster::ids::NodeId;
+    use wharf_cluster::model::StandbyOrder;
+    use wharf_runtime::lease::{read_clock, read_deadline};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_release_from_before_the_last_round_has_no_effect() {
+        let directory = tempfile::tempdir().unwrap();
+        let unit = Unit::new("1-1", directory.path(), &directory.path().join("leases"));
+        let is_unlimited = || read_deadline(&directory.path().join("leases/1-1")) == Some(Duration::MAX);
+        let writer = NodeId(1);
+        let order = StandbyOrder { version: 1, writer, standby: Some(NodeId(2)), ..StandbyOrder::default() };
+        unit.change(|record| record.member.follow(writer, &order)).await.unwrap();
+        let before_round = read_clock();
+        unit.require_lease(order.epoch).await.unwrap();
+        assert!(unit.accept_release(order.epoch, before_round).await.is_err() && !is_unlimited());
+        unit.accept_release(order.epoch, read_clock() + POLL_INTERVAL).await.unwrap();
+        assert!(is_unlimited());
+        unit.require_lease(order.epoch).await.unwrap();
+        assert!(unit.has_lease() && !is_unlimited());
+    }
+}

@@ -1,0 +1,32 @@
+//! The machine with the only controller and the standby reboots.
+
+use super::{COUNTER, TIMEOUT, Trial, find_index};
+use nix::sys::signal::Signal;
+use std::fs;
+use wharf_tests::{import_busybox, wait_for, wait_until};
+
+#[test]
+fn a_writer_outlives_the_reboot_of_its_standby_and_the_only_controller() {
+    let mut trial = Trial::start(2, &[]);
+    trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
+    let (writer, standby) = trial.wait_for_copy();
+    trial.wait_for_writes(|node| node == writer);
+    let task = trial.find_task();
+
+    trial.cluster.kill_controller(0);
+    fs::write(trial.directory.path().join("state"), "stopping\n").unwrap();
+    let agent = trial.cluster.agent(find_index(&standby)).unwrap();
+    agent.signal(Signal::SIGTERM);
+    let read_status = || fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
+    wait_for("the agent has ended", TIMEOUT, || read_status().contains("zombie").then_some(()));
+    trial.cluster.cut_power(find_index(&standby));
+    trial.expect_no_stop(&task, "while the controller and the standby reboot");
+
+    fs::write(trial.directory.path().join("state"), "running\n").unwrap();
+    trial.cluster.start_controller(0);
+    trial.cluster.restore_power(find_index(&standby));
+    let list = || trial.cluster.run(&["volume", "ls"]);
+    wait_until("the leader answers", TIMEOUT, list, |list| list.status.success());
+    assert_eq!(trial.wait_for_copy(), (writer, standby));
+    assert_eq!(trial.find_task().pid, task.pid, "the task was replaced");
+}
