@@ -41,6 +41,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         volume_options: BTreeMap::new(),
         volume_limits: BTreeMap::new(),
         standby_volumes: Vec::new(),
+        existing_volumes: Vec::new(),
         image_volumes: None,
         plugin_volumes: BTreeMap::new(),
         placed_directories: Vec::new(),

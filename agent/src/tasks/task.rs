@@ -67,6 +67,8 @@ pub struct TaskAssignment {
     pub placed_directories: Vec<String>,
     /// Volumes that are replicated to a standby node, or are going to be.
     pub standby_volumes: Vec<String>,
+    /// Volumes of which this node has had data, so that it must not create them.
+    pub existing_volumes: Vec<String>,
     /// Treatment of the paths that only the image declares. Older controllers do not send it.
     pub image_volumes: Option<ImageVolumePlan>,
     /// Full names of the services that this service depends on.
@@ -269,6 +271,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             plugin_volumes,
             placed_directories: message.placed_directories,
             standby_volumes: message.standby_volumes,
+            existing_volumes: message.existing_volumes,
             image_volumes: message.image_volumes.map(ImageVolumePlan::from),
             resources: message.resources.unwrap_or_default().into(),
         })

@@ -60,6 +60,7 @@ use tonic::transport::Channel;
 use wharf_cluster::ids::{NodeId, TaskId};
 
 use crate::images::NodeNeighbours;
+use crate::spec::volume_data_dir;
 use crate::volumes::quota::QuotaError;
 pub(crate) use placement::{Replacement, find_unit, save_content};
 pub(crate) use store::is_supported;
@@ -259,6 +260,14 @@ impl Standbys {
             }
         }
         Ok(leases.into_iter().collect())
+    }
+
+    /// Checks that volumes of which this node has had data still have their directories.
+    pub(crate) fn check_present(&self, names: &[String]) -> Result<()> {
+        match names.iter().find(|name| !volume_data_dir(&self.volumes, name).exists()) {
+            Some(name) => bail!("the data of volume {name} is missing on this node; to go on: wharf status"),
+            None => Ok(()),
+        }
     }
 
     /// Checks whether a task may use a volume that should be in a unit, but is not. It may in two cases:

@@ -95,7 +95,9 @@ impl NodeStandbys {
             .volumes
             .iter()
             .filter_map(|volume| Some((volume.name.to_string(), volume.spec.size_limit()?)));
+        let existing = unit.volumes.iter().filter(|volume| state.expects_data_on(volume, order.writer));
         v1::StandbyOrder {
+            existing_volumes: existing.map(|volume| volume.name.to_string()).collect(),
             volumes: unit.volumes.iter().map(|volume| volume.name.to_string()).collect(),
             size_limits: limits.collect(),
             was_copied: unit.record.was_copied,

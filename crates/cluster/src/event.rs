@@ -182,6 +182,8 @@ pub enum Event {
     VolumeReserved { name: Arc<str>, node: NodeId },
     /// The first task has started with a volume on a node.
     VolumeUsed { name: Arc<str>, node: NodeId },
+    /// The data of a volume has vanished on its node, or is back.
+    VolumeMissing { name: Arc<str>, node: NodeId, is_missing: bool },
     /// The removal of a volume started. It ends when its nodes have deleted the data.
     VolumeRemoving { name: Arc<str> },
     /// A node deleted its data of a volume that is being removed, or another node has replaced it and has the

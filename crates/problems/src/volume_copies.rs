@@ -13,9 +13,15 @@ use crate::{
     problem::{advise, create_problem},
 };
 
+/// Largest number of copies that a problem names.
+const MAX_NAMED_COPIES: usize = 5;
+
 /// Returns a problem if the volume does not go on by itself, although a copy of it is known: its node has
 /// older data than that copy, or its node is lost and no standby can take over.
 pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
+    if let Some(problem) = find_missing_data(state, volume, now) {
+        return Some(problem);
+    }
     if volume.copies.is_empty() || volume.removing {
         return None;
     }
@@ -56,6 +62,31 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
     let reason =
         format!("Its node is lost, and no standby can take over. There is a copy on {}.", copy.describe(now));
     create(format!("The failover of {name} waits"), reason, remedies)
+}
+
+/// Returns a problem if the data of a volume has vanished on its node.
+fn find_missing_data(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
+    let node = volume.missing_on.iter().find_map(|id| state.node(*id)).filter(|_| !volume.removing)?;
+    let name = &volume.name;
+    let mut copies = state.list_copies(volume);
+    // Each node of a global service has other data.
+    copies.retain(|copy| copy.role != CopyRole::Live);
+    let mut named = Vec::from_iter(copies.iter().take(MAX_NAMED_COPIES).map(|copy| copy.describe(now)));
+    let text =
+        format!("If its disk is only not mounted, the tasks start when it is. On {}, check:", node.name);
+    let mut remedies = vec![advise(&text, "findmnt")];
+    remedies
+        .extend(copies.first().map(|copy| advise("To start from the best copy:", copy.format_command(name))));
+    if volume.backups.last_good.is_some() {
+        named.push("a backup".to_owned());
+        remedies
+            .push(advise("To restore its backup:", format!("wharf volume restore {name} --backup latest")));
+    }
+    remedies.push(advise("To start with an empty volume:", state.format_empty_start(volume, node.id)));
+    let known = if named.is_empty() { "none".to_owned() } else { named.join(", ") };
+    let reason = format!("Its directory has vanished, so no task starts with it. Known copies: {known}.");
+    let title = format!("The data of volume {name} is missing on {}", node.name);
+    Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
 }
 
 /// Returns the best copy of a volume apart from its nodes, unless that is the copy of a standby.

@@ -307,6 +307,8 @@ impl Duties {
             );
         }
         if !missing.is_empty() {
+            let existing = missing.iter().filter(|name| record.existing_volumes.contains(name));
+            self.services.standbys.check_present(&Vec::from_iter(existing.cloned()))?;
             return self.attach(missing).await;
         }
         if self.seen_epoch != order.epoch {

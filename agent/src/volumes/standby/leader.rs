@@ -187,6 +187,7 @@ fn store_order(
     record.releases_writer = message.releases_writer;
     record.was_copied = message.was_copied;
     record.joining.clone_from(&message.joining);
+    record.existing_volumes.clone_from(&message.existing_volumes);
     record.leftover = None;
     record.volumes.clone_from(&message.volumes);
     // Only the limits of the order's volumes are replaced. Volumes that have left the unit keep theirs,

@@ -72,6 +72,8 @@ pub(super) struct Record {
     pub(super) was_copied: bool,
     /// Volumes that have joined since the last confirmed copy. `was_copied` does not apply to them.
     pub(super) joining: Vec<String>,
+    /// Volumes that no standby has copied yet, and of which the writer has had data.
+    pub(super) existing_volumes: Vec<String>,
     /// Address of the standby; empty if it is unknown.
     pub(super) address: String,
     /// Last complete snapshot that both nodes have had.

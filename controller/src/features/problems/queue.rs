@@ -114,6 +114,7 @@ impl Queue {
             | Event::VolumePlaced { name, .. }
             | Event::VolumeUnplaced { name, .. }
             | Event::VolumeUsed { name, .. }
+            | Event::VolumeMissing { name, .. }
             | Event::StandbyChanged { name, .. }
             | Event::VolumeRemoving { name }
             | Event::VolumeRemoved { name }

@@ -124,6 +124,14 @@ impl<'a> Locations<'a> {
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
+        if volume.missing_on.contains(&node.id) {
+            let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+            return Err(Reason::Volume(format!(
+                "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {})",
+                node.name,
+                self.state.format_empty_start(volume, node.id)
+            )));
+        }
         // No task starts while a volume is being switched to its standby node.
         self.state.check_standby_placement(volume, node).map_err(|obstacle| Reason::Volume(obstacle.0))?;
         if self.csi.includes(volume) {

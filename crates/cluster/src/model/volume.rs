@@ -156,6 +156,10 @@ pub struct Volume {
     /// (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub had_data_at_backup: bool,
+    /// Those of `nodes` on which the data has vanished. Tasks wait until it is back, or a person lets the
+    /// volume start empty. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub missing_on: BTreeSet<NodeId>,
     /// Present if the volume has the data at a path that only an image declares. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_mount: Option<Arc<super::ImageMount>>,

@@ -165,6 +165,7 @@ impl Event {
             | Event::VolumePlaced { .. }
             | Event::VolumeReserved { .. }
             | Event::VolumeUsed { .. }
+            | Event::VolumeMissing { .. }
             | Event::VolumeRemoving { .. }
             | Event::VolumeDeletedOnNode { .. }
             | Event::VolumeRemoved { .. }

@@ -115,6 +115,38 @@ fn a_volume_whose_data_is_missing_after_a_restore_starts_empty_only_on_request()
 }
 
 #[test]
+fn a_volume_whose_data_vanishes_starts_empty_only_on_request() {
+    let mut world = World::at_newest_level(3);
+    apply(&mut world);
+    world.run_until_idle();
+    let node = find_running_node(&world).unwrap();
+    let is_expected = |world: &World| world.state.expects_data_on(world.state.volume(VOLUME).unwrap(), node);
+    report(&mut world, node, &[]);
+    assert!(!is_expected(&world), "it has never had data");
+    for returns in [true, false] {
+        report(&mut world, node, &[VOLUME]);
+        report(&mut world, node, &[]);
+        let image = format!("db:{returns}");
+        world.apply("shop", vec![("db", with_volume(replicated(&image, 1)))]).unwrap();
+        world.run_for(60_000);
+        assert!(is_expected(&world) && !world.running_images("shop/db").iter().any(|used| *used == image));
+        let reason = world.unplaced_reason("shop/db");
+        assert!(
+            reason.contains("is missing on") && reason.contains("wharf volume use shop_data"),
+            "{reason}"
+        );
+        world.recreate_replica();
+        if returns {
+            report(&mut world, node, &[VOLUME]);
+        } else {
+            world.request(Command::UseVolume { name: VOLUME.to_owned(), node }).unwrap();
+        }
+        world.run_for(60_000);
+        assert_eq!((find_running_node(&world), is_expected(&world)), (Some(node), returns));
+    }
+}
+
+#[test]
 fn a_service_waits_only_for_nodes_that_may_have_its_data() {
     let mut world = World::at_newest_level(3);
     let [first, second, third] = list_nodes(&world);

@@ -117,3 +117,22 @@ fn a_copy_stays_until_its_volume_is_removed() {
     check_older_disk(&mut trial, &writer, &standby);
     check_lost_writer(&mut trial, &writer, &standby);
 }
+
+#[test]
+fn a_plain_volume_whose_directory_vanishes_starts_empty_only_on_request() {
+    let trial = Trial::start(1, &[]);
+    trial.apply(&STACK.replace("x-wharf-standby: {}", ""), &import_busybox(&trial.cluster, "1"), "");
+    trial.find_task();
+    trial.cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", "echo kept >/data/file"]);
+    trial.cluster.wait_for_output(&format!("volume inspect {VOLUME}"), &["live"]);
+    let (directory, away) = (trial.locate("a1", VOLUME), trial.locate("a1", ".away"));
+    fs::rename(&directory, &away).unwrap();
+    trial.cluster.run_line("restart shop/db --detach");
+    let status = trial.wait_for_problem("failover-waiting");
+    let command = format!("volume use {VOLUME} --node a1");
+    assert!(status.contains(&command) && !directory.exists(), "{status}");
+
+    trial.cluster.run_line(&command);
+    let check = || trial.cluster.run(&["exec", "shop/db.1", "--", "test", "!", "-e", "/data/file"]);
+    wait_until("the volume starts empty", TIMEOUT, check, |output| output.status.success());
+}

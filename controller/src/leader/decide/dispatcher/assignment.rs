@@ -239,6 +239,7 @@ impl Assignment {
             csi_volumes: csi_volumes.iter().map(|volume| volume.name.to_string()).collect(),
             placed_directories: list_placed_directories(state, &container, self.node),
             standby_volumes: list_standby_volumes(state, &container),
+            existing_volumes: list_existing_volumes(state, task, self.node),
             image_volumes: Some(image_volumes::create_plan(state, service, task)),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
@@ -306,6 +307,16 @@ fn list_standby_volumes(state: &State, container: &ContainerSpec) -> Vec<String>
     let volumes = container.volume_names().filter_map(|name| state.volume(name));
     volumes
         .filter(|volume| volume.standby.is_some() || state.find_standby_writer(volume).is_some())
+        .map(|volume| volume.name.to_string())
+        .collect()
+}
+
+/// Returns a task's volumes that its node must not create, because it has had their data. The node may notice
+/// their loss before the leader does.
+fn list_existing_volumes(state: &State, task: &Task, node: NodeId) -> Vec<String> {
+    let volumes = state.volumes_of(task).into_iter().filter_map(|name| state.volume(&name));
+    volumes
+        .filter(|volume| state.expects_data_on(volume, node))
         .map(|volume| volume.name.to_string())
         .collect()
 }

@@ -155,6 +155,7 @@ impl DispatcherState {
             | Event::VolumePlaced { .. }
             | Event::VolumeReserved { .. }
             | Event::VolumeUsed { .. }
+            | Event::VolumeMissing { .. }
             | Event::VolumeDeletedOnNode { .. }
             | Event::VolumeRemoved { .. }
             | Event::VolumeFound { .. }

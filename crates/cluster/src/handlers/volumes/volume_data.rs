@@ -66,8 +66,11 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
             events.push(Event::VolumeFound { name: name.clone(), node: id });
             continue;
         };
-        // Nothing changes if the volume is on this node already. A CSI volume has its data in the driver, so
-        // the node's data under the same name is unrelated.
+        if volume.missing_on.contains(&id) {
+            events.push(Event::VolumeMissing { name: name.clone(), node: id, is_missing: false });
+        }
+        // Nothing else changes if the volume is on this node already. A CSI volume has its data in the
+        // driver, so the node's data under the same name is unrelated.
         if volume.nodes.contains_key(&id) || volume.csi.is_some() {
             continue;
         }
@@ -100,10 +103,13 @@ fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>
     let mut events = Vec::new();
     for name in last_report.into_iter().flatten().filter(|name| !held.contains(*name)) {
         let Some(volume) = state.volume(name) else { continue };
-        // The data was deleted on the volume's node, so the next task starts with an empty volume, whose
-        // backups must not replace the good ones. After a restore, `handle_missing_volumes` covers this case.
+        // The data was deleted on the volume's node, so it may go on as an empty volume, whose backups must
+        // not replace the good ones. After a restore, `handle_missing_volumes` covers this case.
         if volume.nodes.contains_key(&id) && !node.volumes.awaits_report {
             events.extend(backups::pause(state, volume));
+            if state.expects_data_on(volume, id) {
+                events.push(Event::VolumeMissing { name: name.clone(), node: id, is_missing: true });
+            }
         }
         // An unused volume that is known only from reports is deleted when no node has data of it.
         let is_only_reported = volume.found && volume.nodes.is_empty();
@@ -204,15 +210,28 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }
+        if volume.missing_on.contains(&id) {
+            return Ok(start_empty(state, volume, id));
+        }
         reassign(state, volume, node)
     })
+}
+
+/// Returns the events that let a volume start empty on a node on which its data is missing. Its tasks there
+/// are replaced, because they wait for that data, or write to a deleted directory.
+fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<Event> {
+    let tasks =
+        state.tasks_using_volume(&volume.name).filter(|task| task.node == Some(node) && task.is_wanted());
+    let stops = tasks.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown });
+    stops.chain([Event::VolumePlaced { name: volume.name.clone(), node }]).collect()
 }
 
 /// Returns the events that make `node` the only node of a volume.
 ///
 /// Tasks that use the volume on another node normally prevent this. The exception is a volume with a standby
 /// after a restore: the state may have its tasks on a former writer. Those tasks wait for a lease and would
-/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume.
+/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume. So are
+/// tasks on a node on which the data is missing.
 fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let name = &*volume.name;
     let id = node.id;
@@ -223,8 +242,8 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let lost_standby_in_restore = volume.standby_history.expects_data;
     let can_stop = |task: &Task| {
         let task_node = task.node.and_then(|task_node| state.node(task_node));
-        lost_standby_in_restore
-            && node.volumes.has_data_of(name)
+        let lacks_data = task.node.is_some_and(|task_node| volume.missing_on.contains(&task_node));
+        (lacks_data || (lost_standby_in_restore && node.volumes.has_data_of(name)))
             && task_node.is_some_and(|task_node| task_node.status.state == NodeState::Ready)
     };
     let tasks_elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));

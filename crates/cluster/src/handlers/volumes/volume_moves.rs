@@ -101,6 +101,9 @@ pub(crate) fn check_movable<'a>(
     if from.id == to.id {
         return reject(format!("is already on {}", to.name));
     }
+    if volume.missing_on.contains(&from.id) {
+        return reject(format!("has lost its data on {}; to see what you can do: wharf status", from.name));
+    }
     check_node(from)?;
     check_node(to)?;
     if to.volumes.to_delete.contains_key(name) {

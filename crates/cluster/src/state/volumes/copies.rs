@@ -170,6 +170,33 @@ impl State {
             .filter(|spare| best.is_outdated || (may_have_missed_failover && spare.epoch > best.epoch))
     }
 
+    /// Returns whether a node has had data of a volume, so that it must not create the volume anew. A volume
+    /// that a standby has copied is left to the rules of its unit.
+    #[must_use]
+    pub fn expects_data_on(&self, volume: &Volume, id: NodeId) -> bool {
+        let name = &volume.name;
+        let was_copied =
+            volume.standby.as_ref().is_some_and(|record| record.was_copied && !record.joining.contains(name));
+        let is_plain = volume.spec.is_directory() && volume.find_origin().is_none() && !was_copied;
+        // The agent removes a new volume whose first task does not start.
+        let was_used = volume.nodes.contains_key(&id) && !volume.unused_on.contains(&id) && !volume.removing;
+        let had_data = volume.missing_on.contains(&id)
+            || self.node(id).is_some_and(|node| node.volumes.has_data_of(name));
+        self.level() >= Level::VOLUME_COPIES && is_plain && was_used && had_data
+    }
+
+    /// Returns the command that lets a volume start empty on a node on which its data is missing.
+    #[must_use]
+    pub fn format_empty_start(&self, volume: &Volume, node: NodeId) -> String {
+        let has_copy = self.list_copies(volume).iter().any(|copy| copy.role != CopyRole::Snapshot);
+        let force = if has_copy { " --force" } else { "" };
+        format!(
+            "wharf volume use {} --node {}{force}",
+            volume.name,
+            crate::access::quote(&self.node_name(node))
+        )
+    }
+
     /// Checks that a volume of which no node has data may be created empty, without asking anybody.
     pub(crate) fn check_empty_start(&self, volume: &Volume) -> Result<(), Obstacle> {
         let name = &volume.name;
@@ -257,7 +284,8 @@ pub(crate) fn expect_present_data(state: &mut State) {
     }
     let has_data = |volume: &&Arc<Volume>| {
         let mut homes = volume.nodes.keys().filter_map(|id| state.node(*id));
-        volume.spec.is_directory() && homes.any(|node| node.volumes.has_data_of(&volume.name))
+        volume.spec.is_directory()
+            && (!volume.missing_on.is_empty() || homes.any(|node| node.volumes.has_data_of(&volume.name)))
     };
     let names = Vec::from_iter(state.volumes().filter(has_data).map(|volume| volume.name.clone()));
     for name in names {

@@ -39,6 +39,7 @@ impl Domain for Volumes {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.global |= scope == Some(PluginScope::Global);
                     volume.nodes.insert(*node, node_name.into());
+                    volume.missing_on.remove(node);
                     volume.standby_history.expects_data = false;
                     volume.had_data_at_backup = false;
                 }
@@ -54,6 +55,12 @@ impl Domain for Volumes {
                     volume.unused_on.remove(node);
                 }
             }
+            Event::VolumeMissing { name, node, is_missing } => {
+                change(&mut state.volumes, name, |volume| {
+                    volume.missing_on.remove(node);
+                    volume.missing_on.extend(is_missing.then_some(*node));
+                });
+            }
             Event::VolumeRemoving { name } => {
                 change(&mut state.volumes, name, |volume| {
                     volume.removing = true;
@@ -63,6 +70,7 @@ impl Domain for Volumes {
             Event::VolumeDeletedOnNode { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.nodes.remove(node);
+                    volume.missing_on.remove(node);
                     volume.unused_on.remove(node);
                     // Replication ends with the data on the writer.
                     if volume.standby.as_ref().is_some_and(|standby| standby.order.writer == *node) {
@@ -163,6 +171,9 @@ impl Domain for Volumes {
                 Content::new("volume", name, "created", "")
             }
             Event::VolumePlaced { name, node: on } => Content::new("volume", name, "placed", &node(*on)),
+            Event::VolumeMissing { name, node: on, is_missing } => {
+                Content::new("volume", name, if *is_missing { "missing" } else { "found" }, &node(*on))
+            }
             Event::VolumeRemoving { name } => Content::new("volume", name, "removing", ""),
             Event::VolumeRemoved { name } => Content::new("volume", name, "removed", ""),
             Event::VolumeFound { name, node: on } => Content::new("volume", name, "found", &node(*on)),
@@ -267,6 +278,7 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
         volume.had_data_at_backup = false;
     }
     volume.nodes.remove(&node);
+    volume.missing_on.remove(&node);
     volume.unused_on.remove(&node);
 }
 
