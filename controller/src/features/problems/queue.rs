@@ -157,6 +157,8 @@ impl Queue {
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {
                 self.add(Part::Certificates);
             }
+            // The problem of a lost node tells about its volumes.
+            Event::StandbyPromoted { from, .. } => self.add(Part::Node(*from)),
             Event::ClusterActivated => self.needs_all = true,
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),

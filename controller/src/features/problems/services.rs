@@ -229,7 +229,13 @@ fn list_nodes_of_slot(state: &State, tasks: &[&Arc<Task>]) -> Vec<NodeId> {
     let names = tasks.last().map(|task| state.volumes_of(task)).unwrap_or_default();
     let of_volumes =
         names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.nodes.keys().copied());
-    let mut nodes = Vec::from_iter(tasks.iter().rev().find_map(|task| task.node));
+    // After a failover, the slot would not go back to its last node, so it does not wait for that.
+    let has_failed_over = |node: &NodeId| {
+        let mut volumes = names.iter().filter_map(|name| state.volume(name));
+        volumes.any(|volume| volume.standby.as_ref().is_some_and(|record| record.order.writer != *node))
+    };
+    let last = tasks.iter().rev().find_map(|task| task.node);
+    let mut nodes = Vec::from_iter(last.filter(|node| !has_failed_over(node)));
     nodes.extend(of_volumes);
     nodes
 }

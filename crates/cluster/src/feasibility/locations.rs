@@ -27,7 +27,7 @@ use crate::{
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
-    state::{NodeLoad, State},
+    state::{ACTIVATE_COMMAND, NodeLoad, State},
 };
 use std::{
     borrow::Cow,
@@ -167,7 +167,7 @@ impl<'a> Locations<'a> {
                 Err(self.describe_location(name, nodes.iter().copied()))
             }
             Some(_) => Ok(()),
-            None => self.check_missing_data(name),
+            None => self.check_missing_data(name).and_then(|()| self.check_unknown_nodes(name)),
         }
     }
 
@@ -230,7 +230,11 @@ impl<'a> Locations<'a> {
                      start with an empty volume: wharf volume use {name} --node NODE)"
                 )))
             }
-            [] => self.check_missing_data(name).and_then(|()| self.check_group(volume, node)),
+            [] => {
+                self.check_missing_data(name)?;
+                self.check_unknown_nodes(name)?;
+                self.check_group(volume, node)
+            }
             [owner] if !self.state.is_credible_about_volume(owner, name) => Err(Reason::Volume(format!(
                 "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start empty on \
                  another node: wharf volume use {name} --node NODE)",
@@ -296,6 +300,26 @@ impl<'a> Locations<'a> {
             "volume {name} may be on {}, not connected since the cluster was restored (if the node is lost: wharf node \
              rm NODE; {restore}to start with an empty volume: wharf volume use {name} --node NODE)",
             join_names(possible_nodes)
+        )))
+    }
+
+    /// Rejects a new empty volume that the backup of a silent cluster does not know. Its data may be on a
+    /// node that has joined the original after the backup.
+    fn check_unknown_nodes(&self, name: &str) -> Result<(), Reason> {
+        let cluster = self.state.cluster().filter(|cluster| cluster.is_silent);
+        let Some(restored) = cluster.and_then(|cluster| cluster.restores.last()) else { return Ok(()) };
+        // The name of an anonymous volume is random.
+        if self
+            .state
+            .volume(name)
+            .is_some_and(|volume| volume.created < *restored || volume.spec.is_anonymous())
+        {
+            return Ok(());
+        }
+        Err(Reason::Volume(format!(
+            "volume {name} is not in the backup from which the cluster was restored, and may be on a machine that \
+             has joined later (join it again; if all machines are back: {ACTIVATE_COMMAND}; to start with an \
+             empty volume: wharf volume use {name} --node NODE)"
         )))
     }
 

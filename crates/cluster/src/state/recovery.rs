@@ -43,7 +43,7 @@ impl State {
         };
         self.now = self.now.max(at);
         self.skip_ids(at);
-        self.await_volume_reports();
+        self.await_volume_reports(/* is_restore */ survivor.is_none());
         super::volumes::copies::expect_present_data(self);
         // Replicated volumes and registries may have failed over since this state was written, so what it
         // says about their standbys cannot be trusted.
@@ -93,13 +93,14 @@ impl State {
     }
 
     /// Marks the nodes that have to report their volumes, because some may have been created or moved after
-    /// this state was written. Nodes that were down at that time are not waited for.
-    fn await_volume_reports(&mut self) {
+    /// this state was written. A backup can be so old that the nodes which were down in it count, too.
+    fn await_volume_reports(&mut self, is_restore: bool) {
         // Below this level, nodes do not report volumes.
         if self.level < Level::VOLUME_REPORTS {
             return;
         }
-        let expected = self.nodes.values().filter(|node| node.status.state != NodeState::Down);
+        let awaits_all = is_restore && self.level >= Level::VOLUME_COPIES;
+        let expected = self.nodes.values().filter(|node| awaits_all || node.status.state != NodeState::Down);
         let expected: Vec<_> = expected.map(|node| node.id).collect();
         for id in expected {
             if let Some(node) = self.nodes.get_mut(&id) {

@@ -158,10 +158,12 @@ fn a_service_waits_only_for_nodes_that_may_have_its_data() {
     world.run_until_idle();
     assert_eq!(world.running("other/web").len(), 3, "a service without volumes starts at once");
     assert_eq!(find_running_node(&world), None);
-    // Three nodes are not waited for: one whose agent is too old to report volumes, one that is removed, and
-    // one that was down before the backup.
+    // A node is not waited for if its agent is too old to report volumes, or if it is removed.
     world.propose(Command::ReportVolumes { node: first, held: None }).unwrap();
     world.request(Command::RemoveNode { node: second, force: true }).unwrap();
+    world.run_until_idle();
+    assert_eq!(find_running_node(&world), None, "a node that was down in the backup may have returned since");
+    world.request(Command::RemoveNode { node: third, force: true }).unwrap();
     world.run_until_idle();
     assert_eq!(find_running_node(&world), Some(first));
 
@@ -430,4 +432,30 @@ fn after_a_restore_the_data_of_an_untrusted_node_makes_the_service_wait() {
     world.run_until_idle();
     let reason = world.unplaced_reason("shop/db");
     assert!(reason.contains("which is not trusted"), "{reason}");
+}
+
+#[test]
+fn a_silent_cluster_creates_no_volume_that_its_backup_does_not_know() {
+    for has_later_node in [false, true] {
+        let mut world = World::at_newest_level(1);
+        let first = world.node(0);
+        let [id, ca_cert, ca_key] = ["home", "certificate", "key"].map(str::to_owned);
+        world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+        world.restore_backup(world.state.clone());
+        report(&mut world, first, &[]);
+        apply(&mut world);
+        world.run_until_idle();
+        let reason = world.unplaced_reason("shop/db");
+        assert!(reason.contains("is not in the backup"), "{reason}");
+        let node = if has_later_node {
+            let later = world.add_node(4_000_000_000, 1_000);
+            report(&mut world, later, &[VOLUME]);
+            later
+        } else {
+            world.request(Command::ActivateCluster).unwrap();
+            first
+        };
+        world.run_until_idle();
+        assert_eq!(find_running_node(&world), Some(node));
+    }
 }

@@ -13,6 +13,8 @@ fn a_former_writer_does_not_start_on_its_old_data() {
     trial.cluster.cut_power(find_index(&former));
     trial.wait_for_writes(|node| node == writer);
     let (_, snapshot) = trial.read_failover();
+    let status = trial.wait_for_problem("failed-over");
+    assert!(!status.contains("fail over by themselves") && !status.contains("It holds the data"), "{status}");
 
     trial.cluster.kill_controller(0);
     trial.cluster.kill_agent(find_index(&writer));
