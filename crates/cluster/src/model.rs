@@ -188,6 +188,7 @@ pub use standby::{
     Failover, Standby, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder, StandbyPhase,
     StandbyPolicy, StandbyStep, count_lost_seconds, format_kept_snapshot_name,
 };
+pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};

@@ -19,8 +19,8 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     model::{Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
-        LEASE, Unit, find_failover_obstacle, find_lasting_user, is_loss_allowed, list_limits,
-        list_uncopied_writes,
+        LEASE, Unit, find_failover_obstacle, find_former_epoch, find_lasting_user, format_kept_snapshot_name,
+        is_loss_allowed, list_limits, list_uncopied_writes,
     },
     state::{KnownCopy, State},
 };
@@ -85,12 +85,17 @@ fn fails_over(state: &State, unit: &Unit<'_>) -> bool {
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let name = &volume.name;
     let Failover { from, to, snapshot, .. } = failover;
-    let is_kept = |copy: &KnownCopy<'_>| copy.snapshot == snapshot.as_str();
+    // An agent that was upgraded since may write the epoch in another way.
+    let present_name = find_former_epoch(snapshot).map(format_kept_snapshot_name);
+    let is_kept = |copy: &KnownCopy<'_>| {
+        copy.snapshot == snapshot.as_str() || present_name.as_deref() == Some(copy.snapshot)
+    };
     let kept = state.list_copies(volume).into_iter().find(is_kept);
     let show = || vec![advise("See the present copies of the volume:", "wharf volume ls")];
     let (place, remedies) = match (state.node_named(from), kept) {
         (_, Some(copy)) => {
             let node = quote(&copy.node.name);
+            let snapshot = copy.snapshot;
             let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {node}");
             let remedies = vec![
                 advise("If its data is not needed:", remove),

@@ -186,5 +186,38 @@ pub enum StandbyStep {
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.
 #[must_use]
 pub fn format_kept_snapshot_name(epoch: u64) -> String {
-    format!("before-failover-{epoch}")
+    format!("{KEPT_PREFIX}{}", format_epoch(epoch))
+}
+
+/// Beginning of the name under which a former writer keeps its data. It is stored on the disks of nodes.
+pub(crate) const KEPT_PREFIX: &str = "before-failover-";
+/// A recovery skips to a multiple of this number, which leaves epochs with 18 digits.
+const EPOCH_BLOCK: u64 = 1 << 22;
+const BLOCK_RADIX: u32 = 36;
+
+/// Returns an epoch as a part of a name: `57`, or after a recovery its block and the rest, as in `eir3k2a.57`.
+pub(crate) fn format_epoch(epoch: u64) -> String {
+    if epoch <= u64::from(u32::MAX) {
+        return epoch.to_string();
+    }
+    let mut text = format!(".{}", epoch % EPOCH_BLOCK);
+    let mut block = epoch / EPOCH_BLOCK;
+    while block > 0 {
+        let digit = u32::try_from(block % u64::from(BLOCK_RADIX)).unwrap_or_default();
+        text.insert(0, char::from_digit(digit, BLOCK_RADIX).unwrap_or('0'));
+        block /= u64::from(BLOCK_RADIX);
+    }
+    text
+}
+
+/// Reads the result of `format_epoch`, or the decimal number that older agents write for any epoch.
+pub(crate) fn parse_epoch(text: &str) -> Option<u64> {
+    let epoch: u64 = match text.split_once('.') {
+        Some((block, rest)) => {
+            let first = u64::from_str_radix(block, BLOCK_RADIX).ok()?.checked_mul(EPOCH_BLOCK)?;
+            first.checked_add(rest.parse().ok()?)?
+        }
+        None => text.parse().ok()?,
+    };
+    [format_epoch(epoch), epoch.to_string()].iter().any(|name| name == text).then_some(epoch)
 }

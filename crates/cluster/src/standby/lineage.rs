@@ -7,7 +7,10 @@
 //! A standby's copy goes only for a round that builds on it, or if it is an ancestor of the volume's present
 //! data. In all other cases it becomes a *former* copy, which stays until a user removes it.
 
-use crate::{ids::Timestamp, model::format_kept_snapshot_name};
+use crate::{
+    ids::Timestamp,
+    model::{KEPT_PREFIX, format_epoch, parse_epoch},
+};
 
 /// Largest number of recorded ancestors. A copy that is older than these stays until a user removes it.
 pub const MAX_ANCESTORS: usize = 16;
@@ -57,15 +60,14 @@ pub fn add_ancestors(ancestors: &mut Vec<String>, rounds: &[String]) {
 #[must_use]
 pub fn format_standby_snapshot_name(epoch: u64, round: &str) -> String {
     let end = round.get(round.len().saturating_sub(6)..).unwrap_or_default();
-    format!("{STANDBY_PREFIX}{epoch}-{end}")
+    format!("{STANDBY_PREFIX}{}-{end}", format_epoch(epoch))
 }
 
 /// Returns the epoch of a snapshot that a former writer or standby has kept, or `None` for other snapshots.
 #[must_use]
 pub fn find_former_epoch(snapshot: &str) -> Option<u64> {
     if let Some(rest) = snapshot.strip_prefix(STANDBY_PREFIX) {
-        return rest.split_once('-')?.0.parse().ok();
+        return parse_epoch(rest.split_once('-')?.0);
     }
-    let epoch = snapshot.rsplit_once('-')?.1.parse().ok()?;
-    (snapshot == format_kept_snapshot_name(epoch)).then_some(epoch)
+    parse_epoch(snapshot.strip_prefix(KEPT_PREFIX)?)
 }

@@ -16,8 +16,8 @@ use wharf_cluster::{
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
         FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
-        find_round_time, format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover,
-        list_safe_ancestors, name_round,
+        find_round_time, format_kept_snapshot_name, format_standby_snapshot_name, is_home,
+        is_writer_outdated, judge_leftover, list_safe_ancestors, name_round,
     },
     state::RecoveryController,
 };
@@ -352,6 +352,17 @@ fn the_names_of_rounds_tell_which_node_has_the_older_disk() {
     let names =
         [format_standby_snapshot_name(9, &first), "before-failover-8".to_owned(), "nightly-7".to_owned()];
     assert_eq!(names.map(|name| find_former_epoch(&name)), [Some(9), Some(8), None]);
+}
+
+#[test]
+fn the_epochs_after_a_recovery_have_short_names() {
+    let epoch = (31_608_882_498_u64 << 22) + 14;
+    let name = format_kept_snapshot_name(epoch);
+    assert!(name.len() <= "before-failover-".len() + 10 && name.ends_with(".14"), "{name}");
+    for name in [name, format!("before-failover-{epoch}"), format_standby_snapshot_name(epoch, "abcdef")] {
+        assert_eq!(find_former_epoch(&name), Some(epoch), "{name}");
+    }
+    assert_eq!(find_former_epoch("before-failover-v1.2"), None);
 }
 
 #[test]

@@ -29,8 +29,8 @@ use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
-        DesiredState, Failover, NodeState, Standby, StandbyChange, StandbyOrder, StandbyPhase, StandbyStep,
-        Volume, format_kept_snapshot_name,
+        CopyRole, DesiredState, Failover, KEPT_PREFIX, NodeState, Standby, StandbyChange, StandbyOrder,
+        StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
     },
     state::{Rejection, State, volumes::standby_units::Unit},
 };
@@ -197,7 +197,12 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
             to: to.name.clone(),
             copied,
             loss,
-            snapshot: format_kept_snapshot_name(order.epoch),
+            // Only agents that report their copies shorten the number. The state has no reports below feature
+            // level 8.
+            snapshot: match volume.find_reported_copy(from, CopyRole::Live) {
+                Some(_) => format_kept_snapshot_name(order.epoch),
+                None => format!("{KEPT_PREFIX}{}", order.epoch),
+            },
         });
         events.extend([
             // The record is cleared first, and set again below. Otherwise, `VolumeUnplaced` would see a
