@@ -90,6 +90,7 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
         () = Box::pin(duties.run()) => {}
         never = Box::pin(ask_standby(&services, &unit, /* may_change */ true)) => match never {},
         never = keep_growing(&unit) => match never {},
+        never = Box::pin(services.standbys.save_former_copies(&unit)) => match never {},
     }
 }
 
@@ -532,7 +533,7 @@ impl Duties {
         if let Err(error) = saved.await {
             tracing::info!(error = format_error(&error), "keeping the data of a former writer in its store");
             self.run_on_disk(|placement| placement.delete_scratch()).await?;
-            let former = FormerCopy { snapshot: snapshot.clone(), time, volumes: 0 };
+            let former = FormerCopy { snapshot: snapshot.clone(), time, ..FormerCopy::default() };
             self.unit.keep(self.unit.store.live(), snapshot, former).await?;
         }
         self.run_on_disk(move |placement| names.iter().try_for_each(|name| placement.give_up(name))).await?;

@@ -8,25 +8,42 @@
 //!
 //! The data of a volume goes when its link is gone: a user has removed the snapshot or the volume, or the
 //! volume's present data descends from the round. The store stays as long as it has such data.
+//!
+//! Older agents delete `kept`, but leave snapshots alone. So a copy that stays for a while is *saved*: a
+//! plain copy takes the place of its link, and the file `SNAPSHOT/kept-as` has its key.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::standby::{Leftover, find_round_time, format_standby_snapshot_name};
-use wharf_files::sync_parent;
+use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 
-use super::placement::Placement;
-use super::store::{KEPT, delete, run};
+use super::placement::{Placement, measure, save_content};
+use super::store::{KEPT, count_spare_bytes, delete, describe_full_disk, run};
 use super::unit::{Record, Unit};
-use super::{Standbys, run_blocking};
-use crate::volumes::snapshots::Snapshots;
+use super::{POLL_INTERVAL, Standbys, run_blocking};
+use crate::error::format_error;
+use crate::volumes::snapshots::{SNAPSHOTS_DIR, Snapshots};
+
+/// File of a saved copy that has its key. The name is stored on the disks of nodes.
+const KEY_FILE: &str = "kept-as";
+/// Directory of a unit for the copy that is being saved.
+const SAVING_DIR: &str = "saving";
+/// Shortest time until a copy is saved. Most are superseded before.
+const SAVE_DELAY: Duration = Duration::from_secs(20);
+/// Time until the next attempt after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Entry of a unit's record for a subvolume in `kept`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +56,8 @@ pub(super) struct FormerCopy {
     /// Number of its links; 0 until they are made. From then on, a missing link means that the data is not
     /// wanted.
     pub(super) volumes: usize,
+    /// True once none of its data needs the store.
+    pub(super) is_saved: bool,
 }
 
 impl Record {
@@ -72,7 +91,7 @@ impl Unit {
             || record.volumes.iter().all(|name| record.removed.contains(name));
         if !is_removed && self.store.has_snapshot(&round) {
             let snapshot = format_standby_snapshot_name(record.find_copy_epoch(), &round);
-            let former = FormerCopy { snapshot, time: record.find_copy_time(), volumes: 0 };
+            let former = FormerCopy { snapshot, time: record.find_copy_time(), ..FormerCopy::default() };
             self.keep(self.store.locate_snapshot(&round), round.clone(), former).await?;
         }
         self.change(|record| record.kept_copy = Some(round)).await
@@ -156,15 +175,62 @@ impl Placement<'_> {
     fn prune_kept(self, key: &str, snapshot: &str, name: &str, unwanted: bool) -> io::Result<bool> {
         let (data, link) = self.locate_kept(key, name);
         let snapshots = Snapshots::of(self.volumes, name);
-        if snapshots.read_link(snapshot)? == Some(link) {
+        let is_linked = snapshots.read_link(snapshot)? == Some(link);
+        let directory = self.volumes.join(name).join(SNAPSHOTS_DIR).join(snapshot);
+        if is_linked || if_exists(fs::read_to_string(directory.join(KEY_FILE)))?.as_deref() == Some(key) {
             if !unwanted {
-                return Ok(true);
+                return if is_linked { Ok(true) } else { delete(&data).map(|()| true) };
             }
-            let _markers = self.markers.lock();
-            snapshots.remove_link(snapshot)?;
+            let scratch = self.create_scratch(name)?;
+            {
+                let _markers = self.markers.lock();
+                // A crash must leave no part of a saved copy under its name.
+                if_exists(fs::rename(&directory, scratch.join(snapshot)))?;
+                snapshots.remove_link(snapshot)?;
+            }
+            delete(&scratch)?;
             tracing::info!(volume = name, snapshot, "deleting a former copy that is no longer needed");
         }
         delete(&data).map(|()| false)
+    }
+
+    /// Copies a volume's data in a kept subvolume to the node's disk. Returns false if it has no link.
+    fn copy_kept(self, key: &str, former: &FormerCopy, name: &str) -> io::Result<bool> {
+        let (data, link) = self.locate_kept(key, name);
+        let target = self.store.directory().join(SAVING_DIR);
+        delete(&target)?;
+        if Snapshots::of(self.volumes, name).read_link(&former.snapshot)? != Some(link) {
+            return Ok(false);
+        }
+        // The copy must leave room for the volumes that are in use.
+        let bytes = measure(&data)?;
+        if count_spare_bytes(self.store.directory())? / 2 < bytes {
+            return Err(describe_full_disk(bytes));
+        }
+        DirBuilder::new().mode(0o700).create(&target)?;
+        let copied = save_content(&data, target.join("_data"));
+        if copied.is_err() {
+            delete(&target)?;
+        }
+        copied.map(|()| true)
+    }
+
+    /// Puts the result of `copy_kept` in the place of the link, unless that was removed meanwhile.
+    fn replace_link(self, key: &str, former: &FormerCopy, name: &str) -> io::Result<()> {
+        let copy = self.store.directory().join(SAVING_DIR);
+        let snapshots = Snapshots::of(self.volumes, name);
+        let markers = self.markers.lock();
+        if snapshots.read_link(&former.snapshot)? == Some(self.locate_kept(key, name).1) {
+            let directory = snapshots.find(&former.snapshot)?;
+            let time = fs::metadata(&directory)?.modified()?;
+            write_atomically(&directory.join(KEY_FILE), key.as_bytes(), 0o600, Durability::Full)?;
+            renameat_with(CWD, copy.join("_data"), CWD, directory.join("_data"), RenameFlags::EXCHANGE)?;
+            let directory = fs::File::open(directory)?;
+            directory.set_modified(time)?;
+            directory.sync_all()?;
+        }
+        drop(markers);
+        delete(&copy)
     }
 
     /// Brings a kept subvolume and its links in line with the record. `superseded` are the volumes whose
@@ -191,7 +257,87 @@ impl Placement<'_> {
     }
 }
 
+/// Step in saving a volume's data in a kept subvolume.
+type SaveStep<T> = fn(Placement<'_>, &str, &FormerCopy, &str) -> io::Result<T>;
+
 impl Standbys {
+    /// Saves the former copies of a unit that stay. It does not hold `Unit::disk`, so it delays no failover.
+    pub(super) async fn save_former_copies(self: &Arc<Self>, unit: &Arc<Unit>) -> Infallible {
+        loop {
+            let record = unit.read();
+            sleep(SAVE_DELAY).await;
+            for (key, former) in &record.former {
+                if former.volumes == 0 || former.is_saved {
+                    continue;
+                }
+                if let Err(error) = self.save_former_copy(unit, key, former).await {
+                    let error = format_error(&error);
+                    tracing::warn!(
+                        snapshot = former.snapshot,
+                        error,
+                        "a former copy stays where an older agent would delete it"
+                    );
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn save_former_copy(
+        self: &Arc<Self>,
+        unit: &Arc<Unit>,
+        key: &str,
+        former: &FormerCopy,
+    ) -> Result<()> {
+        let record = unit.read();
+        for name in &record.known {
+            let copy: SaveStep<bool> = |placement, key, former, name| placement.copy_kept(key, former, name);
+            if !self.run_save_step(unit, key, former, name, copy).await? {
+                continue;
+            }
+            // A job may be reading through the link.
+            let _closed = loop {
+                if let Some(claim) = self.close(std::slice::from_ref(name)) {
+                    break claim;
+                }
+                sleep(POLL_INTERVAL).await;
+            };
+            let replace: SaveStep<()> =
+                |placement, key, former, name| placement.replace_link(key, former, name);
+            self.run_save_step(unit, key, former, name, replace).await?;
+        }
+        let noted = unit.change(|record| {
+            if let Some(former) = record.former.get_mut(key) {
+                former.is_saved = true;
+            }
+        });
+        noted.await
+    }
+
+    async fn run_save_step<T: Send + 'static>(
+        self: &Arc<Self>,
+        unit: &Arc<Unit>,
+        key: &str,
+        former: &FormerCopy,
+        name: &str,
+        step: SaveStep<T>,
+    ) -> Result<T> {
+        let (standbys, unit) = (self.clone(), unit.clone());
+        let (key, former, name) = (key.to_owned(), former.clone(), name.to_owned());
+        run_blocking(move || {
+            let (volumes, markers) = (&standbys.volumes, &standbys.markers);
+            let record = unit.read();
+            let size_limits = &record.size_limits;
+            step(
+                Placement { volumes, markers, store: &unit.store, unit: &unit.id, size_limits },
+                &key,
+                &former,
+                &name,
+            )
+        })
+        .await
+    }
+
     /// Records that a user has removed a volume, so that its copies in the stores of this node go.
     pub(crate) async fn note_removal(&self, name: &str) -> Result<()> {
         for unit in self.list_units() {
@@ -209,5 +355,39 @@ impl Standbys {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_saved_copy_outlives_its_store_until_it_is_superseded() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = directory.path();
+        let standbys = Standbys::load(volumes, volumes.join(".leases"));
+        let unit = Arc::new(Unit::new("1-1", volumes, &standbys.leases));
+        unit.change(|record| record.known.insert("data".to_owned())).await.unwrap();
+        let kept = unit.store.root().join(KEPT);
+        fs::create_dir_all(kept.join("key/data")).unwrap();
+        fs::write(kept.join("key/data/file"), "rows").unwrap();
+        let record = unit.read();
+        let tend = |former: &FormerCopy, superseded: &BTreeSet<String>| {
+            let (markers, size_limits) = (&standbys.markers, &record.size_limits);
+            let placement = Placement { volumes, markers, store: &unit.store, unit: &unit.id, size_limits };
+            placement.tend_kept(&record, "key", former, superseded).unwrap()
+        };
+        let mut former = FormerCopy { snapshot: "standby-7-abcdef".to_owned(), ..FormerCopy::default() };
+        former.volumes = tend(&former, &BTreeSet::new());
+        standbys.save_former_copy(&unit, "key", &former).await.unwrap();
+
+        // An older agent does this before each round.
+        fs::remove_dir_all(kept).unwrap();
+        assert_eq!(tend(&former, &BTreeSet::new()), 1);
+        let file = volumes.join("data/snapshots/standby-7-abcdef/_data/file");
+        assert_eq!(fs::read_to_string(file).unwrap(), "rows");
+        assert_eq!(tend(&former, &record.known), 0);
+        assert!(!volumes.join("data").exists());
     }
 }

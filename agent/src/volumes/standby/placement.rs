@@ -54,7 +54,7 @@ pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> Str
 }
 
 /// Returns the size of all files in a directory, in bytes.
-fn measure(directory: &Path) -> io::Result<u64> {
+pub(super) fn measure(directory: &Path) -> io::Result<u64> {
     Ok(measure_tree(FileHandle::open_local(directory, /* follow */ false)?).map_err(io::Error::other)?.bytes)
 }
 

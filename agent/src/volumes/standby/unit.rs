@@ -405,10 +405,17 @@ impl Unit {
     pub(super) async fn remove(self: &Arc<Self>) -> Result<bool> {
         let mut is_removed = self.is_removed.lock().await;
         let record = self.read();
-        if record.leftover.is_none() || record.find_unkept_copy().is_some() || !record.former.is_empty() {
+        if record.leftover.is_none() || record.find_unkept_copy().is_some() {
             return Ok(false);
         }
         let unit = self.clone();
+        if !record.former.is_empty() {
+            // The record stays, so that saved copies still go when they are superseded.
+            if record.former.values().all(|former| former.is_saved) && self.store.exists() {
+                run_blocking(move || unit.store.destroy()).await?;
+            }
+            return Ok(false);
+        }
         run_blocking(move || {
             unit.store.destroy()?;
             delete(unit.store.directory())?;

@@ -195,7 +195,7 @@ pub(crate) const KEPT_PREFIX: &str = "before-failover-";
 const EPOCH_BLOCK: u64 = 1 << 22;
 const BLOCK_RADIX: u32 = 36;
 
-/// Returns an epoch as a part of a name: `57`, or after a recovery its block and the rest, as in `eir3k2a.57`.
+/// Returns an epoch as a part of a name: `57`, or after a recovery block and rest, as in `eir3k2a.57`.
 pub(crate) fn format_epoch(epoch: u64) -> String {
     if epoch <= u64::from(u32::MAX) {
         return epoch.to_string();

@@ -362,7 +362,7 @@ fn the_epochs_after_a_recovery_have_short_names() {
     for name in [name, format!("before-failover-{epoch}"), format_standby_snapshot_name(epoch, "abcdef")] {
         assert_eq!(find_former_epoch(&name), Some(epoch), "{name}");
     }
-    assert_eq!(find_former_epoch("before-failover-v1.2"), None);
+    assert_eq!(find_former_epoch("before-failover-1.2"), None);
 }
 
 #[test]

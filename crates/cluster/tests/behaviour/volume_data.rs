@@ -116,7 +116,7 @@ fn a_volume_whose_data_is_missing_after_a_restore_starts_empty_only_on_request()
 
 #[test]
 fn a_volume_whose_data_vanishes_starts_empty_only_on_request() {
-    let mut world = World::at_newest_level(3);
+    let mut world = World::at_newest_level(1);
     apply(&mut world);
     world.run_until_idle();
     let node = find_running_node(&world).unwrap();

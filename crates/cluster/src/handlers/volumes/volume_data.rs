@@ -230,8 +230,8 @@ fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<Event> {
 ///
 /// Tasks that use the volume on another node normally prevent this. The exception is a volume with a standby
 /// after a restore: the state may have its tasks on a former writer. Those tasks wait for a lease and would
-/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume. So are
-/// tasks on a node on which the data is missing.
+/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume. So
+/// are tasks on a node on which the data is missing.
 fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let name = &*volume.name;
     let id = node.id;

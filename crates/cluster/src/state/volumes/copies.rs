@@ -190,11 +190,7 @@ impl State {
     pub fn format_empty_start(&self, volume: &Volume, node: NodeId) -> String {
         let has_copy = self.list_copies(volume).iter().any(|copy| copy.role != CopyRole::Snapshot);
         let force = if has_copy { " --force" } else { "" };
-        format!(
-            "wharf volume use {} --node {}{force}",
-            volume.name,
-            crate::access::quote(&self.node_name(node))
-        )
+        format!("wharf volume use {} --node {}{force}", volume.name, self.node_name(node))
     }
 
     /// Checks that a volume of which no node has data may be created empty, without asking anybody.
