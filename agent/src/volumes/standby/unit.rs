@@ -198,8 +198,8 @@ impl Unit {
         // If the wall clock has been set back, the ages are unknown. The copy then counts as very old and the
         // contact as recent, which gives the largest estimate of the writes that a failover would lose.
         let find_age = |time: Timestamp| now().0.checked_sub(time.0).map(Duration::from_millis);
-        // The machine may have come back with an older disk.
-        unit.status.get_mut().unchecked_until = record.member.is_writer().then_some(uptime + CHECK_TIME);
+        // The machine may have come back with an older disk, even one from before it became the writer.
+        unit.status.get_mut().unchecked_until = Some(uptime + CHECK_TIME);
         let observations = &mut unit.status.get_mut().observations;
         if let Some(time) = record.copied_at {
             observations.note_copy(uptime, find_age(time).unwrap_or(UNKNOWN_AGE));

@@ -29,8 +29,8 @@ use crate::{
     handlers::derive_events,
     ids::{Millis, NodeId, TaskId, Timestamp},
     model::{
-        DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase, StandbyStep,
-        Volume,
+        CopyRole, DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
+        StandbyStep, Volume,
     },
     state::{NodeLoad, State},
 };
@@ -77,6 +77,12 @@ struct LossEstimate {
 /// Returns whether the writer is down or has left the cluster.
 fn is_writer_lost(state: &State, order: &StandbyOrder) -> bool {
     state.node(order.writer).is_none_or(|writer| writer.status.state == NodeState::Down)
+}
+
+/// Returns whether the standby has later data than the writer, whose disk is older. A new epoch, or the end
+/// of the unit, would let tasks start on the older data, which only a person may choose.
+fn is_standby_ahead(state: &State, volume: &Volume) -> bool {
+    state.find_newer_copy(volume).is_some_and(|copy| copy.role == CopyRole::Standby)
 }
 
 fn subtract(time: Timestamp, span: Duration) -> Timestamp {
@@ -132,6 +138,7 @@ impl Planner {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
                 let is_leaving = || state.find_standby_writer(volume).is_none();
                 report.is_some_and(|report| !report.awaits_promotion && (!report.lacks_data || is_leaving()))
+                    && !is_standby_ahead(state, volume)
             })
         };
         let changes: Vec<StandbyChange> = steps.chain(regroup(state, may_change)).collect();
@@ -291,6 +298,7 @@ impl Planner {
         }
         if has_state(state.node(order.writer), NodeState::Ready)
             && let Some(node) = choose_standby(state, unit, all, now)
+            && !unit.volumes.iter().any(|volume| is_standby_ahead(state, volume))
         {
             return Some(StandbyStep::Choose(node));
         }

@@ -74,11 +74,20 @@ impl KnownCopy<'_> {
         if self.epoch > 0 && other.epoch > 0 && self.epoch != other.epoch {
             return self.epoch > other.epoch;
         }
+        // An epoch has one writer, so the times of its copies can be compared.
+        let is_later = self.epoch > 0
+            && self.epoch == other.epoch
+            && !other.snapshot.is_empty()
+            && (self.is_current_standby() || (other.time.is_some() && self.time > other.time));
         match self.role {
             CopyRole::Live => !self.is_outdated && !other.snapshot.is_empty(),
-            CopyRole::Standby => other.is_outdated,
-            CopyRole::Former | CopyRole::Snapshot => false,
+            CopyRole::Standby => other.is_outdated || is_later,
+            CopyRole::Former | CopyRole::Snapshot => is_later,
         }
+    }
+
+    fn is_current_standby(&self) -> bool {
+        self.role == CopyRole::Standby && self.time.is_none()
     }
 }
 
@@ -132,7 +141,8 @@ impl State {
             }
         }
         copies.sort_by_key(|copy| {
-            Reverse((copy.role == CopyRole::Live, copy.role != CopyRole::Snapshot, copy.epoch, copy.time))
+            let age = (copy.epoch, copy.is_current_standby(), copy.time);
+            Reverse((copy.role == CopyRole::Live, copy.role != CopyRole::Snapshot, age))
         });
         copies
     }
