@@ -57,6 +57,18 @@ pub enum Bug {
     VictimsNotSpared,
     /// The standby of a volume still renews the lease of the writer while it takes over.
     StandbyKeepsConfirming,
+    /// A node that replaces another gets its volumes, although only a standby has their data.
+    SuccessorUnchecked,
+    /// A writer goes on with an older disk, although its standby has later data.
+    OlderDiskUnnoticed,
+    /// A volume joins another unit while its writer lacks the data, and is created empty.
+    MergedWithoutData,
+    /// The copy that a dismissed standby has kept is not listed.
+    FormerCopyIgnored,
+    /// The leader tells a dismissed standby to delete its copy.
+    FormerCopyDiscarded,
+    /// A restored cluster goes on with a former writer, although a copy of a later epoch is known.
+    MissedFailoverIgnored,
     /// The primary of a registry continues its lineage after a start, although its disk may be an old copy.
     RegistryLineageKept,
     /// A leader takes a commit that is applied already for one that it has to prepare.
@@ -65,7 +77,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 28] = [
+    pub const ALL: [Bug; 34] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -92,6 +104,12 @@ impl Bug {
         Bug::ArrivalUnmarked,
         Bug::VictimsNotSpared,
         Bug::StandbyKeepsConfirming,
+        Bug::SuccessorUnchecked,
+        Bug::OlderDiskUnnoticed,
+        Bug::MergedWithoutData,
+        Bug::FormerCopyIgnored,
+        Bug::FormerCopyDiscarded,
+        Bug::MissedFailoverIgnored,
         Bug::RegistryLineageKept,
         Bug::DeploymentRepeated,
     ];

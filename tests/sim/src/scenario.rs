@@ -138,6 +138,7 @@ pub fn run_database_update_scenario() -> Option<Violation> {
 }
 
 pub mod automation;
+pub mod copies;
 pub mod distance;
 #[cfg(test)]
 mod lost_nodes;

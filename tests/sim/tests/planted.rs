@@ -10,6 +10,7 @@ use wharf_sim::{
     run::{choose_options, run_seed_with_options},
     scenario::{
         automation::{Automation, run_automation_scenario},
+        copies::{STORY_KINDS, run_copy_scenario},
         registries::run_registry_scenario,
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         sources::run_source_scenario,
@@ -55,6 +56,12 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
         Bug::RegistryLineageKept => &[Check::DataLost],
+        Bug::SuccessorUnchecked
+        | Bug::OlderDiskUnnoticed
+        | Bug::MergedWithoutData
+        | Bug::FormerCopyIgnored
+        | Bug::FormerCopyDiscarded
+        | Bug::MissedFailoverIgnored => &[Check::DataLost],
         Bug::VictimsNotSpared => &[Check::PreemptedInVain],
         Bug::LateRunsDropped => &[Check::RunLost],
         Bug::MovingVolumeUsed => &[Check::DataLost, Check::TwoWriters],
@@ -128,6 +135,8 @@ macro_rules! test_bugs {
             tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused, Bug::WritersOverlap]);
             tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
             tested.push(Bug::StandbyKeepsConfirming);
+            tested.extend([Bug::SuccessorUnchecked, Bug::OlderDiskUnnoticed, Bug::MergedWithoutData]);
+            tested.extend([Bug::FormerCopyIgnored, Bug::FormerCopyDiscarded, Bug::MissedFailoverIgnored]);
             tested.push(Bug::RegistryLineageKept);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
@@ -188,6 +197,52 @@ fn a_standby_that_confirms_during_its_takeover_is_found() {
     assert_provoked(Bug::StandbyKeepsConfirming, || {
         (1..MAX_SEEDS).find_map(|seed| run_standby_scenario(seed).err())
     });
+}
+
+/// Checks that two seeds which begin with this kind of story fail with `symptom`, and only because of the
+/// bug.
+fn assert_loses_data(bug: Bug, story: u64, symptom: &str) {
+    let finds_bug = |seed: &u64| {
+        activate(Some(bug));
+        let found = run_copy_scenario(*seed).err();
+        activate(None);
+        found.is_some_and(|found| {
+            suitable_checks(bug).contains(&found.check) && found.detail.contains(symptom)
+        }) && run_copy_scenario(*seed).is_ok()
+    };
+    let seeds = (0..60).map(|round| round * STORY_KINDS + story);
+    let seeds = Vec::from_iter(seeds.filter(finds_bug).take(2));
+    assert!(seeds.len() == 2, "only the seeds {seeds:?} have found {bug:?}");
+}
+
+#[test]
+fn a_replacement_that_starts_empty_is_found() {
+    assert_loses_data(Bug::SuccessorUnchecked, 1, "runs without the writes");
+}
+
+#[test]
+fn a_start_on_an_older_disk_is_found() {
+    assert_loses_data(Bug::OlderDiskUnnoticed, 2, "runs without the writes");
+}
+
+#[test]
+fn a_merged_volume_that_starts_empty_is_found() {
+    assert_loses_data(Bug::MergedWithoutData, 4, "runs without the writes");
+}
+
+#[test]
+fn an_ignored_copy_of_a_cordoned_standby_is_found() {
+    assert_loses_data(Bug::FormerCopyIgnored, 5, "runs without the writes");
+}
+
+#[test]
+fn a_deleted_last_copy_is_found() {
+    assert_loses_data(Bug::FormerCopyDiscarded, 3, "are in no copy");
+}
+
+#[test]
+fn old_data_after_a_restored_cluster_is_found() {
+    assert_loses_data(Bug::MissedFailoverIgnored, 8, "runs without the writes");
 }
 
 #[test]

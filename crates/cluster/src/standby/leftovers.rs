@@ -10,6 +10,7 @@
 use crate::{
     ids::NodeId,
     model::{CopyRole, Node, NodeState, Volume},
+    planted_bugs::{self, Bug},
     state::State,
 };
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,7 @@ pub fn judge_leftover(
             Some(volume) if volume.removing => {}
             Some(volume) if keeps_last_order(state, node, volume) => return None,
             None if !hears_of_removals && !state.nodes().any(|node| node.volumes.awaits_report) => {}
+            Some(_) if planted_bugs::is_active(Bug::FormerCopyDiscarded) => {}
             _ => verdict = Leftover::Keep,
         }
     }

@@ -10,6 +10,7 @@
 use crate::{
     ids::Timestamp,
     model::{KEPT_PREFIX, format_epoch, parse_epoch},
+    planted_bugs::{self, Bug},
 };
 
 /// Largest number of recorded ancestors. A copy that is older than these stays until a user removes it.
@@ -43,7 +44,7 @@ pub fn name_round(now: Timestamp, earlier: &[String], random: u64) -> String {
 /// older disk.
 #[must_use]
 pub fn is_writer_outdated(own: &[String], offered: &str) -> bool {
-    find_round_time(offered) > find_latest_time(own)
+    find_round_time(offered) > find_latest_time(own) && !planted_bugs::is_active(Bug::OlderDiskUnnoticed)
 }
 
 /// Adds rounds to the ancestors of some data, and forgets the oldest ones.

@@ -32,6 +32,7 @@ use crate::{
         CopyRole, DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
         StandbyStep, Volume,
     },
+    planted_bugs::{self, Bug},
     state::{NodeLoad, State},
 };
 use std::{
@@ -136,7 +137,10 @@ impl Planner {
         let may_change = |volume: &Volume| {
             volume.standby.as_ref().is_none_or(|record| {
                 let report = self.find_fresh(&record.order, Some(record.order.writer), now);
-                let is_leaving = || state.find_standby_writer(volume).is_none();
+                let is_leaving = || {
+                    state.find_standby_writer(volume).is_none()
+                        || planted_bugs::is_active(Bug::MergedWithoutData)
+                };
                 report.is_some_and(|report| !report.awaits_promotion && (!report.lacks_data || is_leaving()))
                     && !is_standby_ahead(state, volume)
             })

@@ -1,7 +1,10 @@
 //! The rules of the failover of volumes, under faults.
 
 use super::seeds::{Share, list_seeds};
-use wharf_sim::scenario::standbys::{Outage, run_standby_outage, run_standby_scenario};
+use wharf_sim::scenario::{
+    copies::{STORY_KINDS, run_copy_scenario},
+    standbys::{Outage, run_standby_outage, run_standby_scenario},
+};
 
 #[test]
 fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
@@ -21,4 +24,28 @@ fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
 fn the_loss_of_all_controllers_or_of_the_standby_stops_no_writer() {
     run_standby_outage(Outage::Controllers).unwrap();
     run_standby_outage(Outage::Standby).unwrap();
+}
+
+#[test]
+fn no_confirmed_write_is_lost_or_left_behind_silently() {
+    let seeds = list_seeds(5 * STORY_KINDS, Share::All);
+    let (mut stories, mut failovers, mut refusals) = (0, 0, 0);
+    let mut failures = Vec::new();
+    for seed in &seeds {
+        match run_copy_scenario(*seed) {
+            Ok(coverage) => {
+                stories += coverage.stories;
+                failovers += coverage.failovers;
+                refusals += coverage.refusals;
+            }
+            Err(violation) => failures.push(violation.detail),
+        }
+    }
+    // The shortest histories are the easiest to read.
+    failures.sort_by_key(String::len);
+    let summaries = Vec::from_iter(failures.iter().filter_map(|detail| detail.lines().next())).join("\n");
+    assert!(failures.is_empty(), "{summaries}\n\n{}", failures[..failures.len().min(3)].join("\n\n"));
+    let summary = format!("{stories} stories, {failovers} failovers and {refusals} refusals");
+    println!("{summary}");
+    assert!(stories > seeds.len() && failovers > 0 && refusals > 0, "{summary}");
 }

@@ -11,6 +11,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{CopyRole, Node, NodeState, StandbyStep, Volume, VolumeCopy},
+    planted_bugs::{self, Bug},
     state::{Rejection, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -105,7 +106,10 @@ pub(super) fn accept_outdated_writer(state: &State, volume: &Volume, node: NodeI
 /// Rejects the assignment of a volume to the `successor` of its node, if another node has a copy that would
 /// be ignored.
 pub(crate) fn check_successor(state: &State, volume: &Volume, successor: &Node) -> Result<(), Rejection> {
-    if state.level() < Level::VOLUME_COPIES || volume.removing {
+    if state.level() < Level::VOLUME_COPIES
+        || volume.removing
+        || planted_bugs::is_active(Bug::SuccessorUnchecked)
+    {
         return Ok(());
     }
     standbys::check_no_waiting_copy(state, volume)?;

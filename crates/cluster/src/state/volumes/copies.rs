@@ -10,6 +10,7 @@ use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{CopyRole, Node, NodeState, Volume},
+    planted_bugs::{self, Bug},
     state::{
         State,
         domain::{change, get_mut},
@@ -140,6 +141,9 @@ impl State {
                 copies.push(KnownCopy { snapshot: &copy.snapshot, time, epoch: copy.epoch, ..known });
             }
         }
+        if planted_bugs::is_active(Bug::FormerCopyIgnored) {
+            copies.retain(|copy| copy.role != CopyRole::Former || copy.snapshot.is_empty());
+        }
         copies.sort_by_key(|copy| {
             let age = (copy.epoch, copy.is_current_standby(), copy.time);
             Reverse((copy.role == CopyRole::Live, copy.role != CopyRole::Snapshot, age))
@@ -175,7 +179,9 @@ impl State {
         }
         let in_place = self.list_copies(volume).into_iter().filter(KnownCopy::is_in_place);
         let best = in_place.max_by_key(|copy| (copy.is_outdated, copy.epoch))?;
-        let may_have_missed_failover = volume.standby_history.expects_data && best.epoch > 0;
+        let may_have_missed_failover = volume.standby_history.expects_data
+            && best.epoch > 0
+            && !planted_bugs::is_active(Bug::MissedFailoverIgnored);
         self.find_spare_copy(volume)
             .filter(|spare| best.is_outdated || (may_have_missed_failover && spare.epoch > best.epoch))
     }

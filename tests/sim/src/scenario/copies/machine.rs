@@ -1,0 +1,235 @@
+//! A machine: its agent, which reads the leader's state once in each tick, and its containers.
+
+use super::{VOLUMES, disk::Disk, find_time};
+use std::collections::BTreeMap;
+use wharf_cluster::{
+    command::{Command, TaskReport},
+    ids::{NodeId, TaskId, Timestamp},
+    model::{DesiredState, Exit, NodeDescription, Platform, Task, TaskState},
+    standby::{Planner, is_home, judge_leftover, stays_plain},
+    state::State,
+};
+
+/// Number of ticks for which a one-off container runs.
+const RUN_TICKS: u64 = 6;
+
+#[derive(Debug)]
+struct Container {
+    state: TaskState,
+    volumes: Vec<&'static str>,
+    /// Tick in which a one-off container ends.
+    end: Option<u64>,
+    /// True if a downgraded agent has started it, which knows only plain volumes.
+    ignores_stores: bool,
+}
+
+impl Container {
+    fn new(state: &State, task: &Task, tick: u64) -> Self {
+        let template = state.template_of(task);
+        let mut volumes = VOLUMES.to_vec();
+        volumes.retain(|name| {
+            template.is_some_and(|template| template.container.volume_names().any(|used| used == *name))
+        });
+        let is_run = state.service(task.service).is_some_and(|service| service.spec.run.is_some());
+        // A restored state has tasks whose containers are gone.
+        let has_ended = task.status.state >= TaskState::Running;
+        Container {
+            state: if has_ended { TaskState::Failed } else { TaskState::Preparing },
+            volumes,
+            end: is_run.then_some(tick + RUN_TICKS),
+            ignores_stores: false,
+        }
+    }
+
+    fn has_mounted(&self) -> bool {
+        matches!(self.state, TaskState::Ready | TaskState::Running)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Machine {
+    pub(super) id: NodeId,
+    hostname: String,
+    pub(super) disk: Disk,
+    /// Earlier state of the disk, to which it may be reverted.
+    pub(super) saved_disk: Disk,
+    containers: BTreeMap<TaskId, Container>,
+    pub(super) is_off: bool,
+    pub(super) is_isolated: bool,
+    pub(super) is_downgraded: bool,
+    /// Last tick in which the leader has heard of it.
+    pub(super) heard: u64,
+}
+
+/// Returns whether the agent of `node` lets a task start with a volume.
+fn admits(disk: &Disk, state: &State, node: NodeId, name: &'static str, now: Timestamp) -> bool {
+    if let Some(store) = disk.find_store(name) {
+        return store.admits(name, now);
+    }
+    state.volume(name).is_none_or(|volume| {
+        let needs_unit = volume.standby.is_some() || state.find_standby_writer(volume).is_some();
+        !needs_unit || (is_home(state, node, name) && stays_plain(state, volume))
+    })
+}
+
+impl Machine {
+    pub(super) fn new(hostname: String) -> Self {
+        Machine { hostname, ..Machine::default() }
+    }
+
+    pub(super) fn describe(&self) -> NodeDescription {
+        NodeDescription {
+            hostname: self.hostname.clone(),
+            platform: Platform { os: "linux".to_owned(), architecture: "amd64".to_owned() },
+            nano_cpus: 4_000_000_000,
+            memory: 1 << 30,
+            runtimes: vec!["wharf".to_owned()],
+            has_directories: !self.is_downgraded,
+            keeps_standbys: !self.is_downgraded,
+            ..NodeDescription::default()
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        !self.is_off && !self.is_isolated
+    }
+
+    pub(super) fn has_run(&self) -> bool {
+        self.containers.values().any(|container| container.end.is_some() && !container.state.is_final())
+    }
+
+    pub(super) fn switch_off(&mut self) {
+        self.is_off = true;
+        for container in self.containers.values_mut().filter(|container| container.has_mounted()) {
+            container.state = TaskState::Failed;
+        }
+    }
+
+    pub(super) fn switch_on(&mut self, now: Timestamp) {
+        if std::mem::take(&mut self.is_off) {
+            self.disk.stores.values_mut().for_each(|store| store.boot(now));
+        }
+    }
+
+    /// Returns the tasks that have mounted a volume, with its name.
+    pub(super) fn list_users(&self) -> Vec<(TaskId, &'static str)> {
+        let mounting = self.containers.iter().filter(|(_, container)| container.has_mounted());
+        mounting.flat_map(|(id, container)| container.volumes.iter().map(move |name| (*id, *name))).collect()
+    }
+
+    /// Returns the volumes of the running containers, and whether these ignore the stores.
+    pub(super) fn list_open_volumes(&self) -> Vec<(&'static str, bool)> {
+        let mut open = Vec::new();
+        for container in self.containers.values().filter(|container| container.state == TaskState::Running) {
+            open.extend(container.volumes.iter().map(|name| (*name, container.ignores_stores)));
+        }
+        open
+    }
+
+    /// Deletes the volumes that the leader names. Returns the commands that follow from the agent's reports.
+    pub(super) fn report_volumes(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
+        let node = self.id;
+        let Some(known) = state.node(node) else { return Vec::new() };
+        let mut names = Vec::new();
+        for name in VOLUMES {
+            let is_removed =
+                state.volume(name).is_some_and(|volume| volume.removing && volume.nodes.contains_key(&node));
+            match known.volumes.to_delete.get(name) {
+                None if !is_removed => continue,
+                // A move that fails has copied nothing.
+                Some(Some(_)) => {}
+                _ => self.disk.delete(name, known.volumes.keeps_snapshots.contains(name)),
+            }
+            names.push(name.to_owned());
+        }
+        let mut commands =
+            Vec::from_iter((!names.is_empty()).then_some(Command::ForgetVolumes { node, names }));
+        let held = VOLUMES.into_iter().filter(|name| self.disk.has_data(name)).map(str::to_owned);
+        commands.push(Command::ReportVolumes { node, held: Some(held.collect()) });
+        if !self.is_downgraded {
+            commands.push(Command::ReportVolumeCopies { node, copies: self.disk.list_copies(now) });
+        }
+        commands
+    }
+
+    /// Exchanges reports and orders with the leader if that is possible, and then follows the orders.
+    pub(super) fn sync_standbys(&mut self, state: &State, planner: &mut Planner, now: Timestamp) {
+        if self.is_off || self.is_downgraded {
+            return;
+        }
+        if self.is_connected() {
+            self.fetch_orders(state, planner, now);
+        }
+        let users = self.list_users();
+        self.disk.take_steps(&users, now);
+    }
+
+    fn fetch_orders(&mut self, state: &State, planner: &mut Planner, now: Timestamp) {
+        let node = self.id;
+        let own = Vec::from_iter(VOLUMES.into_iter().filter(|name| is_home(state, node, name)));
+        let mut units = state.list_standby_units();
+        units.retain(|unit| unit.record.order.writer == node || unit.record.order.standby == Some(node));
+        for (id, store) in &mut self.disk.stores {
+            planner.receive(state, node, id, store.create_report(now), now);
+            if units.iter().any(|unit| unit.record.order.unit == *id) {
+                continue;
+            }
+            let names = Vec::from_iter(store.volumes.iter().map(|name| (*name).to_owned()));
+            if let Some(leftover) = judge_leftover(state, node, &names, /* hears_of_removals */ true) {
+                store.leftover = Some(leftover);
+                store.own.clone_from(&own);
+            }
+        }
+        for unit in &units {
+            let store = self.disk.stores.entry(unit.record.order.unit.clone()).or_default();
+            store.follow(node, unit, now);
+            store.own.clone_from(&own);
+        }
+        self.disk.delete_ancestors(state);
+    }
+
+    /// Starts and ends containers. Returns the reports about them.
+    pub(super) fn run_containers(&mut self, state: &State, tick: u64) -> Vec<TaskReport> {
+        let (node, now) = (self.id, find_time(tick));
+        for container in
+            self.containers.values_mut().filter(|container| container.state == TaskState::Running)
+        {
+            let mut stores = container.volumes.iter().filter_map(|name| self.disk.find_store(name));
+            if stores.any(|store| !store.has_lease(now)) {
+                container.state = TaskState::Failed;
+            } else if container.end.is_some_and(|end| end <= tick) {
+                container.state = TaskState::Complete;
+            }
+        }
+        let mut reports = Vec::new();
+        let Some(load) = state.find_load(node).filter(|_| self.is_connected()) else { return reports };
+        self.containers.retain(|task, _| load.tasks.contains(task));
+        for task in load.tasks.iter().filter_map(|id| state.task(*id)) {
+            let container =
+                self.containers.entry(task.id).or_insert_with(|| Container::new(state, task, tick));
+            let is_admitted = container.state < TaskState::Running
+                && (self.is_downgraded
+                    || container.volumes.iter().all(|&name| admits(&self.disk, state, node, name, now)));
+            if task.desired > DesiredState::Running && !container.state.is_final() {
+                container.state = TaskState::Shutdown;
+            } else if is_admitted {
+                let starts = task.desired == DesiredState::Running;
+                container.state = if starts { TaskState::Running } else { TaskState::Ready };
+                container.ignores_stores = self.is_downgraded;
+            }
+            if task.status.state.may_become(container.state) {
+                let exit = Exit { code: 0, oom_killed: false, signal: None };
+                reports.push(TaskReport {
+                    task: task.id,
+                    node,
+                    state: container.state,
+                    at: now,
+                    exit: (container.state == TaskState::Complete).then_some(exit),
+                    node_trouble: container.state == TaskState::Failed,
+                    ..TaskReport::default()
+                });
+            }
+        }
+        reports
+    }
+}

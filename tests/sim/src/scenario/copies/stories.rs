@@ -1,0 +1,239 @@
+//! The course of a run. A *story* is a trouble of a healthy cluster, after which a person gets the volumes
+//! going again. Both rules of `ledger` hold during the stories. Any commands and faults follow, without
+//! repairs. Only the first rule holds then: a node that loses its data together with its standby, for
+//! example, cannot know of a better copy.
+
+use super::{Cluster, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
+use crate::{checks::Check, rng::Rng};
+use wharf_cluster::{
+    command::Command,
+    model::{Availability, CopyRole, StandbyPhase},
+};
+
+/// Number of the stories of a run.
+const STORIES: usize = 2;
+/// Number of the steps after the stories.
+const RANDOM_STEPS: usize = 10;
+/// Number of ticks for which a person waits before each attempt to help. It suffices for a takeover.
+const PATIENCE: u64 = 14;
+/// Number of ticks after which a lost writer is replaced, and the new one has a standby.
+const FAILOVER_TICKS: u64 = 20;
+
+/// Returns a story about the volume `name`, which is on the machine `writer`.
+fn create_story(kind: u64, name: &'static str, writer: usize, standby: usize, rng: &mut Rng) -> Vec<Step> {
+    let any = rng.index(NODES);
+    let either = rng.pick([writer, writer, standby]);
+    let pause = Step::Wait(rng.range(3..=6));
+    let nothing = Step::Wait(1);
+    let outage = rng.pick([Step::SwitchOff(writer), Step::Isolate(writer)]);
+    let cordon = Step::SetAvailability(standby, rng.pick([Availability::Cordoned, Availability::Drained]));
+    let handover =
+        rng.pick([Step::Move(name, standby), Step::SetAvailability(writer, Availability::Drained)]);
+    let recovery = rng.pick([Step::RestoreCluster, Step::Recover]);
+    match kind {
+        0 => vec![outage, Step::Wait(rng.range(2..=FAILOVER_TICKS))],
+        1 => vec![rng.pick([Step::ReplaceNode(writer), Step::ReplaceNode(either), Step::RemoveNode(either)])],
+        2 => {
+            let reaction =
+                rng.pick([cordon, Step::SetKey(false), Step::Use(name, any), Step::ForceUse(name, any)]);
+            vec![Step::SaveDisks, Step::Wait(5), Step::RevertDisk(either), pause, reaction, Step::Wait(6)]
+        }
+        3 => {
+            let fault = rng.pick([Step::EmptyDisk(either), Step::LoseStore(name, writer)]);
+            vec![fault, nothing, rng.pick([cordon, cordon, nothing]), pause]
+        }
+        // A volume is to join another unit after it has lost its data.
+        4 => vec![Step::LoseStore(name, writer), Step::Wait(3), Step::SetJoined(true), Step::Wait(8)],
+        // The writer is lost before its new standby has a copy.
+        5 => vec![
+            Step::SlowDownRounds,
+            cordon,
+            pause,
+            Step::RemoveNode(writer),
+            nothing,
+            Step::Use(name, any),
+            Step::Wait(6),
+        ],
+        6 => {
+            vec![handover, Step::Wait(rng.range(1..=5)), rng.pick([nothing, Step::SwitchOff(either)]), pause]
+        }
+        7 => vec![Step::BackUpCluster, rng.pick([nothing, handover]), Step::Wait(8), recovery, pause],
+        // The former writer returns to a cluster that may have missed the failover.
+        8 => vec![
+            Step::BackUpCluster,
+            Step::SwitchOff(writer),
+            Step::Wait(FAILOVER_TICKS),
+            Step::SwitchOff(standby),
+            recovery,
+            Step::SwitchOn(writer),
+            rng.pick([Step::RemoveNode(standby), Step::RemoveNode(standby), nothing]),
+            Step::Wait(8),
+        ],
+        9 => vec![
+            Step::SetKey(false),
+            Step::Wait(7),
+            Step::BackUpCluster,
+            Step::TakeSnapshot(name),
+            Step::Move(name, any),
+            pause,
+            rng.pick([recovery, Step::ReplaceNode(any), Step::RestoreSnapshot(name, CopyRole::Snapshot)]),
+            pause,
+        ],
+        10 => vec![Step::TakeSnapshot(name), pause, Step::RestoreSnapshot(name, CopyRole::Snapshot), pause],
+        11 => {
+            let change = rng.pick([Step::SetJoined(true), Step::SetKey(false)]);
+            vec![rng.pick([Step::RunOnce, nothing]), Step::Wait(2), change, Step::Wait(8)]
+        }
+        12 => vec![Step::Downgrade(either), Step::Wait(rng.range(3..=12))],
+        _ => vec![rng.pick([nothing, Step::SwitchOff(standby)]), Step::RemoveVolumes, pause],
+    }
+}
+
+impl Cluster {
+    pub(super) fn run(&mut self, seed: u64) {
+        if !self.repair() {
+            self.fail(Check::NotConverged, "the volumes get no task or no standby".to_owned());
+            return;
+        }
+        let mut kind = seed % STORY_KINDS;
+        for _ in 0..STORIES {
+            let name = self.rng.pick(VOLUMES);
+            let Some((writer, standby)) = self.find_home(name).zip(self.find_standby(name)) else { break };
+            self.note(&format!("== story {kind} about {name}, writer m{writer}, standby m{standby}"));
+            for step in create_story(kind, name, writer, standby, &mut self.rng) {
+                self.take(step);
+            }
+            self.coverage.stories += 1;
+            if !self.repair() {
+                break;
+            }
+            kind = self.rng.range(0..=STORY_KINDS - 1);
+        }
+        self.note("== any steps");
+        self.checks_starts = false;
+        self.take(Step::SaveDisks);
+        // A restore repeats the deletions that were pending at the time of its backup.
+        if self.is_healthy() {
+            self.take(Step::BackUpCluster);
+        }
+        for _ in 0..RANDOM_STEPS {
+            let step = self.choose_step();
+            self.take(step);
+            let ticks = self.rng.pick([1, 1, 2, 3, 10]);
+            self.take(Step::Wait(ticks));
+        }
+    }
+
+    fn find_standby(&self, name: &str) -> Option<usize> {
+        self.find_index(self.state.volume(name)?.standby.as_ref()?.order.standby?)
+    }
+
+    fn choose_step(&mut self) -> Step {
+        let name = self.rng.pick(VOLUMES);
+        let any = self.rng.index(NODES);
+        let involved = [self.find_home(name), self.find_standby(name), None];
+        let index = self.rng.pick(involved).unwrap_or(any);
+        let availability =
+            self.rng.pick([Availability::Active, Availability::Cordoned, Availability::Drained]);
+        let role = self.rng.pick([CopyRole::Snapshot, CopyRole::Former]);
+        let off = self.machines.iter().position(|machine| machine.is_off);
+        self.rng.pick([
+            Step::SwitchOff(index),
+            Step::SwitchOn(off.unwrap_or(any)),
+            Step::RevertDisk(index),
+            Step::EmptyDisk(index),
+            Step::LoseStore(name, index),
+            Step::SetAvailability(index, availability),
+            Step::RemoveNode(index),
+            Step::ReplaceNode(index),
+            Step::Use(name, index),
+            Step::ForceUse(name, any),
+            Step::TakeSnapshot(name),
+            Step::RestoreSnapshot(name, role),
+            Step::Move(name, index),
+            Step::RemoveCopy(name, any),
+            Step::RemoveVolumes,
+            Step::SetKey(!self.has_key),
+            Step::SetJoined(!self.is_joined),
+            Step::RunOnce,
+            Step::RestoreCluster,
+            Step::Recover,
+        ])
+    }
+
+    /// Ends all faults, and helps volumes that wait. Returns whether the cluster has become healthy.
+    fn repair(&mut self) -> bool {
+        self.note("== repair");
+        let now = self.now();
+        (self.has_slow_rounds, self.has_key) = (false, true);
+        for index in 0..NODES {
+            let machine = &mut self.machines[index];
+            machine.switch_on(now);
+            machine.is_isolated = false;
+            let node = machine.id;
+            if machine.is_downgraded {
+                self.set_downgraded(index, false);
+            }
+            self.request(Command::SetAvailability { node, availability: Availability::Active });
+        }
+        for attempt in 0..3 {
+            self.is_joined &= self.has_one_home();
+            self.apply_stack();
+            self.advance(2);
+            for _ in 0..PATIENCE {
+                self.advance(1);
+                if self.is_healthy() {
+                    return true;
+                }
+            }
+            self.note_copies();
+            VOLUMES.into_iter().for_each(|name| self.help(name, /* may_force */ attempt > 0));
+        }
+        false
+    }
+
+    /// Tries the copies of a volume that waits, beginning with a random one. The product has to refuse each
+    /// that is not the best.
+    fn help(&mut self, name: &'static str, may_force: bool) {
+        let Some(volume) = self.state.volume(name) else { return };
+        let is_changing = volume.standby.as_ref().is_some_and(|record| {
+            record.order.phase != StandbyPhase::Steady || self.now().0 < record.since.0 + 3 * TICK
+        });
+        if is_changing || self.is_used(name) {
+            return;
+        }
+        // The product knows no age of other data that a node has under the volume's name.
+        let copies = self.state.list_copies(volume).into_iter();
+        let copies = copies.filter(|copy| copy.role == CopyRole::Live || copy.epoch > 0);
+        let mut copies = Vec::from_iter(copies.map(|copy| (copy.node.id, copy.snapshot.to_owned())));
+        let first = self.rng.index(copies.len() + 1);
+        copies.rotate_left(first);
+        let has_chosen = copies
+            .iter()
+            .any(|(node, snapshot)| self.use_copy(name, *node, snapshot, /* is_forced */ false));
+        if !has_chosen && may_force {
+            let index = self.rng.index(NODES);
+            self.take(Step::ForceUse(name, index));
+        }
+    }
+
+    fn is_used(&self, name: &str) -> bool {
+        self.accounts.get(name).is_some_and(|account| account.last_use == self.tick)
+    }
+
+    /// Returns whether each volume has a running task and a current standby, and nothing is about to change.
+    fn is_healthy(&self) -> bool {
+        let is_protected = |name: &str| {
+            let record = self.state.volume(name).and_then(|volume| volume.standby.as_deref());
+            let is_copied = record.is_some_and(|record| {
+                record.has_copy && record.delay.is_none() && record.order.phase == StandbyPhase::Steady
+            });
+            let holders = self.machines.iter().filter(|machine| machine.disk.has_data(name)).count();
+            is_copied && holders == 1 && self.is_used(name)
+        };
+        VOLUMES.into_iter().all(is_protected)
+            && (!self.is_joined || self.state.list_standby_units().len() == 1)
+            && self.state.nodes().all(|node| node.volumes.to_delete.is_empty())
+            && self.machines.iter().all(|machine| !machine.has_run())
+    }
+}
