@@ -9,17 +9,17 @@ use wharf_cluster::{
 };
 use wharf_proto::v1;
 
-/// Converts the releases of a stack, oldest first. Comparing the specs takes most of the time, so that is
-/// optional.
+/// Converts the releases of a stack, oldest first. Reading the specs takes most of the time, so images and
+/// differences are optional.
 pub(crate) fn convert_releases(
     state: &State,
     stack: &model::Stack,
     with_differences: bool,
 ) -> Vec<v1::Release> {
     let convert_service = |number: u64, name: &str, change: &ServiceChange| {
-        let after = state.find_released_spec(stack, number, name);
+        let after = if with_differences { state.find_released_spec(stack, number, name) } else { None };
         let differences = match (&change.before, &after) {
-            (Some(before), Some(after)) if with_differences => {
+            (Some(before), Some(after)) => {
                 // Neither the author nor the hints are settings.
                 let before = model::ServiceSpec {
                     author: after.author.clone(),

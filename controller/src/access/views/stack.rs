@@ -18,7 +18,7 @@ impl View for v1::Stack {
         let declared = state.stacks().filter(move |stack| is_selected(&stack.name));
         declared
             .map(move |stack| {
-                let mut view = convert_stack(state, stack);
+                let mut view = convert_stack(state, stack, /* with_counts */ !filter.is_brief);
                 if filter.includes_old_tasks {
                     view.releases =
                         convert_releases(state, stack, /* with_differences */ !filter.is_brief);
@@ -40,8 +40,8 @@ impl View for v1::Stack {
     }
 }
 
-/// Converts a stack, with the total numbers of its services' tasks.
-fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
+/// Converts a stack. `with_counts` adds its services, and the total numbers of their tasks.
+fn convert_stack(state: &State, stack: &model::Stack, with_counts: bool) -> v1::Stack {
     let mut view = v1::Stack {
         name: stack.name.clone(),
         version: stack.version,
@@ -50,6 +50,9 @@ fn convert_stack(state: &State, stack: &model::Stack) -> v1::Stack {
         updated: stack.updated.0,
         ..v1::Stack::default()
     };
+    if !with_counts {
+        return view;
+    }
     for service in state.services_of(&stack.name) {
         let counts = count_tasks(state, service);
         view.services.push(service.name.to_string());

@@ -20,6 +20,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
+    event::Event,
     ids::ServiceId,
     model,
     state::State,
@@ -150,7 +151,24 @@ impl Selection {
         let events = batch.events.iter();
         for event in events.filter(|event| self.scope.is_none_or(|scope| scope.includes_event(state, event)))
         {
-            (self.view.add_affected)(event, state, affected);
+            if self.filter.kind == Kind::Stack && self.filter.is_brief {
+                affected.everything |= self.changes_brief_stack(event);
+            } else {
+                (self.view.add_affected)(event, state, affected);
+            }
+        }
+    }
+
+    /// Returns whether an event changes a selected stack in its brief form, which counts no tasks. Each
+    /// command that waits for a release has such a watch.
+    fn changes_brief_stack(&self, event: &Event) -> bool {
+        match event {
+            Event::StackUpdated { stack, .. }
+            | Event::StackRemoved { stack }
+            | Event::ReleaseBegan { stack, .. }
+            | Event::ReleaseProgressed { stack, .. }
+            | Event::ReleaseEnded { stack, .. } => self.filter.stack.is_empty() || self.filter.stack == **stack,
+            _ => false,
         }
     }
 

@@ -1,7 +1,8 @@
-//! Delays the end of an update until the nodes of its new tasks have been heard from after `monitor`.
+//! Delays the end of an update while a node of its new tasks owes a heartbeat from within `monitor`.
 //!
 //! A node that is lost in the last seconds of that time still counts as ready. Its task may have crashed, and
-//! the update would complete instead of being rolled back.
+//! the update would complete instead of being rolled back. A node whose heartbeats are on time delays
+//! nothing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,8 +13,8 @@ use wharf_cluster::{
     state::State,
 };
 
-/// Returns the service whose update `command` completes, if a node of its new tasks has sent nothing since
-/// their `monitor` time ended. `find_silence` returns the time since a node's last message.
+/// Returns the service whose update `command` completes, if a node of its new tasks has missed a heartbeat
+/// before their `monitor` time ended. `find_silence` returns for how long a node's heartbeat is overdue.
 pub(super) fn find_unconfirmed(
     state: &State,
     command: &Command,

@@ -66,7 +66,7 @@ impl Orchestrator {
     }
 
     /// Removes the commands that complete an update before its nodes have confirmed the end of `monitor`, and
-    /// schedules another decision. `find_silence` returns the time since a node's last message.
+    /// schedules another decision. `find_silence` returns for how long a node's heartbeat is overdue.
     pub fn postpone_unconfirmed(
         &mut self,
         state: &State,

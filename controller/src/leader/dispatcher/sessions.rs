@@ -153,7 +153,7 @@ impl Sessions {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.is_responding(node, now))
     }
 
-    /// Returns the time since a node's last message, unless the node was declared down or unknown.
+    /// Returns for how long a node's heartbeat is overdue, unless the node was declared down or unknown.
     pub(in crate::leader) fn find_silence(&self, node: NodeId) -> Option<Duration> {
         self.with_dispatcher(|dispatcher, _, now| dispatcher.find_silence(node, now))
     }

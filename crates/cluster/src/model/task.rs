@@ -262,6 +262,10 @@ pub struct TaskStatus {
     /// (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_unkept_writes: bool,
+    /// True if the task was `starting` before it ran, as it is during hooks, and until a health check passes.
+    /// (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_starting: bool,
 }
 
 impl TaskStatus {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     command::{Command, ProgressReport},
     ids::Timestamp,
-    model::{FailureAction, Mode, Progress, RestartCondition, Task, TaskState},
+    model::{FailureAction, HealthTest, Mode, Progress, RestartCondition, Task, TaskState},
     releases::plan_failure,
     state::dependency::is_one_shot,
 };
@@ -45,7 +45,9 @@ pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationB
     let needs_task = is_job || watched.iter().any(|(_, change)| change.progress == Progress::Waiting);
     let tasks = state.tasks_of(service.id).take_while(|_| needs_task);
     let started = tasks.filter(|task| has_started(context, task)).map(|task| task.id).max();
-    let progress = match judge(context) {
+    // Nobody watches a commit, so its new services have to stay up after their health checks, too.
+    let trusts_checks = watched.iter().all(|(release, _)| release.commit.is_none());
+    let progress = match judge(context, trusts_checks) {
         Verdict::Works => Progress::Done,
         Verdict::Failed(message) if is_pending && service.is_paused() => {
             // The decision against a rollback is made.
@@ -104,14 +106,26 @@ fn has_started(context: &Context<'_>, task: &Task) -> bool {
         && is_new(context, task)
 }
 
-fn judge(context: &Context<'_>) -> Verdict {
+/// Returns whether a running task has passed a health check. A check of the image shows only in the state
+/// `starting`, which hooks cause as well.
+fn has_passed_check(context: &Context<'_>, task: &Task) -> bool {
+    let container = &context.service.spec.template.container;
+    match container.healthcheck.as_ref().map(|check| &check.test) {
+        Some(HealthTest::Exec(_) | HealthTest::Shell(_)) => true,
+        Some(HealthTest::Disabled) => false,
+        Some(HealthTest::Image) | None => task.status.was_starting && container.hooks.post_start.is_empty(),
+    }
+}
+
+/// With `trusts_checks`, the task of a new service works as soon as it has passed a health check.
+fn judge(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let Context { state, service, .. } = *context;
     // These jobs have no run that a release could wait for.
     if service.spec.has_runs() || service.skips_run() {
         return Verdict::Works;
     }
     let Some(rollout) = service.rollout.as_ref().filter(|_| !service.spec.mode.is_job()) else {
-        return judge_slots(context);
+        return judge_slots(context, trusts_checks);
     };
     if service.is_paused() {
         return Verdict::Failed(rollout.message.to_string());
@@ -123,7 +137,7 @@ fn judge(context: &Context<'_>) -> Verdict {
     let can_end = state.count_preempted_slots(service) == 0;
     let is_active = rollout.state.is_active();
     if context.update_config().failure_action == FailureAction::Continue {
-        return match judge_slots(context) {
+        return match judge_slots(context, /* trusts_checks */ false) {
             Verdict::Works if is_active && can_end => Verdict::Pending(None),
             verdict => verdict,
         };
@@ -131,7 +145,7 @@ fn judge(context: &Context<'_>) -> Verdict {
     match (is_active, can_end) {
         (false, _) => Verdict::Works,
         (true, true) => Verdict::Pending(None),
-        (true, false) => match judge_slots(context) {
+        (true, false) => match judge_slots(context, /* trusts_checks */ false) {
             Verdict::Failed(_) => Verdict::Pending(None),
             verdict => verdict,
         },
@@ -140,7 +154,7 @@ fn judge(context: &Context<'_>) -> Verdict {
 
 /// Judges a service by its tasks. A job has to complete in all slots. For a server, slots that find no node
 /// do not count once another one works: they say nothing about the release, and may wait for weeks.
-fn judge_slots(context: &Context<'_>) -> Verdict {
+fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
     let Context { state, service, now, .. } = *context;
     let spec = &service.spec;
     let must_end = is_one_shot(state, service);
@@ -148,7 +162,9 @@ fn judge_slots(context: &Context<'_>) -> Verdict {
     let find_proof = |task: &Task| match task.status.state {
         TaskState::Complete if may_end && is_new(context, task) => Some(Timestamp::default()),
         TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {
-            Some(task.status.running?.plus(spec.update.monitor))
+            let running = task.status.running?;
+            let is_proven = trusts_checks && has_passed_check(context, task);
+            Some(if is_proven { running } else { running.plus(spec.update.monitor) })
         }
         _ => None,
     };

@@ -96,10 +96,11 @@ impl DispatcherState {
             && self.failure_detector.is_responding(node, now, self.heartbeat_interval())
     }
 
-    /// Returns the time since a node's last message, unless the node was declared down or unknown.
+    /// Returns for how long a node's heartbeat is overdue, unless the node was declared down or unknown.
     #[must_use]
     pub fn find_silence(&self, node: NodeId, now: Duration) -> Option<Duration> {
-        self.failure_detector.find_last_message(node).map(|at| now.saturating_sub(at))
+        let last = self.failure_detector.find_last_message(node)?;
+        Some(now.saturating_sub(last).saturating_sub(self.heartbeat_interval()))
     }
 
     /// Returns the number of nodes whose agents respond (see [`DispatcherState::is_responding`]).

@@ -391,6 +391,7 @@ fn report_task(state: &mut State, report: &TaskReport) {
     }
     if status.running.is_none() && report.state == TaskState::Running {
         status.running = Some(now);
+        status.was_starting = level >= Level::RELEASES && status.state == TaskState::Starting;
     }
     status.state = report.state;
     status.message = report.message.clone();
