@@ -25,7 +25,8 @@ use monitor::TaskMonitor;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
 use status::{
-    explain_exhausted_attempts, monitor_time, released_status, scheduled_job_status, service_status,
+    explain_exhausted_attempts, explain_later_failures, monitor_time, released_status, scheduled_job_status,
+    service_status,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -453,8 +454,15 @@ impl RolloutWatcher<'_> {
                     && list_failed(release).any(|failed| failed.name == change.name)
                 {
                     ServiceStatus::Failed(release.reason.clone())
+                } else if is_pending(release, change) {
+                    released_status(&service, &tasks, /* is_pending */ true)
                 } else {
-                    released_status(&service, &tasks, is_pending(release, change))
+                    let is_old =
+                        |task: &Task| task.since < release.since || self.before.ended.contains(&task.id);
+                    match explain_later_failures(&service, &tasks, is_old) {
+                        Some(reason) => ServiceStatus::Failed(reason),
+                        None => released_status(&service, &tasks, /* is_pending */ false),
+                    }
                 }
             } else {
                 service_status(&service, &tasks, |task| self.before.ended.contains(&task.id))

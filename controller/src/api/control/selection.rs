@@ -167,7 +167,9 @@ impl Selection {
             | Event::StackRemoved { stack }
             | Event::ReleaseBegan { stack, .. }
             | Event::ReleaseProgressed { stack, .. }
-            | Event::ReleaseEnded { stack, .. } => self.filter.stack.is_empty() || self.filter.stack == **stack,
+            | Event::ReleaseEnded { stack, .. } => {
+                self.filter.stack.is_empty() || self.filter.stack == **stack
+            }
             _ => false,
         }
     }

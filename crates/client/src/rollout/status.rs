@@ -100,6 +100,20 @@ pub fn released_status(service: &Service, tasks: &[&Task], is_pending: bool) -> 
     }
 }
 
+/// Returns the reason for giving up on a slot that keeps failing after the leader has accepted its service.
+/// No further verdict comes. Jobs and services without restarts end by their exhausted attempts instead.
+pub(super) fn explain_later_failures(
+    service: &Service,
+    tasks: &[&Task],
+    is_old: impl Fn(&Task) -> bool,
+) -> Option<String> {
+    let is_retried = !service.is_job() && restart_policy(service).0 != Some(RestartCondition::None);
+    if !is_retried || count_settled(service, tasks) >= service.desired {
+        return None;
+    }
+    explain_repeated_failures(service, tasks, is_old)
+}
+
 /// Returns the status of a service that is being removed, or that no node can run. The cluster would wait for
 /// a suitable node for ever.
 fn find_obstacle(service: &Service) -> Option<ServiceStatus> {

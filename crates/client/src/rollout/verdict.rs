@@ -34,8 +34,13 @@ fn identify(stack: &Stack, release: &Release) -> (String, u64, u64) {
     (stack.name.clone(), release.number, release.created)
 }
 
-/// Current releases that concern the services of a command, each with its stack, oldest first.
-pub(super) struct Verdicts<'a>(Vec<(&'a Stack, &'a Release)>);
+/// Current releases that concern the services of a command.
+pub(super) struct Verdicts<'a> {
+    /// Releases whose failure would end the command, each with its stack, oldest first.
+    releases: Vec<(&'a Stack, &'a Release)>,
+    /// Newest release that creates or replaces the tasks of each service, with that change.
+    changes: BTreeMap<&'a str, (&'a Release, &'a ReleaseService)>,
+}
 
 /// Release that has failed, or was taken back.
 pub(super) struct FailedRelease<'a> {
@@ -51,32 +56,40 @@ impl<'a> Verdicts<'a> {
         earlier: &EarlierReleases,
         is_selected: impl Fn(&str) -> bool,
     ) -> Self {
-        let mut releases = Vec::new();
+        let mut verdicts = Verdicts { releases: Vec::new(), changes: BTreeMap::new() };
         for stack in stacks {
-            for release in &stack.releases {
-                if earlier.is_current(stack, release)
-                    && release.services.iter().any(|change| is_selected(&change.name))
-                {
-                    releases.push((stack, release));
+            for release in stack.releases.iter().filter(|release| earlier.is_current(stack, release)) {
+                // A failure that is not rolled back says nothing about the services that have started.
+                let has_failed = release.outcome() == Some(ReleaseOutcome::Failed);
+                let mut is_concerned = false;
+                for change in release.services.iter().filter(|change| is_selected(&change.name)) {
+                    let has_started = matches!(change.progress(), Some(Progress::Started | Progress::Done));
+                    is_concerned |= !(has_failed && (has_started || change.superseded));
+                    if matches!(change.action.as_str(), "create" | "update") {
+                        verdicts.changes.insert(change.name.as_str(), (release, change));
+                    }
+                }
+                if is_concerned {
+                    verdicts.releases.push((stack, release));
                 }
             }
         }
-        Verdicts(releases)
+        verdicts
     }
 
     /// Returns the newest release that creates or replaces the tasks of a service, with that change.
     pub(super) fn find_change(&self, service: &str) -> Option<(&'a Release, &'a ReleaseService)> {
-        self.0.iter().rev().copied().find_map(|(_, release)| {
-            let change = release.services.iter().find(|change| change.name == service)?;
-            matches!(change.action.as_str(), "create" | "update").then_some((release, change))
-        })
+        self.changes.get(service).copied()
     }
 
     /// Returns the oldest release that has failed, unless later ones have replaced its failed services.
     pub(super) fn find_failure(&self) -> Option<FailedRelease<'a>> {
-        self.0.iter().copied().find_map(|(stack, release)| {
+        self.releases.iter().copied().find_map(|(stack, release)| {
             let is_replaced = |change: &ReleaseService| {
-                self.find_change(&change.name).is_some_and(|(newest, _)| newest.number > release.number)
+                change.superseded
+                    || self
+                        .find_change(&change.name)
+                        .is_some_and(|(newest, _)| newest.number > release.number)
             };
             let is_corrected = list_failed(release).next().is_some() && list_failed(release).all(is_replaced);
             let outcome = release.outcome()?;
@@ -117,11 +130,12 @@ pub(super) fn list_failed(release: &Release) -> impl Iterator<Item = &ReleaseSer
     release.services.iter().filter(|change| change.progress() == Some(Progress::Failed))
 }
 
-/// Returns whether the leader has yet to end a release with its verdict on one of its services.
+/// Returns whether the leader has yet to give its verdict on a service of a release. It goes on judging after
+/// the failure of another service.
 pub(super) fn is_pending(release: &Release, change: &ReleaseService) -> bool {
-    release.outcome() == Some(ReleaseOutcome::Open)
+    matches!(release.outcome(), Some(ReleaseOutcome::Open | ReleaseOutcome::Failed))
         && !change.superseded
-        && change.progress() != Some(Progress::Done)
+        && !matches!(change.progress(), Some(Progress::Done | Progress::Failed))
 }
 
 #[cfg(test)]
@@ -157,6 +171,22 @@ mod tests {
             None
         );
         assert_eq!(describe_failure(vec![open()], vec![create_release(2, "undone", "started")]), None);
+    }
+
+    #[test]
+    fn the_failure_of_another_service_does_not_end_the_wait_for_one_that_has_started() {
+        let mut release = create_release(2, "failed", "started");
+        let db = ReleaseService {
+            name: "shop/db".to_owned(),
+            progress: "failed".to_owned(),
+            ..ReleaseService::default()
+        };
+        release.services.push(db);
+        assert!(is_pending(&release, &release.services[0]));
+        let stack = Stack { releases: vec![release], ..Stack::default() };
+        let earlier = EarlierReleases::default();
+        assert!(Verdicts::select([&stack], &earlier, |name| name == "shop/web").find_failure().is_none());
+        assert!(Verdicts::select([&stack], &earlier, |_| true).find_failure().is_some());
     }
 
     #[test]

@@ -57,7 +57,12 @@ fn derive_failure(state: &State, service: &Service, message: &str) -> Vec<Event>
     let name = &*service.name.service;
     let failed_task = match find_failed_task(state, service) {
         Some(RollbackCause::Task(task, _)) => Some(task),
-        _ => state.tasks_of(service.id).filter(|task| task.status.has_started()).map(|task| task.id).max(),
+        _ => {
+            // A task that still runs may not have logged the cause.
+            let started = state.tasks_of(service.id).filter(|task| task.status.has_started());
+            let current = started.filter(|task| task.template_version == service.template_version);
+            current.max_by_key(|task| (task.is_final(), task.id)).map(|task| task.id)
+        }
     };
     let mut events = Vec::new();
     for (release, _) in stack.list_watched_changes(name).filter(|(_, change)| change.is_pending()) {

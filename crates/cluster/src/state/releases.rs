@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Number of releases that a stack lists. It keeps more while none of the later ones is good.
 const KEPT_RELEASES: usize = 10;
-/// Largest number of releases that a stack lists.
+/// Largest number of releases that a stack lists, besides an open one for each service.
 const MAX_RELEASES: usize = 30;
 
 impl State {
@@ -82,8 +82,14 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     let mut release = release.clone();
     settle(&mut release, state.now);
     releases.push(Arc::new(release));
-    while releases.len() > MAX_RELEASES
+    // An open release can only be rolled back while it is listed, and is not the oldest. Clients of Docker's
+    // API open one for each service.
+    let is_open = |release: &Release| release.outcome == ReleaseOutcome::Open;
+    let open = releases.iter().filter(|release| is_open(release)).count();
+    let limit = MAX_RELEASES + state.services_of(name).take(open).count();
+    while releases.len() > limit
         || (releases.len() > KEPT_RELEASES
+            && !releases.iter().take(2).any(|oldest| is_open(oldest))
             && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good))
     {
         releases.remove(0);

@@ -265,3 +265,29 @@ fn an_upgrade_records_the_stack_restarts_nothing_and_can_roll_an_open_update_bac
     assert_eq!(world.state.stack("shop").unwrap().version, version);
     assert_eq!(reconcile(&world.state, &Scope::All, world.now, &world.limits).commands, []);
 }
+
+/// The tasks of the simulated cluster pass through `starting`, as if their images had a health check.
+#[test]
+fn a_new_service_is_good_once_it_has_passed_its_health_check() {
+    let mut world = World::at_newest_level(1);
+    let web = modify(server("web:1"), |spec| spec.update.monitor = Millis(10 * MINUTE));
+    apply(&mut world, vec![("web", web.clone())]);
+    assert_eq!(list_outcomes(&world), [Good]);
+    let updated = modify(web, |spec| spec.template.container.image = "web:2".to_owned());
+    apply(&mut world, vec![("web", updated)]);
+    assert_eq!(list_outcomes(&world), [Good, Open], "an update is monitored all the same");
+}
+
+#[test]
+fn an_open_release_stays_listed_with_its_predecessor() {
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, vec![("slow", server("slow:1")), ("web", server("web:1"))]);
+    let slow = modify(server("unhealthy:2"), |spec| spec.update.start_deadline = Some(Millis(60 * MINUTE)));
+    apply(&mut world, vec![("slow", slow.clone()), ("web", server("web:1"))]);
+    for version in 2..14 {
+        apply(&mut world, vec![("slow", slow.clone()), ("web", server(&format!("web:{version}")))]);
+    }
+    assert_eq!(list_outcomes(&world)[..2], [Good, Open]);
+    world.run_for(60 * MINUTE);
+    assert_eq!(list_images(&world), "slow:1 web:13");
+}
