@@ -109,6 +109,8 @@ pub enum Event {
     RunSkipped { id: ServiceId },
     /// A stack was applied with the version to which an automatic rollback has returned this service.
     RollbackAccepted { id: ServiceId },
+    /// The file of a service has lost its `failure_action` (`is_default`), or has got one.
+    DefaultRollbackSet { id: ServiceId, is_default: bool },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
     /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait

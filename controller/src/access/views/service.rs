@@ -70,6 +70,7 @@ impl View for v1::Service {
             | Event::ServiceRemoved { id }
             | Event::RolloutChanged { id, .. }
             | Event::RollbackAccepted { id }
+            | Event::DefaultRollbackSet { id, .. }
             | Event::ExecutionRecorded { id, .. }
             | Event::ImageHistoryChanged { id, .. }
             | Event::UnplacedExplained { id, .. }

@@ -141,7 +141,9 @@ impl Attempt<'_> {
         // This deletes the checkout.
         drop(git);
         // Step 2.
-        if self.stack.is_unchanged_by(deployment, &prepared.fingerprint) {
+        if self.stack.is_unchanged_by(deployment, &prepared.fingerprint)
+            && !changes_default_rollback(&core.published.state(), &stack.spec)
+        {
             let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
             return self.take_step(step).await;
         }
@@ -349,4 +351,17 @@ fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
 fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
     lines.map(|line| clean_text(line, MAX_CHANGE_LENGTH)).collect()
+}
+
+/// Returns whether a commit adds or removes a `failure_action` that equals the default, which its fingerprint
+/// does not show. A stack only has these hints once a commit has made a release.
+fn changes_default_rollback(state: &State, spec: &StackSpec) -> bool {
+    let has_hints = state
+        .stack(&spec.name)
+        .is_some_and(|stack| stack.releases.iter().any(|release| release.commit.is_some()));
+    state.services_of(&spec.name).any(|service| {
+        let is_default = service.spec.rollback_hints.is_default;
+        let wanted = spec.services.get(&*service.name.service);
+        (has_hints || is_default) && wanted.is_some_and(|wanted| wanted.rolls_back_by_default != is_default)
+    })
 }

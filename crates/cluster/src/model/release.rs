@@ -168,7 +168,7 @@ pub enum Progress {
 }
 
 /// Facts of a service's Compose file that only rollbacks need. A spec that differs in nothing else is no
-/// change, so they are stored with the next change of the service, which is when they count. (Since feature
+/// change. Each `apply` stores `is_default`, and the next change of the service stores both. (Since feature
 /// level 8.)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -128,6 +128,7 @@ impl Event {
             | Event::RolloutChanged { .. }
             | Event::RunSkipped { .. }
             | Event::RollbackAccepted { .. }
+            | Event::DefaultRollbackSet { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
             Event::ReleaseBegan { .. } | Event::ReleaseProgressed { .. } | Event::ReleaseEnded { .. } => {

@@ -222,6 +222,23 @@ fn a_listed_release_keeps_its_images_and_the_last_good_one_stays_listed() {
 }
 
 #[test]
+fn adding_or_removing_only_the_failure_action_counts_at_once_and_restarts_nothing() {
+    for is_default in [false, true] {
+        let mut world = World::at_newest_level(1);
+        let create_web = |hint: bool| modify(server("web:1"), |spec| spec.rollback_hints.is_default = hint);
+        apply(&mut world, vec![("web", create_web(!is_default))]);
+        let tasks = world.running("shop/web");
+        apply(&mut world, vec![("web", create_web(is_default))]);
+        assert_eq!((list_outcomes(&world), world.running("shop/web")), (vec![Good], tasks));
+        // Like `wharf update`, this begins with the stored spec.
+        let mut web = (*world.service("shop/web").spec).clone();
+        "failing:2".clone_into(&mut web.template.container.image);
+        apply(&mut world, vec![("web", web)]);
+        assert_eq!(list_outcomes(&world)[1], if is_default { RolledBack } else { Failed });
+    }
+}
+
+#[test]
 fn a_file_sets_the_deadline_of_a_slow_start() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, vec![("web", server("web:1"))]);

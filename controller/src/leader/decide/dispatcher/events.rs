@@ -134,6 +134,7 @@ impl DispatcherState {
             | Event::ReleaseEnded { .. }
             | Event::RunSkipped { .. }
             | Event::RollbackAccepted { .. }
+            | Event::DefaultRollbackSet { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. }
             | Event::ScalingExplained { .. }

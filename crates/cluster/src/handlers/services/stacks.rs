@@ -113,7 +113,19 @@ fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
     // and store the project's files, in which only a comment may be new.
     events.extend(services::changes::accept_rollbacks(state, spec, &events));
     events.extend(projects::apply_stack(state, spec)?);
+    events.extend(derive_default_rollbacks(state, spec));
     Ok(events)
+}
+
+/// Returns the events that store which services have no `failure_action` in their file. That alone is no
+/// release, because the same file gives another hint after an upgrade. Below level 8, no spec has the hint.
+fn derive_default_rollbacks(state: &State, spec: &StackSpec) -> Vec<Event> {
+    let events = find_declared_services(state, &spec.name).filter_map(|service| {
+        let is_default = spec.services.get(&*service.name.service)?.rollback_hints.is_default;
+        (is_default != service.spec.rollback_hints.is_default)
+            .then_some(Event::DefaultRollbackSet { id: service.id, is_default })
+    });
+    events.collect()
 }
 
 /// Returns the events that create or update the services of `spec`, followed by those for its networks and

@@ -58,6 +58,9 @@ impl Domain for Services {
                     rollout.is_accepted = true;
                 }
             }),
+            Event::DefaultRollbackSet { id, is_default } => change(&mut state.services, id, |service| {
+                Arc::make_mut(&mut service.spec).rollback_hints.is_default = *is_default;
+            }),
             Event::RunSkipped { id } => {
                 let now = state.now;
                 change(&mut state.services, id, |service| service.change.skipped_since = Some(now));
