@@ -46,7 +46,7 @@ pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
 /// Command that deploys a changed Compose file.
 pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
-const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Time after the planned end of a canary phase at which the update is reported as waiting for a decision.
 const CANARY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 

@@ -11,8 +11,9 @@ use wharf_cluster::{
 use wharf_proto::v1::Problem;
 
 use crate::{
-    Kind, TypedProblem,
-    problem::{advise, offer_rollback},
+    Kind, Severity, TypedProblem,
+    problem::{advise, create_problem, offer_all_logs, offer_rollback},
+    services::{APPLY, ROLLBACK_RETENTION},
 };
 
 /// Time after its completion for which an update is suspected of causing the service's problems.
@@ -73,6 +74,22 @@ pub fn explain_rollback(problem: &mut Problem, state: &State, service: &Service)
     }
 }
 
+/// Finds the rollback of a release that has only created services. No service is left that could report it.
+#[must_use]
+pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
+    let (rollback, failed, name) = stack.find_rolled_back_creation()?;
+    if now >= rollback.created.plus(ROLLBACK_RETENTION) {
+        return None;
+    }
+    let service = format!("{}/{name}", stack.name);
+    let title = format!("The new service {service} has failed, and was removed again");
+    let reason = format!("Release {} was taken back: {}", failed.number, failed.reason);
+    let remedies =
+        vec![offer_all_logs(&service), advise("Correct the cause or undo the change, and run:", APPLY)];
+    let problem = create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
+    Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
+}
+
 fn append_sentence(problem: &mut Problem, sentence: &str) {
     problem.reason = match problem.reason.trim_end_matches('.') {
         "" => sentence.to_owned(),
@@ -115,4 +132,34 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
         ),
         None => offer_rollback("If it began with the last update:", &service.name.to_string(), update.from),
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{collections::BTreeMap, sync::Arc};
+    use wharf_cluster::model::{Progress, Release, ServiceChange};
+
+    #[test]
+    fn the_rollback_of_a_new_service_is_a_problem_for_a_day() {
+        let mut failed = Release { number: 2, reason: "exit code 3".to_owned(), ..Release::default() };
+        let creation = ServiceChange { progress: Progress::Failed, ..ServiceChange::default() };
+        failed.services.insert("mail".to_owned(), creation);
+        let mut rollback =
+            Release { number: 3, origin: ReleaseOrigin::Rollback, undoes: [2].into(), ..Release::default() };
+        rollback.services.insert("mail".to_owned(), ServiceChange::default());
+        let start = Timestamp::default();
+        let stack = Stack {
+            name: "shop".to_owned(),
+            version: 3,
+            volumes: BTreeMap::new(),
+            created: start,
+            updated: start,
+            releases: vec![Arc::new(failed), Arc::new(rollback)],
+        };
+        let problem = find_removed_service(&stack, start).unwrap();
+        assert_eq!((&*problem.id, &*problem.stack), ("update-rolled-back:shop/mail", "shop"));
+        assert_eq!(problem.reason, "Release 2 was taken back: exit code 3");
+        assert_eq!(find_removed_service(&stack, start.plus(ROLLBACK_RETENTION)), None);
+    }
 }

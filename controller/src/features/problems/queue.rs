@@ -153,6 +153,7 @@ impl Queue {
                     self.add(Part::Volume(name.as_str().into()));
                 }
             }
+            Event::ReleaseEnded { stack, .. } => self.add(Part::Stack(stack.clone())),
             Event::StackRemoved { stack } => self.add_volumes_with_backups(state, stack),
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {
                 self.add(Part::Certificates);

@@ -1,10 +1,11 @@
-//! Finds the services of a stack that run on different nodes, although they belong together.
+//! Finds the services of a stack that run on different nodes, although they belong together, and the
+//! rollbacks of a stack that none of its services can report.
 
 use std::time::Duration;
 
 use super::{directories::list_volume_homes, examiner::Examination};
 use wharf_cluster::{ids::Timestamp, model::Service, state::State};
-use wharf_problems::{describe_split_network, describe_split_ports};
+use wharf_problems::{describe_split_network, describe_split_ports, find_removed_service};
 
 /// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
 /// the settings that [`concerns_stack`] looks for.
@@ -25,6 +26,7 @@ pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Exami
         let volumes: Vec<&str> = homes.into_iter().map(|(name, _)| name).collect();
         problems.push(describe_split_ports(&split, &state.node_name(split.node), &volumes));
     }
+    problems.extend(state.stack(stack).and_then(|found| find_removed_service(found, now)));
     let deadline = (!problems.is_empty()).then(|| now.plus(INTERVAL));
     Examination { problems, deadline, tasks: state.services_of(stack).count() }
 }

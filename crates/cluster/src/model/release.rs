@@ -216,6 +216,30 @@ impl Stack {
         })
     }
 
+    /// Returns the last release if it is a rollback that has removed a failed new service, and that nobody
+    /// else reports: no service has a rollout for it, and no source has made the failed release. That release
+    /// and the name of the service follow. A rollback has a reason once a user has accepted it.
+    #[must_use]
+    pub fn find_rolled_back_creation(&self) -> Option<(&Release, &Release, &str)> {
+        let rollback: &Release = self.releases.last()?;
+        let has_rollout =
+            |change: &ServiceChange| change.replaces_tasks && change.before.is_some() && change.mode.is_some();
+        if rollback.origin != ReleaseOrigin::Rollback
+            || !rollback.reason.is_empty()
+            || rollback.services.values().any(has_rollout)
+        {
+            return None;
+        }
+        let undone = rollback.undoes.iter().rev().filter_map(|number| self.release(*number));
+        undone.filter(|release| release.commit.is_none()).find_map(|release| {
+            let (name, _) = release.services.iter().find(|&(name, change)| {
+                change.progress == Progress::Failed
+                    && rollback.services.get(name).is_some_and(|removal| removal.mode.is_none())
+            })?;
+            Some((rollback, release, name.as_str()))
+        })
+    }
+
     /// Returns the releases that can be taken back: all but the oldest, before which none is listed.
     pub(crate) fn list_reversible_releases(&self) -> impl Iterator<Item = &Release> {
         self.releases.iter().skip(1).map(Arc::as_ref)

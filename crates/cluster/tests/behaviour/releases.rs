@@ -239,6 +239,20 @@ fn adding_or_removing_only_the_failure_action_counts_at_once_and_restarts_nothin
 }
 
 #[test]
+fn the_rollback_of_a_new_service_is_reported_until_a_user_accepts_it() {
+    let find_removed = |world: &World| {
+        let found = world.state.stack("shop").unwrap().find_rolled_back_creation();
+        found.map(|(_, failed, name)| (failed.number, name.to_owned()))
+    };
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, vec![("web", server("web:1"))]);
+    apply(&mut world, vec![("mail", server("failing:1")), ("web", server("web:1"))]);
+    assert_eq!(find_removed(&world), Some((2, "mail".to_owned())), "{:#?}", list_releases(&world));
+    apply(&mut world, vec![("web", server("web:1"))]);
+    assert_eq!((find_removed(&world), list_outcomes(&world)), (None, vec![Good, RolledBack, Good]));
+}
+
+#[test]
 fn a_file_sets_the_deadline_of_a_slow_start() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, vec![("web", server("web:1"))]);

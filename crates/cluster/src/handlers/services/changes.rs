@@ -29,7 +29,16 @@ pub(super) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
             && spec.services.contains_key(&*service.name.service)
             && !has_new_rollout(service)
     });
-    accepted.map(|service| Event::RollbackAccepted { id: service.id }).collect()
+    // A service that the rollback has removed has no rollout, so the mark is on the release.
+    let removal = state.stack(&spec.name).and_then(|stack| stack.find_rolled_back_creation());
+    let removal = removal.filter(|(_, _, name)| !spec.services.contains_key(*name));
+    let of_release = removal.map(|(rollback, _, name)| Event::ReleaseEnded {
+        stack: spec.name.as_str().into(),
+        number: rollback.number,
+        outcome: rollback.outcome,
+        reason: format!("the stack was applied without {name}"),
+    });
+    accepted.map(|service| Event::RollbackAccepted { id: service.id }).chain(of_release).collect()
 }
 
 /// Returns the events that skip the run of each job that `events` revert.
