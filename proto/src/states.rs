@@ -38,6 +38,14 @@ impl v1::Task {
         matches!(self.state(), Some(TaskState::Starting | TaskState::Running))
     }
 
+    /// Returns whether the task is starting, and has failed its health check at least once.
+    #[must_use]
+    pub fn fails_first_checks(&self) -> bool {
+        self.unhealthy_start
+            || (self.state() == Some(TaskState::Starting)
+                && self.message.contains(wharf_cluster::model::TaskStatus::FAILED_CHECK))
+    }
+
     /// Returns whether the controllers want the task to end.
     #[must_use]
     pub fn must_stop(&self) -> bool {

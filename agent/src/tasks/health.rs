@@ -59,8 +59,8 @@ pub struct HealthMonitor {
 
 impl HealthMonitor {
     /// Runs checks until `on_result` returns `Some`, and returns that value. `on_result` is called when the
-    /// container becomes healthy, and after each check that leaves it unhealthy. Its second argument is the
-    /// reason why the check has failed, or empty.
+    /// container becomes healthy, after the first failure while it is starting, and after each check that
+    /// leaves it unhealthy. Its second argument is the reason why the check has failed, or empty.
     pub async fn run<T>(mut self, mut on_result: impl FnMut(ContainerHealth, &str) -> Option<T>) -> T {
         let mut tracker = HealthTracker::new(&self.check, self.health);
         if self.is_awaited {
@@ -70,6 +70,7 @@ impl HealthMonitor {
         // runs.
         let monitoring_since = Instant::now();
         let age_at_start = self.started.elapsed().unwrap_or_default();
+        let mut is_first = true;
         loop {
             tokio::time::sleep(tracker.delay(age_at_start + monitoring_since.elapsed())).await;
             let age = age_at_start + monitoring_since.elapsed();
@@ -99,7 +100,8 @@ impl HealthMonitor {
                 tracing::debug!(task = self.id, reason, "a health check failed");
             }
             let reason = failure.map(|failure| add_hint(&self.check.test, failure)).unwrap_or_default();
-            if (health != previous_health || health == ContainerHealth::Unhealthy)
+            let has_failed_first = std::mem::take(&mut is_first) && health == ContainerHealth::Starting;
+            if (has_failed_first || health != previous_health || health == ContainerHealth::Unhealthy)
                 && let Some(result) = on_result(health, &reason)
             {
                 return result;

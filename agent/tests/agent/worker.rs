@@ -221,6 +221,24 @@ async fn a_container_that_never_becomes_healthy_fails() {
     assert_eq!(failed.message, "unhealthy: connection refused");
 }
 
+#[tokio::test]
+async fn the_first_failed_check_is_reported_in_the_start_period() {
+    let node = Node::new().await;
+    let start_slowly = |spec: &mut ContainerSpec| {
+        add_health_check(spec);
+        spec.healthcheck.as_mut().unwrap().start_period = 3_600_000;
+    };
+    node.assign(&[web_task_with(1, start_slowly)]).await;
+    let is_reported = || {
+        node.status(1).is_some_and(|status| status.message == "not healthy yet: connection refused")
+    };
+    wait_until("the failure to be reported", is_reported).await;
+    let status = node.status(1).unwrap();
+    assert_eq!((status.state, status.unhealthy), (TaskState::Starting, false));
+    *node.runtime.check.lock() = Some(passed_check());
+    assert_eq!(node.wait_for_state(1, TaskState::Running).await.message, "");
+}
+
 /// Assigns a task that survives an unhealthy start, and waits until it is reported as unhealthy.
 async fn start_unhealthy(node: &Node, spec: impl FnOnce(&mut ContainerSpec)) -> AssignedTask {
     let web = AssignedTask { survives_unhealthy_start: true, ..web_task_with(1, spec) };

@@ -473,8 +473,9 @@ impl RolloutWatcher<'_> {
             }
             report(Progress::Status(&service, &status));
             // A task of an earlier version says nothing about this change.
-            let is_unhealthy =
-                |task: &&Task| task.unhealthy_start && !task.must_stop() && task.template == service.template;
+            let is_unhealthy = |task: &&Task| {
+                task.fails_first_checks() && !task.must_stop() && task.template == service.template
+            };
             if let Some(task) = tasks.iter().copied().find(is_unhealthy)
                 && self.unhealthy_services.insert(service.name.clone())
             {

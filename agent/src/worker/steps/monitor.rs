@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState};
+use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState, TaskStatus};
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
 use crate::tasks::health::HealthMonitor;
@@ -36,7 +36,7 @@ const CHECK_OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 struct HealthReport {
     health: ContainerHealth,
-    /// Why the task of a service is unhealthy; otherwise empty.
+    /// Why the task of a service is unhealthy, or has failed its first check; otherwise empty.
     failure: String,
 }
 
@@ -51,14 +51,26 @@ struct RunningContainer {
     restarts: String,
     /// Why a task that was never healthy is unhealthy; otherwise empty.
     check_failure: String,
+    /// Why the first check has failed, until the task is healthy or unhealthy.
+    first_failure: String,
     paused: bool,
 }
 
 impl RunningContainer {
+    fn set_failure(&mut self, health: ContainerHealth, failure: String) {
+        if health == ContainerHealth::Starting {
+            self.first_failure = failure;
+        } else {
+            self.first_failure.clear();
+            self.check_failure = failure;
+        }
+    }
+
     fn status(&self, state: TaskState) -> Status {
         let networks = self.networks.borrow();
         let problem = join_messages(&networks.problem, &self.shim_error.borrow());
         let problem = join_messages(&self.check_failure, &problem);
+        let problem = join_messages(&self.first_failure, &problem);
         Status {
             pid: self.pid,
             ports: self.ports.clone(),
@@ -101,6 +113,7 @@ impl Runner {
             shim_error,
             restarts: self.local_restarts.describe(),
             check_failure: self.find_check_failure().unwrap_or_default(),
+            first_failure: String::new(),
             paused: self.is_paused().await,
         };
         let health_monitor = self.health_monitor(&started);
@@ -196,7 +209,7 @@ impl Runner {
                     Ok(()) = shim_error.changed() => self.update_status(&container),
                     Ok(()) = health.changed() => {
                         let HealthReport { health, failure } = health.borrow_and_update().clone();
-                        container.check_failure = failure;
+                        container.set_failure(health, failure);
                         self.report_health(health, &container);
                         self.announce().await;
                     }
@@ -329,6 +342,14 @@ async fn run_health_checks(
     let mut was_healthy = monitor.health == ContainerHealth::Healthy;
     let mut sent_at = Instant::now();
     let on_result = move |health: ContainerHealth, reason: &str| {
+        // This happens once, so it costs one write on the controllers.
+        if health == ContainerHealth::Starting {
+            if !is_standalone {
+                let failure = format!("{}{reason}", TaskStatus::FAILED_CHECK);
+                changes.send_replace(HealthReport { health, failure });
+            }
+            return None;
+        }
         was_healthy |= health == ContainerHealth::Healthy;
         let mut failure = String::new();
         if health == ContainerHealth::Unhealthy && !is_standalone {

@@ -276,6 +276,9 @@ impl TaskStatus {
         self.started.is_some() || self.exit.is_some()
     }
 
+    /// Words in the message of a starting task whose first health check has failed. It is not unhealthy yet.
+    pub const FAILED_CHECK: &'static str = "not healthy yet: ";
+
     /// Returns whether the task has an *unhealthy start*: it goes on, although it has failed its health check
     /// too often, and has never passed it.
     #[must_use]
