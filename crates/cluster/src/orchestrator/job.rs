@@ -232,7 +232,7 @@ fn create_first_task(
 }
 
 /// Completes the rollout of a job. Jobs need no gradual update, because all slots start again with the new
-/// template. If others wait for the job's run, the rollout ends with the verdict on that run.
+/// template. If the update causes a run, the rollout ends with the verdict on that run.
 pub(super) fn finish_rollout(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     let Some(rollout) = &context.service.rollout else { return };
     let ends_with_run = updates_by_running(context.state, context.service);

@@ -127,14 +127,12 @@ pub fn is_completion_awaited(state: &State, service: &Service) -> bool {
         .any(|dependency| find_unmet_condition(state, service, dependency, Versions::Newest).is_some())
 }
 
-/// Returns whether the update of a service lasts until its run ends, because others wait for that, as for a
-/// migration.
+/// Returns whether the update of a service lasts until its run ends, as that of a job or a migration does.
 pub(crate) fn updates_by_running(state: &State, service: &Service) -> bool {
     state.level() >= Level::RELEASES
         && service.has_open_update()
         && !service.skips_run()
-        && may_complete(service)
-        && list_completion_conditions(state, service).next().is_some()
+        && is_one_shot(state, service)
 }
 
 /// Returns whether a service runs once for each of its versions: it is a job without a schedule or

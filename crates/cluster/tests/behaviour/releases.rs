@@ -15,8 +15,8 @@ use wharf_cluster::{
     ids::Millis,
     level::Level,
     model::{
-        Condition, FailureAction, Mode, Progress, Release, ReleaseOrigin, ReleaseOutcome, RolloutState,
-        ServiceSpec, SourceSpec, StackSpec,
+        Condition, FailureAction, Mode, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestartCondition,
+        RolloutState, ServiceSpec, SourceSpec, StackSpec,
     },
     orchestrator::{Scope, reconcile},
     releases::{list_rolled_back_builds, plan_stack_undo},
@@ -250,6 +250,23 @@ fn the_rollback_of_a_new_service_is_reported_until_a_user_accepts_it() {
     assert_eq!(find_removed(&world), Some((2, "mail".to_owned())), "{:#?}", list_releases(&world));
     apply(&mut world, vec![("web", server("web:1"))]);
     assert_eq!((find_removed(&world), list_outcomes(&world)), (None, vec![Good, RolledBack, Good]));
+}
+
+#[test]
+fn a_job_that_nothing_waits_for_is_updating_until_its_run_ends() {
+    let create_job = |image: &str| {
+        let job = modify(server(image), |spec| {
+            spec.mode = Mode::ReplicatedJob { completions: 1, concurrent: 0 };
+            spec.template.restart.condition = RestartCondition::OnFailure;
+        });
+        vec![("report", job)]
+    };
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, create_job("job:1"));
+    for (image, expected) in [("slow:2", RolloutState::Updating), ("job:3", RolloutState::Completed)] {
+        apply(&mut world, create_job(image));
+        assert_eq!(world.service("shop/report").rollout.as_ref().unwrap().state, expected, "{image}");
+    }
 }
 
 #[test]
