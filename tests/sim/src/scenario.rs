@@ -149,3 +149,5 @@ pub mod standbys;
 mod support;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod ways_in;

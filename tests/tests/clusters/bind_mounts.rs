@@ -2,7 +2,7 @@
 //! test cluster share the machine's disk, so each has its own path.
 
 use std::{fs, path::Path};
-use wharf_tests::{Cluster, import_busybox, wait_until};
+use wharf_tests::{Cluster, Terminal, import_busybox, wait_until};
 
 /// Returns a stack with a database that reports whether it has found its data. `directory` contains one for
 /// each node.
@@ -52,9 +52,18 @@ fn a_database_stays_on_the_node_with_its_directory_until_a_user_moves_it() {
         text.contains(&format!("{directory}/{node} of shop/db.1"))
     });
 
+    // A user at a terminal is asked before the drain leaves the database down.
+    let mut terminal = Terminal::start(cluster.client_command(&["node", "drain", &node]), 24, 200);
+    terminal.wait_for_text("shop/db.1 stops and stays down");
+    terminal.wait_for_text("leave these tasks down? [y/N]");
+    terminal.send_keys(b"n\r");
+    assert_eq!(terminal.wait_for_exit(), 1, "{}", terminal.screen());
+    assert_eq!(cluster.running_tasks("shop/db").len(), 1);
+
     // Without the node, the update waits instead of starting with an empty directory.
     let drained = cluster.run_ok(&["node", "drain", &node, "--detach"]);
     assert!(drained.contains(&format!("in {directory}/{node} is on {node}")), "{drained}");
+    assert!(drained.lines().last().is_some_and(|line| line.contains(", but shop/db is down")), "{drained}");
     let file = cluster.write_file("second.yaml", &database_stack(&image, &directory, 2));
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
     let message = wait_for_message(&cluster, "shop/db", &format!("is on {node}, not on "));

@@ -48,3 +48,22 @@ impl BuildLogs {
         log.map(|(_, log)| String::from_utf8_lossy(log.make_contiguous()).into_owned()).unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ends_of_the_latest_logs_are_kept() {
+        let name = |commit: usize| LogName("shop".to_owned(), commit.to_string(), Timestamp::default());
+        let logs = BuildLogs::default();
+        logs.append(&name(0), &vec![b'.'; MAX_BYTES]);
+        logs.append(&name(0), b"end");
+        let log = logs.read(&name(0));
+        assert!(log.len() == MAX_BYTES && log.ends_with(".end"));
+        for commit in 1..=MAX_LOGS {
+            logs.append(&name(commit), b"step");
+        }
+        assert_eq!([logs.read(&name(0)), logs.read(&name(1))], ["", "step"]);
+    }
+}

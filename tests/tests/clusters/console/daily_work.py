@@ -154,6 +154,10 @@ def back_up_and_restore(console):
     console.open("jobs")
     console.shows("#backups", "saved")
     console.inspect("jobs")
+    console.open("stack?name=site")
+    console.shows("section#volumes", re.compile("site_data.*a1.*saved.*Back up now", re.S))
+    expect(page.locator("section#volumes")).not_to_contain_text("shop_data")
+    console.open("jobs")
     # A damaged repository has this button as its remedy.
     page.evaluate("post('volume-job', new URLSearchParams({name: 'site_data', job: 'check'}))")
     console.shows("#notice", "The check of the backups of site_data")
@@ -346,6 +350,12 @@ def approve_commits(console):
     console.inspect("source")
     console.follow("docs", within="h1")
     console.shows("#heading", "needs approval")
+    # The first link is that of the commit which waits. It has built nothing.
+    console.follow("Log of the build", within="#releases")
+    console.shows("#heading", re.compile("Build of docs.*Sleep longer", re.S))
+    console.shows("#output", "There is no output")
+    console.inspect("build")
+    assert console.open("build?name=docs&deployment=999").status == 404
     wharf("source", "rm", "docs")
     wharf("rm", "stack", "docs", "--yes", "--detach")
     server.shutdown()

@@ -330,6 +330,23 @@ def promote_canary(console):
     wharf("rm", "trial", "--yes")
 
 
+def return_to_release(console):
+    notes = "name: notes\nservices: {web: {image: 'busybox:%d', command: [sleep, 1h], stop_signal: SIGKILL, deploy: {update_config: {monitor: 1s}}}}"
+    for tag in (1, 2):
+        wharf("apply", "-f", "-", "--yes", stdin=notes % tag)
+    console.open("stack?name=notes")
+    expect(console.page.get_by_role("button", name=re.compile("Return to release"))).to_have_count(1)
+    console.press("Return to release 1…")
+    console.shows("#undo-1", re.compile("image.*busybox:2.* → .*busybox:1"))
+    console.shows("#services", "busybox:2")
+    console.inspect("return")
+    console.confirm("Apply this plan", within="#undo-1")
+    console.shows("#services", "busybox:1")
+    console.shows("#releases [data-key='release 2']", "undone")
+    console.shows("#releases [data-key='release 3']", "current")
+    wharf("rm", "stack", "notes", "--yes")
+
+
 def find_problems(console):
     console.open("")
     wharf("apply", "-f", "-", "--yes", "--detach", stdin=BLOG)
@@ -452,7 +469,7 @@ def main():
         with Console(browser, "test") as console:
             check_empty_cluster(console)
             check_strangers(console, browser)
-            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, promote_canary, *daily_work.STEPS, find_problems, manage_notifications):
+            for step in (deploy, update, read_logs, use_shell, read_lists, show_project_and_job, promote_canary, return_to_release, *daily_work.STEPS, find_problems, manage_notifications):
                 print(time.strftime("%T"), step.__name__)
                 step(console)
         check_viewer(browser)

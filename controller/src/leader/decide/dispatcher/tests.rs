@@ -8,6 +8,7 @@ mod failure_detection;
 mod floating_address;
 mod heartbeats;
 mod mass_loss;
+mod monitor_ends;
 mod moves;
 mod networks;
 mod returning_nodes;
