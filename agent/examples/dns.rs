@@ -95,6 +95,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
             is_preview: false,
             fixed_networks: Vec::new(),
             version_ports: BTreeMap::new(),
+            route_digest: 0,
             limited_ports: BTreeMap::new(),
             allowed_sources: wharf_cluster::model::AllowedSources::default(),
         };

@@ -48,6 +48,7 @@ fn service(stack: &str, name: &str, networks: &[(u32, &str)]) -> Service {
         is_preview: false,
         fixed_networks: Vec::new(),
         version_ports: BTreeMap::new(),
+        route_digest: 0,
         limited_ports: BTreeMap::new(),
         allowed_sources: wharf_cluster::model::AllowedSources::default(),
     }

@@ -218,6 +218,9 @@ pub struct Service {
     /// version, the published port and its protocol.
     #[serde(default, with = "pairs")]
     pub version_ports: BTreeMap<(u64, u16, Protocol), u16>,
+    /// Number that changes with the routes of the service, and with their middlewares.
+    #[serde(default)]
+    pub route_digest: u32,
 }
 
 impl Service {

@@ -229,9 +229,8 @@ async fn the_first_failed_check_is_reported_in_the_start_period() {
         spec.healthcheck.as_mut().unwrap().start_period = 3_600_000;
     };
     node.assign(&[web_task_with(1, start_slowly)]).await;
-    let is_reported = || {
-        node.status(1).is_some_and(|status| status.message == "not healthy yet: connection refused")
-    };
+    let is_reported =
+        || node.status(1).is_some_and(|status| status.message == "not healthy yet: connection refused");
     wait_until("the failure to be reported", is_reported).await;
     let status = node.status(1).unwrap();
     assert_eq!((status.state, status.unhealthy), (TaskState::Starting, false));

@@ -90,7 +90,7 @@ pub use reconcile_queue::{ReconcileQueue, Scope};
 pub use recovery::RecoveryController;
 pub use rejection::{Absence, Rejection};
 pub use requests::{Outcome, Reply};
-pub use route_labels::{list_declaring_services, read_declarations};
+pub use route_labels::{list_declaring_services, read_declarations, select_route_labels};
 pub use silent_cluster::ACTIVATE_COMMAND;
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;

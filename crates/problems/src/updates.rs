@@ -86,7 +86,8 @@ pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
     let reason = format!("Release {} was taken back: {}", failed.number, failed.reason);
     let remedies =
         vec![offer_all_logs(&service), advise("Correct the cause or undo the change, and run:", APPLY)];
-    let problem = create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
+    let problem =
+        create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
 }
 

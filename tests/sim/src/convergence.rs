@@ -142,13 +142,23 @@ impl World {
     }
 }
 
+/// Returns whether a job's rollout waits for its run: a task has not ended, or no node has got one.
+fn awaits_run(state: &State, service: &Service) -> bool {
+    let tasks =
+        || state.tasks_of(service.id).filter(|task| task.template_version == service.template_version);
+    state.level() >= wharf_cluster::level::Level::EIGHTH
+        && service.spec.mode.is_job()
+        && !service.spec.has_runs()
+        && (tasks().next().is_none() || tasks().any(|task| !task.is_final()))
+}
+
 /// Checks that a service has no unfinished work.
 fn check_service(state: &State, service: &Service) -> CheckResult {
     let name = &service.name;
     ensure(!service.removing, || format!("{name} was not removed"))?;
     let is_rolling_out = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
     // A rollout waits while no node can run its tasks.
-    ensure(!is_rolling_out || !service.unplaced.is_empty(), || {
+    ensure(!is_rolling_out || !service.unplaced.is_empty() || awaits_run(state, service), || {
         format!("{name} has an active rollout: {:?}", service.rollout)
     })?;
     let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();

@@ -103,10 +103,10 @@ impl State {
             network_pools: BTreeMap::new(),
             ports,
             is_rootless,
+            former_addresses: FormerAddresses::new(&view),
             view,
             withdrawn: BTreeMap::new(),
             unreachable_tasks: UnreachableTasks::default(),
-            former_addresses: FormerAddresses::default(),
         };
         state.update_pools();
         state.set_ingress_ports(&published);
@@ -199,7 +199,13 @@ impl State {
             self.withdrawn.clear();
         }
         self.withdrawn.retain(|id, _| !update.gone_tasks.contains(&id.to_string()));
+        // Withdrawn tasks are only in `healthy_before`.
+        let before =
+            changes_services.then(|| ClusterView { tasks: healthy_before.clone(), ..self.view.clone() });
         self.view.apply_update(update);
+        if let Some(before) = &before {
+            self.former_addresses.follow_access(before, &self.view);
+        }
         let reported_tasks = &self.view.tasks;
         self.withdrawn.retain(|id, ended| {
             let has_moved = reported_tasks.get(id).is_some_and(|reported| reported.node != ended.node);

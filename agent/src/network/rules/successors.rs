@@ -3,6 +3,9 @@
 //! A node whose agent is down keeps forwarding, and learns of no update. Its published ports, virtual IPs and
 //! proxy still lead to the old tasks. So the node of an old task translates its address, until another
 //! container gets it. Only a successor on the same node is used, whose replies pass this translation.
+//!
+//! Such a node also keeps its old ports, allowed sources and middlewares. So once these change, the tasks
+//! that it may know get no translation: it would open the new tasks to those whom the change keeps out.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,7 +17,7 @@ use wharf_cluster::model::INGRESS_NETWORK;
 use super::entries::{Field, Key, Value};
 use super::needs::Need;
 use crate::network::attachment::Attachment;
-use crate::network::view::{ClusterView, TaskEndpoint};
+use crate::network::view::{ClusterView, Service, TaskEndpoint};
 
 /// Translation of the address of a former task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,13 +45,50 @@ struct FormerTask {
 
 /// Addresses of the tasks of this node that the controllers have withdrawn, each with the VNI of its network.
 #[derive(Debug, Default)]
-pub(in crate::network) struct FormerAddresses(BTreeMap<(u32, Ipv4Addr), FormerTask>);
+pub(in crate::network) struct FormerAddresses {
+    tasks: BTreeMap<(u32, Ipv4Addr), FormerTask>,
+    /// Newest task of the cluster at the last change of who may reach each service. Ids only grow.
+    outdated: BTreeMap<ServiceId, TaskId>,
+    /// Newest task at the start of this process, which does not know the changes before.
+    inherited: Option<TaskId>,
+}
+
+fn find_newest_task(view: &ClusterView) -> Option<TaskId> {
+    let newest = [view.tasks.get_max(), view.starting_tasks.get_max()];
+    newest.into_iter().flatten().map(|(id, _)| *id).max()
+}
+
+fn has_same_access(old: &Service, new: &Service) -> bool {
+    (&old.ports, &old.limited_ports, &old.allowed_sources, old.route_digest)
+        == (&new.ports, &new.limited_ports, &new.allowed_sources, new.route_digest)
+}
 
 impl FormerAddresses {
+    /// Begins with the view that an earlier process has stored.
+    pub(in crate::network) fn new(view: &ClusterView) -> Self {
+        FormerAddresses { inherited: find_newest_task(view), ..FormerAddresses::default() }
+    }
+
+    /// Gives up the present and former tasks of the services whose ports, allowed sources or routes differ
+    /// between two views.
+    pub(in crate::network) fn follow_access(&mut self, before: &ClusterView, after: &ClusterView) {
+        self.outdated.retain(|id, _| after.services.contains_key(id));
+        for (id, service) in &after.services {
+            if before.services.get(id).is_some_and(|old| !has_same_access(old, service)) {
+                self.tasks.retain(|_, former| former.service != *id);
+                let newest = find_newest_task(before).max(self.outdated.get(id).copied());
+                self.outdated.extend(newest.map(|task| (*id, task)));
+            }
+        }
+    }
+
     /// Remembers the addresses of a task that is no longer reachable.
     pub(in crate::network) fn add(&mut self, id: TaskId, task: &TaskEndpoint) {
+        if Some(id) <= self.inherited.max(self.outdated.get(&task.service).copied()) {
+            return;
+        }
         for (vni, address) in &task.addresses {
-            self.0.insert((*vni, *address), FormerTask { id, service: task.service, slot: task.slot });
+            self.tasks.insert((*vni, *address), FormerTask { id, service: task.service, slot: task.slot });
         }
     }
 
@@ -59,7 +99,7 @@ impl FormerAddresses {
         view: &ClusterView,
         attached: &OrdMap<TaskId, Attachment>,
     ) -> Vec<Redirect> {
-        if self.0.is_empty() {
+        if self.tasks.is_empty() {
             return Vec::new();
         }
         let mut users: BTreeMap<Ipv4Addr, TaskId> = BTreeMap::new();
@@ -70,7 +110,7 @@ impl FormerAddresses {
                 healthy.entry(task.service).or_default().insert(task.slot, attachment);
             }
         }
-        self.0.retain(|(vni, address), former| {
+        self.tasks.retain(|(vni, address), former| {
             // A container with a fixed address, or one that has moved, can have it on another node.
             let is_lent = view.networks.get(vni).is_some_and(|network| {
                 network.peers.values().any(|peer| peer.fixed_addresses.contains(address))
@@ -80,7 +120,7 @@ impl FormerAddresses {
                 && users.get(address).is_none_or(|id| *id == former.id)
         });
         // A task that is still attached finishes its connections.
-        let unused = self.0.iter().filter(|((_, address), _)| !users.contains_key(address));
+        let unused = self.tasks.iter().filter(|((_, address), _)| !users.contains_key(address));
         let redirects = unused.filter_map(|(&(vni, from), former)| {
             let network = view.networks.get(&vni).filter(|network| network.node_subnet.contains(from))?;
             let tasks = healthy.get(&former.service)?;

@@ -322,3 +322,30 @@ fn the_address_of_a_former_task_leads_to_its_successor_until_it_is_used_again() 
     assert_eq!(run(&[(7, 2), (new, 3)]), ["- tcp_addresses 10.64.9.2", "- tcp_addresses 10.65.9.2"]);
     assert_eq!(run(&[(new, 3)]), [""; 0]);
 }
+
+#[test]
+fn a_former_address_leads_nowhere_after_a_change_of_who_may_reach_the_service() {
+    let (old, new) = (0x0902_u16, 0x0903_u16);
+    let mut rules = create_rules();
+    change_tasks(&mut rules, vec![create_task(old, 1), create_task(new, 1)], &[]);
+    let before = rules.inputs().view.clone();
+    let main = Ipv4Addr::new(10, 64, 9, 3);
+    let addresses = BTreeMap::from([(4096, main)]);
+    let attachment = Attachment { addresses, ..Attachment::new("netns".into(), main) };
+    let attached = imbl::OrdMap::unit(TaskId(new.into()), attachment);
+    let old = TaskId(old.into());
+    // The task can be gone before or after the change.
+    let count_redirects = |change: fn(&mut crate::network::view::Service)| {
+        let mut after = before.clone();
+        change(after.services.get_mut(&ServiceId(5)).unwrap());
+        let mut former = FormerAddresses::default();
+        former.add(old, &before.tasks[&old]);
+        former.follow_access(&before, &after);
+        former.add(old, &before.tasks[&old]);
+        former.list_redirects(&after, &attached).len()
+    };
+    assert_eq!(count_redirects(|web| web.local = false), 1);
+    assert_eq!(count_redirects(|web| web.ports.clear()), 0);
+    assert_eq!(count_redirects(|web| web.limited_ports = std::mem::take(&mut web.ports)), 0);
+    assert_eq!(count_redirects(|web| web.route_digest = 1), 0);
+}

@@ -106,6 +106,7 @@ pub(super) fn read_service(message: v1::ServiceEndpoint) -> Option<(ServiceId, S
         local: message.local,
         is_preview: message.is_preview,
         fixed_networks: message.fixed_networks,
+        route_digest: message.route_digest,
         version_ports: message.version_ports.into_iter().filter_map(read_version_port).collect(),
         limited_ports: message.limited_ports.into_iter().map(read_port).collect::<Option<_>>()?,
         allowed_sources: parse_allowed_sources(&message.allowed_sources).ok()?,

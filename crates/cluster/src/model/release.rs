@@ -222,8 +222,9 @@ impl Stack {
     #[must_use]
     pub fn find_rolled_back_creation(&self) -> Option<(&Release, &Release, &str)> {
         let rollback: &Release = self.releases.last()?;
-        let has_rollout =
-            |change: &ServiceChange| change.replaces_tasks && change.before.is_some() && change.mode.is_some();
+        let has_rollout = |change: &ServiceChange| {
+            change.replaces_tasks && change.before.is_some() && change.mode.is_some()
+        };
         if rollback.origin != ReleaseOrigin::Rollback
             || !rollback.reason.is_empty()
             || rollback.services.values().any(has_rollout)

@@ -71,7 +71,8 @@ pub(crate) fn list_routers(name: &str, service: &ServiceSpec) -> Vec<Router> {
 }
 
 /// Returns the labels that users write to declare routes.
-pub(crate) fn select_route_labels(labels: &Labels) -> Labels {
+#[must_use]
+pub fn select_route_labels(labels: &Labels) -> Labels {
     let declares =
         |name: &str| (name.starts_with(ROUTE_LABEL) && name != LIMITED_LABEL) || is_traefik_label(name);
     let selected = labels.iter().filter(|(name, _)| declares(name));

@@ -53,7 +53,9 @@ fn follow_repository(state: &State, number: usize, image: &str, now: Timestamp) 
             prepared: Preparation { fingerprint: commit.id.clone(), commit, ..Preparation::default() },
             command: Box::new(create_apply(state, image)),
         });
-        return vec![SourceChange::Advance { stack: STACK.to_owned(), number: deployment.number, step }.into()];
+        return vec![
+            SourceChange::Advance { stack: STACK.to_owned(), number: deployment.number, step }.into(),
+        ];
     }
     let commits = BTreeMap::from([(BRANCH.to_owned(), number.to_string().repeat(40))]);
     let listing = Listing { head: Some(BRANCH.to_owned()), commits };

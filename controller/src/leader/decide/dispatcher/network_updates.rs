@@ -9,6 +9,7 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, VecDeque},
+    hash::{DefaultHasher, Hash, Hasher},
 };
 
 use super::{
@@ -21,7 +22,7 @@ use wharf_cluster::{
     ids::{NodeId, ServiceId, TaskId},
     local_name::{find_naming_stack, local_name},
     model::{self, EndpointMode, INGRESS_NETWORK, Network, NetworkDriver, PortMode, Subnet},
-    state::State,
+    state::{State, select_route_labels},
 };
 use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::network_packing::{TaskChanges, TaskRow, pack};
@@ -375,6 +376,7 @@ impl NetworkUpdates {
             ports,
             limited_ports,
             version_ports: list_version_ports(service),
+            route_digest: digest_routes(&service.spec),
             allowed_sources: encode_allowed_sources(allowed_sources),
             local: service.spec.local_traffic,
             // A preview is the stack of a Git branch. Other stacks find its services only by their full
@@ -394,6 +396,18 @@ impl NetworkUpdates {
                 && (task.node == self.node || !context.networks.is_bridge(vni))
         })
     }
+}
+
+/// Returns a number that changes with the route labels of a service. It is short, because they can contain
+/// hashes of passwords. Another number for the same labels only ends the redirects of replaced tasks early.
+fn digest_routes(spec: &model::ServiceSpec) -> u32 {
+    let labels = [&spec.template.container.labels, &spec.labels].map(select_route_labels);
+    if labels.iter().all(BTreeMap::is_empty) {
+        return 0;
+    }
+    let mut hasher = DefaultHasher::new();
+    labels.hash(&mut hasher);
+    u32::try_from(hasher.finish() >> 32).unwrap_or_default()
 }
 
 /// Returns the published ports of a service that have another target in one of its other versions.
