@@ -148,7 +148,7 @@ async fn a_lying_replica_gets_no_role_and_nothing_after_its_revocation() {
             request_id: new_request_id(),
             host,
             cache: Some(true),
-            ..SetRegistryRequest::default()
+            ..<SetRegistryRequest as Default>::default()
         };
         admin.clone().set_registry(set).await.ok()?;
         honest.clone().report_replica(report(primary.clone())).await.ok()?;

@@ -289,7 +289,7 @@ impl Scenario {
 
     fn write_to_image_volume(&mut self, trial: &mut Trial) {
         let Some(task) = self.list_current_tasks(DB).first().copied().cloned() else { return };
-        let written = ImageVolumeReport { written: ["/data".to_owned()].into(), undeclared: BTreeSet::new() };
+        let written = ImageVolumeReport { written: ["/data".to_owned()].into(), ..ImageVolumeReport::default() };
         self.report_again(
             &task,
             TaskReport { image_volumes: Some(Arc::new(written)), ..TaskReport::default() },
@@ -304,7 +304,7 @@ impl Scenario {
         match self.rng.index(4) {
             0 => return self.update_stack(trial),
             1 => {
-                self.platform.request(Command::SetAvailability { node, availability: Availability::Drained })
+                self.platform.request(Command::SetAvailability { node, availability: Availability::Drained });
             }
             _ => self.platform.switch_off(node),
         }

@@ -159,7 +159,7 @@ impl Run {
         match &mut machine.role {
             role if roles.primary != replica => *role = Role::Other(roles),
             Role::Primary(primary) if primary.roles().epoch == roles.epoch => {
-                primary.confirm(roles, self.now)
+                primary.confirm(roles, self.now);
             }
             role => {
                 let mut primary = Box::new(Primary::new(roles.clone(), self.now));

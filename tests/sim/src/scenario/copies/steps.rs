@@ -86,7 +86,7 @@ impl Cluster {
                 self.machines.iter_mut().for_each(|machine| machine.saved_disk = machine.disk.clone());
             }
             Step::RevertDisk(index) => {
-                self.damage(index, |machine| machine.disk = machine.saved_disk.clone())
+                self.damage(index, |machine| machine.disk = machine.saved_disk.clone());
             }
             Step::EmptyDisk(index) => self.damage(index, |machine| machine.disk = Disk::default()),
             Step::LoseStore(name, index) => self.damage(index, |machine| machine.disk.lose_store(name)),
