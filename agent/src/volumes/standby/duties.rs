@@ -33,7 +33,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
-use wharf_cluster::standby::{find_round_time, format_kept_snapshot_name};
+use wharf_cluster::standby::{find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name};
 
 use super::former::FormerCopy;
 use super::placement::{Placement, TreeCopy, find_unit};
@@ -265,7 +265,7 @@ impl Duties {
             placement.store.create_live(Some(copy))?;
             step_record.known.iter().try_for_each(|name| placement.store.delete_staged(name))?;
             // If this node has a plain volume of the same name, `adopt` keeps its data as this snapshot.
-            let snapshot = format_kept_snapshot_name(step_record.written_epoch);
+            let snapshot = format_replaced_snapshot_name(step_record.written_epoch);
             step_record.volumes.iter().try_for_each(|name| placement.adopt(name, &snapshot))
         })
         .await?;

@@ -17,8 +17,9 @@ use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{CopyReport, CopyReports, SyncStandbysRequest};
 
 use super::ancestors::read_plain_ancestors;
+use super::store::Store;
 use super::unit::Unit;
-use super::{Services, Standbys, run_blocking};
+use super::{Services, Standbys, UNITS_DIR, run_blocking};
 use crate::error::format_error;
 use crate::tasks::task::now;
 use crate::volumes::snapshots::Snapshots;
@@ -138,6 +139,19 @@ fn list_unit_copies(unit: &Unit) -> Vec<CopyReport> {
     names.map(create).collect()
 }
 
+/// Returns whether a snapshot is a link to data that was lost with its store. The link stays, because the
+/// store's file may return. Blocks.
+fn is_lost(volumes: &Path, name: &str, snapshot: &str) -> bool {
+    let snapshots = Snapshots::of(volumes, name);
+    let Ok(Some(link)) = snapshots.read_link(snapshot) else { return false };
+    let Some(unit) = link.iter().skip_while(|part| *part != UNITS_DIR).nth(1) else { return false };
+    let store = Store::new(volumes.join(UNITS_DIR).join(unit));
+    // A store that is not mounted yet shows nothing. One that was created anew shows other data.
+    let is_mounted = fs::read_dir(store.root()).is_ok_and(|mut entries| entries.next().is_some());
+    let is_missing = snapshots.find_data(snapshot).is_ok_and(|data| !data.exists());
+    is_missing && (is_mounted || !store.exists())
+}
+
 /// Returns the snapshots of all volumes, and the plain volumes that have ancestors. Blocks.
 fn list_stored_copies(volumes: &Path) -> io::Result<Vec<CopyReport>> {
     let mut copies = Vec::new();
@@ -154,6 +168,9 @@ fn list_stored_copies(volumes: &Path) -> io::Result<Vec<CopyReport>> {
         }
         // A directory that cannot be read, such as `lost+found`, must not hide the other volumes.
         for snapshot in Snapshots::of(volumes, &name).list().unwrap_or_default() {
+            if is_lost(volumes, &name, &snapshot.id) {
+                continue;
+            }
             let epoch = find_former_epoch(&snapshot.id);
             copies.push(CopyReport {
                 snapshot: snapshot.id,
@@ -164,4 +181,22 @@ fn list_stored_copies(volumes: &Path) -> io::Result<Vec<CopyReport>> {
         }
     }
     Ok(copies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_copy_is_not_reported_while_its_store_is_lost() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = directory.path();
+        let data = Store::new(volumes.join(UNITS_DIR).join("1-1")).root().join("kept/key/data");
+        let snapshot = volumes.join("data/snapshots/standby-7-abcdef");
+        fs::create_dir_all(&snapshot).unwrap();
+        std::os::unix::fs::symlink(&data, snapshot.join("_data")).unwrap();
+        assert!(list_stored_copies(volumes).unwrap().is_empty());
+        fs::create_dir_all(data).unwrap();
+        assert_eq!(list_stored_copies(volumes).unwrap().len(), 1);
+    }
 }

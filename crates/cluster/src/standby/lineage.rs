@@ -21,6 +21,8 @@ const TIME_MARK: &str = "0000";
 const TIME_DIGITS: usize = 12;
 /// Beginning of the name under which a standby keeps a former copy. It is stored on the disks of nodes.
 const STANDBY_PREFIX: &str = "standby-";
+/// Beginning of the name under which a promoted standby keeps other data of a volume. It is stored, too.
+const REPLACED_PREFIX: &str = "before-promotion-";
 
 /// Returns the time at which a round was made, if its name has one.
 #[must_use]
@@ -64,9 +66,20 @@ pub fn format_standby_snapshot_name(epoch: u64, round: &str) -> String {
     format!("{STANDBY_PREFIX}{}-{end}", format_epoch(epoch))
 }
 
+/// Returns the name of the snapshot in which a node keeps the plain data that it had under a volume's name
+/// when it became the writer of `epoch`. It must differ from the name for what the node writes in that epoch.
+#[must_use]
+pub fn format_replaced_snapshot_name(epoch: u64) -> String {
+    format!("{REPLACED_PREFIX}{}", format_epoch(epoch))
+}
+
 /// Returns the epoch of a snapshot that a former writer or standby has kept, or `None` for other snapshots.
+/// It is 0 for data of unknown origin.
 #[must_use]
 pub fn find_former_epoch(snapshot: &str) -> Option<u64> {
+    if let Some(rest) = snapshot.strip_prefix(REPLACED_PREFIX) {
+        return parse_epoch(rest).and(Some(0));
+    }
     if let Some(rest) = snapshot.strip_prefix(STANDBY_PREFIX) {
         return parse_epoch(rest.split_once('-')?.0);
     }

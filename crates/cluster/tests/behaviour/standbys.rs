@@ -16,7 +16,7 @@ use wharf_cluster::{
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
         FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
-        find_round_time, format_kept_snapshot_name, format_standby_snapshot_name, is_home,
+        find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name, format_standby_snapshot_name, is_home,
         is_writer_outdated, judge_leftover, list_safe_ancestors, name_round,
     },
     state::RecoveryController,
@@ -287,6 +287,19 @@ fn a_former_writer_waits_while_the_standby_of_its_lost_successor_has_later_data(
 }
 
 #[test]
+fn a_returning_former_writer_does_not_get_a_volume_with_a_later_copy() {
+    let (mut world, former, writer) = start();
+    world.lose_node(former);
+    (0..6).for_each(|_| lead(&mut world, Duration::from_secs(3)));
+    let record = read_record(&world);
+    assert!(record.order.writer == writer && record.has_copy, "{record:?}");
+    world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
+    report_volumes(&mut world, former, &[]);
+    report_volumes(&mut world, former, &[DATA, LOGS]);
+    assert!(!world.state.volume(DATA).unwrap().nodes.contains_key(&former));
+}
+
+#[test]
 fn a_former_copy_prevents_an_empty_start_and_goes_with_its_volume() {
     let (mut world, writer, standby) = start();
     let third = find_third_node(&world, [writer, standby]);
@@ -363,6 +376,7 @@ fn the_epochs_after_a_recovery_have_short_names() {
         assert_eq!(find_former_epoch(&name), Some(epoch), "{name}");
     }
     assert_eq!(find_former_epoch("before-failover-1.2"), None);
+    assert_eq!(find_former_epoch(&format_replaced_snapshot_name(epoch)), Some(0));
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
 /// Returns the events for the volumes that `node` has data of. An unknown volume gets a record, as `found`. A
 /// known volume is assigned to the node in three cases:
 ///
-/// * All nodes of the volume have left the cluster, and no other node has data of it.
+/// * All nodes of the volume have left the cluster, and no other node has data or a later copy of it.
 /// * The volume is being removed, so this node has to delete its data too.
 /// * The volume holds a directory of a Compose project, and belongs to the node that has written to it.
 ///
@@ -84,7 +84,7 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
         }
         // The volume's node has left, and probably joined again under a new id.
         let has_node_rejoined =
-            state.is_volume_lost(volume) && state.nodes_with_relevant_data(name).next().is_none();
+            state.is_volume_lost(volume) && state.nodes_with_relevant_data(name).next().is_none() && !state.has_superseded_data(volume, id);
         if has_node_rejoined {
             let old_ids = volume.nodes.keys();
             events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));

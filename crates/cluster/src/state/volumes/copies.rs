@@ -186,6 +186,16 @@ impl State {
             .filter(|spare| best.is_outdated || (may_have_missed_failover && spare.epoch > best.epoch))
     }
 
+    /// Returns whether another node has a later copy than the data with which `id` has returned. Until `id`
+    /// has reported its epoch, the end of its role shows that.
+    pub(crate) fn has_superseded_data(&self, volume: &Volume, id: NodeId) -> bool {
+        let epoch = volume.find_reported_copy(id, CopyRole::Live).map_or(0, |copy| copy.epoch);
+        let is_comparable = epoch > 0 || volume.standby_history.former_nodes.contains(&id);
+        self.level() >= Level::VOLUME_COPIES
+            && is_comparable
+            && self.find_spare_copy(volume).is_some_and(|spare| spare.node.id != id && spare.epoch > epoch)
+    }
+
     /// Returns whether a node has had data of a volume, so that it must not create the volume anew. A volume
     /// that a standby has copied is left to the rules of its unit.
     #[must_use]

@@ -10,7 +10,7 @@ use wharf_cluster::{
     ids::Timestamp,
     model::{CopyRole, VolumeCopy},
     standby::{
-        Leftover, find_former_epoch, format_kept_snapshot_name, format_standby_snapshot_name,
+        Leftover, find_former_epoch, format_kept_snapshot_name, format_replaced_snapshot_name, format_standby_snapshot_name,
         list_safe_ancestors,
     },
     state::State,
@@ -182,7 +182,7 @@ impl Disk {
         store.live.retain(|name, _| store.volumes.contains(name));
         for &name in &store.volumes {
             if let Some(data) = self.plain.remove(name) {
-                self.save(name, format_kept_snapshot_name(store.written_epoch), data.writes, Some(now));
+                self.save(name, format_replaced_snapshot_name(store.written_epoch), data.writes, Some(now));
             }
         }
         store.awaits_promotion = false;
