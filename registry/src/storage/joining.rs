@@ -132,6 +132,7 @@ mod tests {
         let storage = Storage {
             objects: Objects::in_bucket(Arc::new(InMemory::new())),
             limits: Limits::default(),
+            immutable_tags: Default::default(),
             partial_uploads: Default::default(),
             joins: Joins::default(),
             _lock: None,

@@ -120,12 +120,15 @@ impl Record {
     /// Checks that a task would not start on older data than the standby has.
     pub(super) fn check_is_latest(&self, status: &Status) -> Result<()> {
         ensure!(!self.is_outdated(), OUTDATED);
-        let is_unchecked = status.unchecked_until.is_some_and(|time| read_clock() < time);
-        ensure!(
-            !is_unchecked || !self.is_active_writer() || self.member.order().standby.is_none(),
-            "its data is being compared with the copy of its standby"
-        );
+        ensure!(!self.is_unchecked(status), "its data is being compared with the copy of its standby");
         Ok(())
+    }
+
+    /// Returns whether this writer has started lately, and has yet to find that its disk is not older.
+    pub(super) fn is_unchecked(&self, status: &Status) -> bool {
+        self.is_active_writer()
+            && self.member.order().standby.is_some()
+            && status.unchecked_until.is_some_and(|time| read_clock() < time)
     }
 }
 
@@ -154,9 +157,9 @@ impl Unit {
             record.outdated_epoch = is_outdated.then_some(epoch);
             is_outdated
         });
-        let is_outdated = is_outdated.await?;
+        // An outdated writer stays unchecked, so that the leader keeps the epoch until the state knows why.
+        ensure!(!is_outdated.await?, OUTDATED);
         self.status.lock().unchecked_until = None;
-        ensure!(!is_outdated, OUTDATED);
         Ok(())
     }
 }

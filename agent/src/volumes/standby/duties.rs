@@ -532,7 +532,7 @@ impl Duties {
         // A copy on the node's own disk outlives the store. Without the space for it, the data stays there.
         if let Err(error) = saved.await {
             tracing::info!(error = format_error(&error), "keeping the data of a former writer in its store");
-            self.run_on_disk(|placement| placement.delete_scratch()).await?;
+            self.run_on_disk(|placement: Placement<'_>| placement.delete_scratch()).await?;
             let former = FormerCopy { snapshot: snapshot.clone(), time, ..FormerCopy::default() };
             self.unit.keep(self.unit.store.live(), snapshot, former).await?;
         }

@@ -365,6 +365,7 @@ impl Unit {
         let has_bad_copy = status.bad_copy_epoch == Some(record.member.order().epoch);
         let mut report = Report {
             has_bad_copy,
+            is_unchecked: record.is_unchecked(&status),
             lacks_data: if record.is_active_writer() {
                 record.volumes.iter().any(is_missing)
             } else {

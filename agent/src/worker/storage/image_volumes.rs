@@ -40,7 +40,7 @@ use crate::worker::slot_writer::SlotWriter;
 use crate::worker::{PreparedContainer, Worker};
 
 /// Limits of the pause between two examinations of a running task's directories. If its node is lost before a
-/// first write is reported, the successor starts without that data, so the pause is short while that is cheap.
+/// first write is reported, the successor starts without that data, so the pause is short if that is cheap.
 pub(in crate::worker) const MIN_EXAMINATION_PAUSE: Duration = Duration::from_millis(500);
 const MAX_EXAMINATION_PAUSE: Duration = Duration::from_secs(5);
 /// Ratio of the pause to the time of an examination.

@@ -117,7 +117,7 @@ pub(super) fn examine_service(
             }
         }
         Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {
-            explain_rollback(problem, state, service)
+            explain_rollback(problem, state, service);
         }
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
         Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {

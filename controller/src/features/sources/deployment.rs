@@ -355,7 +355,7 @@ fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
 
 /// Returns whether a commit adds or removes a `failure_action` that equals the default, which its fingerprint
 /// does not show. A stack only has these hints once a commit has made a release.
-fn changes_default_rollback(state: &State, spec: &StackSpec) -> bool {
+fn changes_default_rollback(state: &State, spec: &wharf_proto::v1::StackSpec) -> bool {
     let has_hints = state
         .stack(&spec.name)
         .is_some_and(|stack| stack.releases.iter().any(|release| release.commit.is_some()));

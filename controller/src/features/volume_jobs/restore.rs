@@ -312,7 +312,7 @@ pub(super) async fn undo(job: &Job, volumes: &[&JobVolume], replaced: usize, sna
         is_complete &= undone.is_ok();
         match undone {
             Ok(()) if index < replaced => {
-                results.push(format!("; {} has its previous data again", volume.name))
+                results.push(format!("; {} has its previous data again", volume.name));
             }
             Ok(()) => {}
             Err(reason) => results.push(format!(

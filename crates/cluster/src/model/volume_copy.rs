@@ -4,7 +4,7 @@
 //! A *round* is a snapshot that the writer of a volume has sent to its standby. The *ancestors* of some data
 //! are rounds from which it has developed, so that their copies have no write that it lacks.
 
-use super::{Volume, is_default};
+use super::{StandbyOrder, Volume, is_default};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,11 @@ pub struct VolumeCopy {
 }
 
 impl Volume {
+    /// Returns the order that a recovery has ended, while the volume's last writer is still to be found out.
+    pub(crate) fn find_ended_order(&self) -> Option<&StandbyOrder> {
+        self.standby_history.ended_order.as_deref().filter(|_| self.standby_history.expects_data)
+    }
+
     /// Returns the first copy with this role that a node has reported.
     #[must_use]
     pub fn find_reported_copy(&self, node: NodeId, role: CopyRole) -> Option<&VolumeCopy> {

@@ -182,8 +182,8 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
     ))
 }
 
-/// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of such a
-/// path only after a write, so the client has to read the image.
+/// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of
+/// such a path only after a write, so the client has to read the image.
 pub(super) fn may_get_image_volume(before: &State, after: &State, service: &Service) -> bool {
     let image = &service.spec.template.container.image;
     before.service(service.id).is_none_or(|previous| previous.spec.template.container.image != *image)

@@ -122,6 +122,9 @@ pub struct Report {
     pub has_fenced: bool,
     /// True if the standby cannot take over, because it has released the writer from the lease.
     pub has_released: bool,
+    /// True if the writer has started lately, and has not found yet that it has all data of the standby's
+    /// copy. That ends after a short time in any case.
+    pub is_unchecked: bool,
     /// Age of the standby's copy, if it has one of this epoch.
     pub copy_age: Option<Duration>,
     /// Time since the standby has heard from the writer.

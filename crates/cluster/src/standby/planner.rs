@@ -80,12 +80,6 @@ fn is_writer_lost(state: &State, order: &StandbyOrder) -> bool {
     state.node(order.writer).is_none_or(|writer| writer.status.state == NodeState::Down)
 }
 
-/// Returns whether the standby has later data than the writer, whose disk is older. A new epoch, or the end
-/// of the unit, would let tasks start on the older data, which only a person may choose.
-fn is_standby_ahead(state: &State, volume: &Volume) -> bool {
-    state.find_newer_copy(volume).is_some_and(|copy| copy.role == CopyRole::Standby)
-}
-
 fn subtract(time: Timestamp, span: Duration) -> Timestamp {
     Timestamp(time.0.saturating_sub(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
 }
@@ -123,7 +117,8 @@ impl Planner {
     /// Returns the commands that are due. The state accepts each of them.
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
         let units = state.list_standby_units();
-        let ids: BTreeSet<&str> = units.iter().map(|unit| &*unit.record.order.unit).collect();
+        let mut ids: BTreeSet<&str> = units.iter().map(|unit| &*unit.record.order.unit).collect();
+        ids.extend(state.volumes().filter_map(|volume| Some(&*volume.find_ended_order()?.unit)));
         self.reports.retain(|(unit, _), _| ids.contains(&**unit));
         self.lost_stores.update(state, &units, &self.reports, now);
         self.blocking_tasks.extend(units.iter().flat_map(|unit| list_unfenced_tasks(state, unit)));
@@ -133,17 +128,20 @@ impl Planner {
         // A volume only changes its unit when its writer follows the current order. A new writer that left
         // the unit before it has processed its promotion would treat the data as a mere copy.
         // A writer that lacks data gets no larger unit, because the standby could not take over in the new
-        // epoch.
+        // epoch. While a copy is known, its volumes do not leave either, because they would start empty.
         let may_change = |volume: &Volume| {
-            volume.standby.as_ref().is_none_or(|record| {
-                let report = self.find_fresh(&record.order, Some(record.order.writer), now);
-                let is_leaving = || {
-                    state.find_standby_writer(volume).is_none()
-                        || planted_bugs::is_active(Bug::MergedWithoutData)
-                };
-                report.is_some_and(|report| !report.awaits_promotion && (!report.lacks_data || is_leaving()))
-                    && !is_standby_ahead(state, volume)
-            })
+            self.may_end_epoch(state, volume, now)
+                && volume.standby.as_ref().is_none_or(|record| {
+                    let report = self.find_fresh(&record.order, Some(record.order.writer), now);
+                    let is_leaving = || {
+                        (state.find_standby_writer(volume).is_none()
+                            && state.find_spare_copy(volume).is_none())
+                            || planted_bugs::is_active(Bug::MergedWithoutData)
+                    };
+                    report.is_some_and(|report| {
+                        !report.awaits_promotion && (!report.lacks_data || is_leaving())
+                    })
+                })
         };
         let changes: Vec<StandbyChange> = steps.chain(regroup(state, may_change)).collect();
         let mut commands: Vec<Command> =
@@ -169,6 +167,26 @@ impl Planner {
     fn find_fresh(&self, order: &StandbyOrder, node: Option<NodeId>, now: Timestamp) -> Option<&Report> {
         let (time, report) = self.find_latest(order, node)?;
         (report.version == order.version && now.duration_since(*time) < FRESH_TIME).then_some(report)
+    }
+
+    /// Returns whether the leader may give a volume a new epoch, or end its unit, of its own accord. A writer
+    /// notices that its disk is older than the standby's copy only within the epoch of that copy. Afterwards,
+    /// tasks would start on the older data, which only a person may choose.
+    fn may_end_epoch(&self, state: &State, volume: &Volume, now: Timestamp) -> bool {
+        let Some(record) = volume.standby.as_deref() else {
+            // After a recovery, the nodes go on with their last order. `check_writer_known` has the result.
+            let Some(order) = volume.find_ended_order() else { return true };
+            let mut reports = volume.nodes.keys().filter_map(|id| self.find_latest(order, Some(*id)));
+            return !reports
+                .any(|(time, report)| report.is_unchecked && now.duration_since(*time) < FRESH_TIME);
+        };
+        let order = &record.order;
+        let can_compare = record.has_copy
+            && has_state(order.standby.and_then(|id| state.node(id)), NodeState::Ready)
+            && state.node(order.writer).is_some_and(|writer| writer.description.keeps_standbys);
+        let report = self.find_fresh(order, Some(order.writer), now);
+        (!can_compare || report.is_some_and(|report| !report.is_unchecked))
+            && state.find_newer_copy(volume).is_none_or(|copy| copy.role != CopyRole::Standby)
     }
 
     /// Returns whether the writer has last said that the copy differs, to this leader or an earlier one.
@@ -302,7 +320,7 @@ impl Planner {
         }
         if has_state(state.node(order.writer), NodeState::Ready)
             && let Some(node) = choose_standby(state, unit, all, now)
-            && !unit.volumes.iter().any(|volume| is_standby_ahead(state, volume))
+            && unit.volumes.iter().all(|volume| self.may_end_epoch(state, volume, now))
         {
             return Some(StandbyStep::Choose(node));
         }

@@ -16,8 +16,9 @@ use wharf_cluster::{
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
         FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
-        find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name, format_standby_snapshot_name, is_home,
-        is_writer_outdated, judge_leftover, list_safe_ancestors, name_round,
+        find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
+        format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover, list_safe_ancestors,
+        name_round,
     },
     state::RecoveryController,
 };
@@ -297,6 +298,41 @@ fn a_returning_former_writer_does_not_get_a_volume_with_a_later_copy() {
     report_volumes(&mut world, former, &[]);
     report_volumes(&mut world, former, &[DATA, LOGS]);
     assert!(!world.state.volume(DATA).unwrap().nodes.contains_key(&former));
+}
+
+#[test]
+fn a_standby_is_replaced_only_after_its_writer_has_compared_their_data() {
+    let (mut world, _, standby) = start();
+    let availability = wharf_cluster::model::Availability::Cordoned;
+    world.request(Command::SetAvailability { node: standby, availability }).unwrap();
+    assert!(Planner::new(world.now).decide(&world.state, world.now).is_empty());
+    lead_without_standby(&mut world, Report { is_unchecked: true, ..Report::default() });
+    assert_eq!(read_record(&world).order.standby, Some(standby));
+    lead_without_standby(&mut world, Report::default());
+    assert_ne!(read_record(&world).order.standby, Some(standby));
+}
+
+#[test]
+fn an_older_disk_waits_across_a_recovery() {
+    let (mut world, writer, standby) = start();
+    let before = read_record(&world);
+    recover(&mut world);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_no_volumes(&mut world, &[writer]);
+    report_copy(&mut world, writer, &VolumeCopy { is_outdated: true, ..create_live_copy(&before) });
+    let copy = create_former_copy(before.order.epoch);
+    report_copy(&mut world, standby, &copy);
+    assert!(Planner::new(world.now).decide(&world.state, world.now).is_empty());
+    assert!(check_choice(&world, writer, "").unwrap_err().contains("older data"));
+    assert_eq!(check_choice(&world, standby, &copy.snapshot), Ok(()));
+}
+
+#[test]
+fn a_volume_stays_in_its_unit_while_only_the_standby_has_the_data() {
+    let (mut world, ..) = start();
+    world.request(Command::ApplyStack { spec: create_stack(&[]), expected_version: None }).unwrap();
+    lead_without_standby(&mut world, Report { lacks_data: true, ..Report::default() });
+    assert!(read_record(&world).has_copy);
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn a_volume_whose_data_vanishes_starts_empty_only_on_request() {
         let image = format!("db:{returns}");
         world.apply("shop", vec![("db", with_volume(replicated(&image, 1)))]).unwrap();
         world.run_for(60_000);
-        assert!(is_expected(&world) && !world.running_images("shop/db").iter().any(|used| *used == image));
+        assert!(is_expected(&world) && !world.running_images("shop/db").contains(&image));
         let reason = world.unplaced_reason("shop/db");
         assert!(
             reason.contains("is missing on") && reason.contains("wharf volume use shop_data"),

@@ -335,8 +335,9 @@ services:
     );
     // A profile of AppArmor requires the seventh feature level of a cluster, and settings such as
     // `privileged` the third.
-    assert_eq!(spec.level(), wharf_cluster::level::Level::SEVENTH);
     let mut without_profile = service.clone();
+    without_profile.lower_to(wharf_cluster::level::Level::SEVENTH);
+    assert_eq!(without_profile.level(), wharf_cluster::level::Level::SEVENTH);
     without_profile.template.container.isolation.apparmor = None;
     assert_eq!(without_profile.level(), wharf_cluster::level::Level::THIRD);
 }

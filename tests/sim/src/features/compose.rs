@@ -289,7 +289,8 @@ impl Scenario {
 
     fn write_to_image_volume(&mut self, trial: &mut Trial) {
         let Some(task) = self.list_current_tasks(DB).first().copied().cloned() else { return };
-        let written = ImageVolumeReport { written: ["/data".to_owned()].into(), ..ImageVolumeReport::default() };
+        let written =
+            ImageVolumeReport { written: ["/data".to_owned()].into(), ..ImageVolumeReport::default() };
         self.report_again(
             &task,
             TaskReport { image_volumes: Some(Arc::new(written)), ..TaskReport::default() },

@@ -33,7 +33,7 @@ use wharf_cluster::{
 use wharf_controller::leader::decide::{Orchestrator, Scheduler};
 
 /// Number of the kinds of stories. The remainder of a seed by this number is the kind of its first story.
-pub const STORY_KINDS: u64 = 14;
+pub const STORY_KINDS: u64 = 19;
 
 const VOLUMES: [&str; 2] = ["shop_a", "shop_b"];
 const NODES: usize = 4;

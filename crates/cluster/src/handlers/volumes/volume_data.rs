@@ -83,8 +83,9 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
             continue;
         }
         // The volume's node has left, and probably joined again under a new id.
-        let has_node_rejoined =
-            state.is_volume_lost(volume) && state.nodes_with_relevant_data(name).next().is_none() && !state.has_superseded_data(volume, id);
+        let has_node_rejoined = state.is_volume_lost(volume)
+            && state.nodes_with_relevant_data(name).next().is_none()
+            && !state.has_superseded_data(volume, id);
         if has_node_rejoined {
             let old_ids = volume.nodes.keys();
             events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));

@@ -83,7 +83,9 @@ impl KnownCopy<'_> {
         match self.role {
             CopyRole::Live => !self.is_outdated && !other.snapshot.is_empty(),
             CopyRole::Standby => other.is_outdated || is_later,
-            CopyRole::Former | CopyRole::Snapshot => is_later,
+            CopyRole::Former | CopyRole::Snapshot => {
+                is_later || (other.is_outdated && self.epoch == other.epoch)
+            }
         }
     }
 
@@ -114,7 +116,8 @@ impl State {
             if let Some(reported) = volume.find_reported_copy(node.id, CopyRole::Live) {
                 copy.time = reported.time.or(copy.time);
                 copy.epoch = reported.epoch;
-                let is_current = copied.is_some_and(|record| record.order.epoch == reported.epoch);
+                let is_current = copied.is_some_and(|record| record.order.epoch == reported.epoch)
+                    || volume.find_ended_order().is_some();
                 copy.is_outdated = is_home && is_current && reported.is_outdated;
             }
             copies.push(copy);

@@ -326,14 +326,10 @@ impl State {
             return Err(Obstacle(format!("volume {name} is changing to its standby {standby}")));
         }
         // A recovered state has no units, but the data of their nodes is still in the stores.
-        let history = &volume.standby_history;
-        let ended = history.ended_order.as_ref().filter(|_| history.expects_data);
+        let ended = volume.find_ended_order();
         let may_have_store = volume.standby.as_ref().is_some_and(|record| record.order.writer == node.id)
             || ended.is_some_and(|order| order.writer == node.id || order.standby == Some(node.id));
-        if self.level() >= Level::LEASED_PLACEMENTS
-            && may_have_store
-            && node.description.ignores_leases()
-        {
+        if self.level() >= Level::LEASED_PLACEMENTS && may_have_store && node.description.ignores_leases() {
             return Err(describe_old_agent(volume, node));
         }
         let needs_first_writer = volume.spec.standby.is_some()

@@ -10,8 +10,8 @@ use wharf_cluster::{
     ids::Timestamp,
     model::{CopyRole, VolumeCopy},
     standby::{
-        Leftover, find_former_epoch, format_kept_snapshot_name, format_replaced_snapshot_name, format_standby_snapshot_name,
-        list_safe_ancestors,
+        Leftover, find_former_epoch, format_kept_snapshot_name, format_replaced_snapshot_name,
+        format_standby_snapshot_name, list_safe_ancestors,
     },
     state::State,
 };
@@ -195,7 +195,10 @@ impl Disk {
             store.volumes.iter().copied().partition(|name| store.live.contains_key(name));
         store.seen.extend(present);
         let must_wait = missing.iter().any(|name| {
-            store.expected.contains(name) || store.seen.contains(name) || self.find_store(name).is_some()
+            store.expected.contains(name)
+                || store.seen.contains(name)
+                || self.find_store(name).is_some()
+                || (store.existing.contains(name) && !self.plain.contains_key(name))
         });
         if must_wait || !store.close(&missing, users) {
             return false;

@@ -68,7 +68,8 @@ fn admits(disk: &Disk, state: &State, node: NodeId, name: &'static str, now: Tim
     }
     state.volume(name).is_none_or(|volume| {
         let needs_unit = volume.standby.is_some() || state.find_standby_writer(volume).is_some();
-        !needs_unit || (is_home(state, node, name) && stays_plain(state, volume))
+        let has_vanished = state.expects_data_on(volume, node) && !disk.has_data(name);
+        !has_vanished && (!needs_unit || (is_home(state, node, name) && stays_plain(state, volume)))
     })
 }
 
@@ -183,6 +184,11 @@ impl Machine {
         for unit in &units {
             let store = self.disk.stores.entry(unit.record.order.unit.clone()).or_default();
             store.follow(node, unit, now);
+            store.existing.clone_from(&store.volumes);
+            let writer = unit.record.order.writer;
+            store.existing.retain(|name| {
+                state.volume(name).is_some_and(|volume| state.expects_data_on(volume, writer))
+            });
             store.own.clone_from(&own);
         }
         self.disk.delete_ancestors(state);

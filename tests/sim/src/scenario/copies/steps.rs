@@ -30,6 +30,8 @@ pub(super) enum Step {
     RevertDisk(usize),
     EmptyDisk(usize),
     LoseStore(&'static str, usize),
+    /// Somebody creates the directory of a volume by hand.
+    CreateDirectory(&'static str, usize),
     Downgrade(usize),
     SetAvailability(usize, Availability),
     /// The machine is scrapped, and a new one gets its index.
@@ -90,6 +92,9 @@ impl Cluster {
             }
             Step::EmptyDisk(index) => self.damage(index, |machine| machine.disk = Disk::default()),
             Step::LoseStore(name, index) => self.damage(index, |machine| machine.disk.lose_store(name)),
+            Step::CreateDirectory(name, index) => {
+                self.machines[index].disk.open(name, /* ignores_stores */ false);
+            }
             Step::Downgrade(index) => self.set_downgraded(index, true),
             Step::SetAvailability(index, availability) => {
                 self.request(Command::SetAvailability { node: self.machines[index].id, availability });

@@ -39,6 +39,8 @@ pub(super) struct Store {
     pub(super) own: Vec<&'static str>,
     /// Volumes that must be in `live` already, according to the leader.
     pub(super) expected: Vec<&'static str>,
+    /// Volumes that no standby has copied yet, and of which the writer has had data.
+    pub(super) existing: Vec<&'static str>,
     pub(super) seen: BTreeSet<&'static str>,
     pub(super) live: Contents,
     pub(super) copy: Option<Round>,
@@ -68,6 +70,12 @@ impl Store {
         self.is_active_writer() && self.outdated_epoch == Some(self.member.order().epoch)
     }
 
+    fn is_unchecked(&self, now: Timestamp) -> bool {
+        self.is_active_writer()
+            && self.member.order().standby.is_some()
+            && read_clock(now) < self.unchecked_until
+    }
+
     pub(super) fn has_lease(&self, now: Timestamp) -> bool {
         match self.leftover {
             None => self.member.find_deadline(self.granted) > read_clock(now),
@@ -78,10 +86,9 @@ impl Store {
     /// Returns whether a task may start with a volume in `live`.
     pub(super) fn admits(&self, name: &'static str, now: Timestamp) -> bool {
         let order = self.member.order();
-        let is_checked = order.standby.is_none() || read_clock(now) >= self.unchecked_until;
         let stays = self.is_active_writer() && self.volumes.contains(&name);
         stays
-            && is_checked
+            && !self.is_unchecked(now)
             && order.phase != StandbyPhase::Handover
             && !self.is_outdated()
             && self.has_lease(now)
@@ -105,6 +112,7 @@ impl Store {
 
     pub(super) fn boot(&mut self, now: Timestamp) {
         self.granted = None;
+        self.seen_epoch = 0;
         self.unchecked_until = read_clock(now) + CHECK_TIME;
     }
 
@@ -114,6 +122,7 @@ impl Store {
         let error = if lacks_data || self.is_outdated() { "its data is missing or old" } else { "" };
         Report {
             lacks_data,
+            is_unchecked: self.is_unchecked(now),
             awaits_promotion: self.awaits_promotion,
             blocking_tasks: self.blocking_tasks.clone(),
             error: error.to_owned(),
@@ -189,8 +198,6 @@ impl Store {
         }
         if self.is_outdated() {
             self.close(&volumes, users);
-        } else if is_due && !was_sent {
-            self.note_ancestors();
         }
         if is_last && was_sent {
             self.member.seal(order.version);
@@ -206,10 +213,10 @@ impl Store {
         let own = self.list_rounds();
         let offered = other.list_rounds().pop().unwrap_or_default();
         self.outdated_epoch = (self.standby_has_copy && is_writer_outdated(&own, &offered)).then_some(epoch);
-        self.unchecked_until = Duration::ZERO;
         if self.is_outdated() {
             return false;
         }
+        self.unchecked_until = Duration::ZERO;
         if !own.contains(&offered) {
             disk.keep_copy(other);
         }

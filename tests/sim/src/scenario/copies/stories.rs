@@ -85,7 +85,57 @@ fn create_story(kind: u64, name: &'static str, writer: usize, standby: usize, rn
             vec![rng.pick([Step::RunOnce, nothing]), Step::Wait(2), change, Step::Wait(8)]
         }
         12 => vec![Step::Downgrade(either), Step::Wait(rng.range(3..=12))],
-        _ => vec![rng.pick([nothing, Step::SwitchOff(standby)]), Step::RemoveVolumes, pause],
+        13 => vec![rng.pick([nothing, Step::SwitchOff(standby)]), Step::RemoveVolumes, pause],
+        _ => create_combined_story(kind, name, writer, standby, rng),
+    }
+}
+
+/// Returns a story in which two troubles meet.
+fn create_combined_story(
+    kind: u64,
+    name: &'static str,
+    writer: usize,
+    standby: usize,
+    rng: &mut Rng,
+) -> Vec<Step> {
+    let pause = Step::Wait(rng.range(6..=12));
+    let cordon = |index: usize| Step::SetAvailability(index, Availability::Cordoned);
+    let failover = [Step::SwitchOff(writer), Step::Wait(FAILOVER_TICKS)];
+    match kind {
+        // A new epoch is due before the writer has noticed that its disk is older.
+        14 => vec![
+            Step::SaveDisks,
+            Step::Wait(5),
+            Step::SwitchOff(writer),
+            Step::Wait(2),
+            rng.pick([cordon(standby), Step::SetKey(false), Step::Recover]),
+            Step::RevertDisk(writer),
+            pause,
+        ],
+        15 => {
+            let fault = rng.pick([Step::EmptyDisk(writer), Step::LoseStore(name, writer)]);
+            vec![fault, Step::Wait(1), Step::SetKey(false), pause]
+        }
+        // The former writer has its data again when its successor has been removed.
+        16 => {
+            let end = [
+                Step::SwitchOn(writer),
+                Step::Wait(3),
+                Step::RemoveNode(standby),
+                Step::RevertDisk(writer),
+                pause,
+            ];
+            [Step::SaveDisks].into_iter().chain(failover).chain(end).collect()
+        }
+        17 => vec![Step::Downgrade(writer), Step::Recover, Step::Wait(FAILOVER_TICKS)],
+        // The standby has other data when it takes over, gets no standby itself, and has to step back.
+        _ => {
+            let others = (0..NODES).filter(|index| ![writer, standby].contains(index)).map(cordon);
+            let start = [Step::Wait(4), Step::CreateDirectory(name, standby)];
+            let end =
+                [Step::Recover, Step::SwitchOn(writer), Step::Wait(2), Step::ForceUse(name, writer), pause];
+            others.chain(start).chain(failover).chain(end).collect()
+        }
     }
 }
 
@@ -166,6 +216,9 @@ impl Cluster {
         self.note("== repair");
         let now = self.now();
         (self.has_slow_rounds, self.has_key) = (false, true);
+        if self.state.is_silent() {
+            self.request(Command::ActivateCluster);
+        }
         for index in 0..NODES {
             let machine = &mut self.machines[index];
             machine.switch_on(now);
