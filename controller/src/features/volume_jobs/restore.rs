@@ -266,6 +266,7 @@ async fn swap_data(job: &Job, agents: &mut [OpenVolume<'_>], snapshot: &str) -> 
 /// They replace the previous files one by one.
 fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
     let state = job.core.published.state();
+    let restored: Vec<&str> = agents.iter().map(|open| open.volume.name.as_str()).collect();
     for OpenVolume { volume, .. } in agents {
         let Some(known) = state.volume(&volume.name) else { continue };
         let Some(path) = known.spec.find_node_path() else { continue };
@@ -275,7 +276,7 @@ fn check_node_paths(job: &Job, agents: &[OpenVolume<'_>]) -> Result<()> {
                 volume.name
             );
         }
-        if has_other_writer(&state, known, volume.node) {
+        if has_other_writer(&state, known, volume.node, &restored) {
             bail!(
                 "a container on {} writes to {path} without volume {}: stop it, or let it mount the volume",
                 volume.node_name,

@@ -35,18 +35,21 @@ pub fn check_scheduled_path(state: &State, volume: &Volume) -> Result<(), Refusa
     })
 }
 
-/// Returns whether a task on `node` can write into the directory of a volume through another mount. A
-/// restore would not stop that task.
+/// Returns whether a task on `node` can write into the directory of a volume through another mount, of a
+/// path within it or around it. A restore only stops the tasks of the `restored` volumes, and would delete
+/// what another task writes after the snapshot of the previous files.
 #[must_use]
-pub fn has_other_writer(state: &State, volume: &Volume, node: NodeId) -> bool {
+pub fn has_other_writer(state: &State, volume: &Volume, node: NodeId, restored: &[&str]) -> bool {
     let Some(path) = volume.spec.find_node_path() else { return false };
     let is_other_writer = |task: &Task| {
         let Some(template) = state.template_of(task) else { return false };
         let names = state.volumes_of(task);
         let devices = names.iter().filter_map(|name| state.volume(name)?.spec.find_node_path());
         let mut sources = template.container.data_directories().chain(devices);
-        let is_user = names.iter().any(|name| **name == *volume.name);
-        !is_user && sources.any(|source| Path::new(source).starts_with(path))
+        let is_stopped = names.iter().any(|name| restored.iter().any(|other| **name == **other));
+        let overlaps =
+            |source: &str| Path::new(source).starts_with(path) || Path::new(path).starts_with(source);
+        !is_stopped && sources.any(overlaps)
     };
     state.tasks().any(|task| task.node == Some(node) && !task.is_final() && is_other_writer(task))
 }

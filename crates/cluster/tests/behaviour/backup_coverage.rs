@@ -7,7 +7,10 @@ use crate::{
 use std::sync::Arc;
 use wharf_cluster::{
     access::Rights,
-    backup::{check_path_permit, check_scheduled_path, describe_data_without_backup, find_due_backups},
+    backup::{
+        check_path_permit, check_scheduled_path, describe_data_without_backup, find_due_backups,
+        has_other_writer,
+    },
     command::Command,
     model::{BackupPolicy, FileSpec, Mount, MountKind, Schedule, StackSpec, VolumeSpec},
 };
@@ -96,5 +99,36 @@ fn a_bind_mount_with_data_is_named_as_without_a_backup() {
         apply(&mut world, 1, kind, None);
         let hint = describe_data_without_backup(&world.state, &Rights::ADMIN, "shop").unwrap_or_default();
         assert_eq!(hint.contains(&format!("bind mount {source} on ")), is_named, "{hint}");
+    }
+}
+
+#[test]
+fn the_removal_of_a_name_with_placeholders_adopts_no_volume() {
+    let mut world = create_world();
+    apply(&mut world, 1, mount_volume(PATTERN), Some((PATTERN, with_backups())));
+    let name = "shop_data-9";
+    world.request(Command::CreateVolume { name: name.to_owned(), spec: with_backups(), node: None }).unwrap();
+    apply(&mut world, 1, mount_volume(PATTERN), None);
+    let volume = world.state.volume(name).unwrap();
+    assert!(volume.stack.is_none() && volume.spec.backup.is_some(), "{volume:?}");
+}
+
+#[test]
+fn a_container_that_mounts_a_path_around_a_directory_writes_to_it() {
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/shop/db")];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let spec = VolumeSpec { options, ..VolumeSpec::default() };
+    for (source, writes) in [("/srv/shop", true), ("/srv/shop/db/wal", true), ("/srv/shop/db2", false)] {
+        let mut world = create_world();
+        let kind = MountKind::Bind {
+            source: source.to_owned(),
+            create_host_path: false,
+            propagation: None,
+            submounts: Default::default(),
+        };
+        apply(&mut world, 1, kind, Some(("shop_db", spec.clone())));
+        let node = world.state.tasks().find_map(|task| task.node).unwrap();
+        let volume = world.state.volume("shop_db").unwrap();
+        assert_eq!(has_other_writer(&world.state, volume, node, &["shop_db"]), writes, "{source}");
     }
 }

@@ -140,7 +140,10 @@ pub(super) fn apply_patterns(state: &State, spec: &StackSpec) -> Vec<Event> {
     let mut events = Vec::new();
     for volume in state.volumes().filter(|volume| volume.follows_patterns_of(&spec.name)) {
         let wanted = find_pattern_policy(&spec.volumes, &volume.name);
-        let had = previous.and_then(|declared| find_pattern_policy(declared, &volume.name));
+        // Permissions are only checked for the new patterns, so a former one must not adopt a volume.
+        let had = previous
+            .filter(|_| volume.stack.is_some())
+            .and_then(|declared| find_pattern_policy(declared, &volume.name));
         let is_concerned = wanted.or(had).is_some() && !spec.volumes.contains_key(&*volume.name);
         if is_concerned && volume.spec.backup.as_ref() != wanted {
             events.push(Event::VolumeRecorded {

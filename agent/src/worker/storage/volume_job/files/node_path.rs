@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 use wharf_proto::project::CONTENT_NAME;
 
@@ -48,11 +49,9 @@ impl JobFiles {
         if !self.locate_files(source.to_owned()).symlink_metadata().is_ok_and(|found| found.is_dir()) {
             return Err(io::Error::other("the restored data is not from a directory of a project"));
         }
-        let data = self.find_data()?.canonicalize()?;
-        if list_mounts_below(&data)?.iter().any(|mount_point| *mount_point != data) {
-            return Err(io::Error::other("a file system is mounted within the directory: unmount it"));
-        }
-        Ok(())
+        let data = self.find_data()?;
+        let Some(node_path) = &self.node_path else { return Ok(()) };
+        check_no_inner_mounts(Path::new(&node_path.path), &data)
     }
 
     /// Copies the present files to a new snapshot.
@@ -96,7 +95,45 @@ impl JobFiles {
     }
 }
 
+/// Fails if something is mounted within the node's directory `path`, or within its mount at `data`. That mount
+/// does not show earlier mounts within `path`. But their mount points cannot be deleted through it either, so
+/// a restore and its undo would both fail halfway.
+fn check_no_inner_mounts(path: &Path, data: &Path) -> io::Result<()> {
+    for directory in [path, data] {
+        let Some(directory) = if_exists(directory.canonicalize())? else { continue };
+        if list_mounts_below(&directory)?.iter().any(|mount_point| *mount_point != directory) {
+            return Err(io::Error::other("a file system is mounted within the directory: unmount it"));
+        }
+    }
+    Ok(())
+}
+
 fn measure(directory: &Path) -> io::Result<u64> {
     let root = FileHandle::open_local(directory, /* follow */ false)?;
     Ok(measure_tree(root).map_err(io::Error::other)?.bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MntFlags, umount2};
+
+    use super::*;
+
+    #[test]
+    fn a_mount_that_the_volume_does_not_show_prevents_a_restore() {
+        assert!(nix::unistd::geteuid().is_root(), "this test must be run as root");
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let [path, inner, disk, data] = ["media", "media/films", "disk", "data"].map(|name| root.join(name));
+        fs::create_dir_all(&inner).unwrap();
+        fs::create_dir(&disk).unwrap();
+        mount_without_links(disk.to_str().unwrap(), &inner).unwrap();
+        mount_without_links(path.to_str().unwrap(), &data).unwrap();
+        let with_mount = check_no_inner_mounts(&path, &data);
+        umount2(&inner, MntFlags::MNT_DETACH).unwrap();
+        let without_mount = check_no_inner_mounts(&path, &data);
+        umount2(&data, MntFlags::MNT_DETACH).unwrap();
+        assert!(with_mount.unwrap_err().to_string().contains("unmount it"));
+        without_mount.unwrap();
+    }
 }
