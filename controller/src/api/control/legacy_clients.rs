@@ -27,8 +27,14 @@ pub(super) fn keep_unknown_mounts(state: &State, changes: &mut v1::StackSpec) {
 /// Copies the addresses that may connect to a service's ports (`allowed_sources`) from the stored spec
 /// `known`, if the `changed` spec has none. An older client drops this field when it edits a spec that it has
 /// read, which must not open the ports to everybody.
+///
+/// The same holds for an unchanged label `wharf.allow` that admits more than the stored rules. A rollback has
+/// restored that label and kept the limit, which an update of something else must not lift.
 pub(super) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpec) {
-    if changed.allowed_sources.is_empty() {
+    let has_outdated_label = changed.find_allow_label().is_some()
+        && changed.find_allow_label() == known.find_allow_label()
+        && known.allowed_sources.is_within(&changed.allowed_sources, &changed.template.container);
+    if changed.allowed_sources.is_empty() || has_outdated_label {
         changed.allowed_sources.clone_from(&known.allowed_sources);
     }
 }
@@ -55,7 +61,26 @@ pub(super) fn keep_container_name(requested: &mut ServiceSpec, known: &ServiceSp
 mod tests {
     use super::*;
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::model::{Mount, MountKind};
+    use wharf_cluster::model::{ALLOW_LABEL, AllowedSources, Mount, MountKind, Port};
+
+    #[test]
+    fn the_unchanged_label_of_a_rollback_opens_no_port() {
+        let create = |label: &str, rules: &str| {
+            let to_labels = |text: &str| [(ALLOW_LABEL.to_owned(), text.to_owned())].into();
+            let mut spec = ServiceSpec { labels: to_labels(rules), ..ServiceSpec::default() };
+            let parsed = AllowedSources::from_labels(&spec.labels, &spec.template.container.labels);
+            spec.allowed_sources = parsed.unwrap().unwrap();
+            spec.labels = to_labels(label);
+            spec.template.container.ports = vec![Port { target: 80, ..Port::default() }];
+            spec
+        };
+        let known = create("everybody", "10.0.0.1");
+        for (label, expected) in [("everybody", "10.0.0.1"), ("10.0.0.0/8", "10.0.0.0/8")] {
+            let mut changed = create(label, label);
+            keep_allowed_sources(&mut changed, &known);
+            assert_eq!(changed, create(label, expected));
+        }
+    }
 
     #[test]
     fn a_mount_of_an_unknown_kind_survives_an_update() {

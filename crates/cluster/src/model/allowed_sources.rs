@@ -1,7 +1,7 @@
 //! Firewall rules that restrict the client addresses which may connect to a service's published ports: the
 //! Compose key `x-wharf-allow`, and the label `wharf.allow`, which Docker's clients can send too.
 
-use super::{ContainerSpec, PortMode, PortRange, Service};
+use super::{ContainerSpec, PortMode, PortRange, Service, ServiceSpec};
 use crate::error::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -235,6 +235,20 @@ impl AllowedSources {
         if is_open { None } else { Some(ranges) }
     }
 
+    /// Returns whether these rules admit nobody to the ports of `container` whom the `other` rules keep out.
+    #[must_use]
+    pub fn is_within(&self, other: &Self, container: &ContainerSpec) -> bool {
+        container.ports.iter().all(|port| {
+            let Some(outer) = other.find_limit(port.target) else { return true };
+            let is_covered = |range: &AddressRange| {
+                outer
+                    .iter()
+                    .any(|wide| wide.prefix_length <= range.prefix_length && wide.contains(range.first))
+            };
+            self.find_limit(port.target).is_some_and(|ranges| ranges.iter().all(is_covered))
+        })
+    }
+
     /// Returns whether there are rules, and `container` publishes a port on its own node, which then has to
     /// enforce them.
     #[must_use]
@@ -249,6 +263,14 @@ fn parse_targets(text: &str) -> Result<PortRange, InvalidValue> {
     match (first.parse::<u16>(), last.parse::<u16>()) {
         (Ok(first), Ok(last)) if (1..=last).contains(&first) => Ok(PortRange { first, last }),
         _ => Err(InvalidValue(format!("{text:?} is not a port of the container: write 22=203.0.113.7"))),
+    }
+}
+
+impl ServiceSpec {
+    /// Returns the value of the label [`ALLOW_LABEL`] of the service or its container.
+    #[must_use]
+    pub fn find_allow_label(&self) -> Option<&String> {
+        self.labels.get(ALLOW_LABEL).or_else(|| self.template.container.labels.get(ALLOW_LABEL))
     }
 }
 

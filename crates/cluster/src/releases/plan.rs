@@ -82,8 +82,14 @@ pub fn limit_restored_routes(state: &State, rollback: &mut Rollback) {
 
 /// Adapts an earlier spec of a service to the present.
 fn adapt(scope: Scope<'_>, service: &Service, spec: &mut ServiceSpec, rollback: &Rollback) {
-    if !service.spec.allowed_sources.is_empty() {
-        spec.allowed_sources.clone_from(&service.spec.allowed_sources);
+    // A label returns with the spec, and must not show a limit while the ports stay open to more addresses.
+    let present = &service.spec.allowed_sources;
+    let restores_label = spec.find_allow_label().is_some()
+        && [&spec.template.container, &service.spec.template.container]
+            .into_iter()
+            .all(|container| spec.allowed_sources.is_within(present, container));
+    if !present.is_empty() && !restores_label {
+        spec.allowed_sources.clone_from(present);
     }
     // Relative paths that the earlier template mounts may have become volumes since. After a failure, a
     // changed template would replace the earlier tasks that still run.

@@ -82,6 +82,22 @@ fn a_rollback_opens_no_port() {
 }
 
 #[test]
+fn a_rollback_restores_only_a_narrower_label() {
+    let (narrow, wide) = ("10.1.0.0/16", "10.0.0.0/8");
+    for (first, second) in [(narrow, wide), (wide, narrow)] {
+        let mut world = World::at_newest_level(1);
+        upgrade_agent(&mut world);
+        for (image, source) in [("db:1", first), ("db:2", second)] {
+            let mut spec = create_db(image, Some(source));
+            spec.labels.insert(ALLOW_LABEL.to_owned(), source.to_owned());
+            deploy(&mut world, spec);
+        }
+        world.request(Command::UndoRollout { service: ServiceName::new("shop", "db"), to: Some(1) }).unwrap();
+        assert_eq!(world.service("shop/db").spec.allowed_sources, allow(narrow), "from {second} to {first}");
+    }
+}
+
+#[test]
 fn users_are_told_which_ports_are_open() {
     let ingress = |target, published| Port { target, published, mode: PortMode::Ingress, ..Port::default() };
     let local = Port { target: 6379, host_ip: Some("127.0.0.1".to_owned()), ..host_port(6379) };

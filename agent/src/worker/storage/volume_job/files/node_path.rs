@@ -95,7 +95,7 @@ impl JobFiles {
     }
 }
 
-/// Fails if something is mounted within the node's directory `path`, or within its mount at `data`. That mount
+/// Fails if something is mounted within the directory `path`, or within its mount at `data`. That mount
 /// does not show earlier mounts within `path`. But their mount points cannot be deleted through it either, so
 /// a restore and its undo would both fail halfway.
 fn check_no_inner_mounts(path: &Path, data: &Path) -> io::Result<()> {
