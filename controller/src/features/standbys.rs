@@ -37,8 +37,8 @@ use wharf_cluster::{
     level::Level,
     model::StandbyChange,
     standby::{
-        Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors, must_release_writer,
-        stays_plain,
+        Leftover, Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors,
+        may_be_last_copy, must_release_writer, stays_plain,
     },
     state::State,
 };
@@ -149,6 +149,10 @@ pub(crate) async fn sync(
         let hears_of_removals = records_copies && request.keeps_copies;
         if !has_order && let Some(leftover) = judge_leftover(&state, node, &report.volumes, hears_of_removals)
         {
+            let must_save = !request.keeps_copies
+                && leftover == Leftover::Keep
+                && may_be_last_copy(&state, node, report.epoch, &report.volumes);
+            let leftover = if must_save { Leftover::Save } else { leftover };
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
         }
     }

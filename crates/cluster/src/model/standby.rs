@@ -144,8 +144,7 @@ pub struct StandbyHistory {
     /// level 8.)
     #[serde(skip_serializing_if = "is_default")]
     pub ended_order: Option<Arc<StandbyOrder>>,
-    /// Epochs whose copies controllers of feature level 7 let nodes save. Only they read it, and it does not
-    /// change from level 8 on.
+    /// Epochs whose copies older agents have to save. It does not change from feature level 8 on.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub enum Leftover {
     /// A user has removed the volumes.
     Discard,
-    /// Means the same as `Keep`. Earlier leaders have sent it, so it may be in the record of a node.
+    /// Makes an older agent save its copy as a snapshot. To other agents, it means the same as `Keep`.
     Save,
     /// The volumes exist, or may exist, so the node keeps its copy.
     Keep,
@@ -61,6 +61,27 @@ pub fn judge_leftover(
         }
     }
     Some(verdict)
+}
+
+/// Returns whether the copy that `node` has of these volumes from `epoch` may be the last one. An agent that
+/// keeps no former copies then needs `Save` instead of `Keep`: it would show the copy to nobody, and delete
+/// it after a later `Discard`.
+#[must_use]
+pub fn may_be_last_copy(state: &State, node: NodeId, epoch: u64, names: &[String]) -> bool {
+    names.iter().any(|name| {
+        let Some(volume) = state.volume(name) else {
+            // It may be younger than a recovered state, and its writer may never report.
+            return state
+                .nodes()
+                .any(|other| other.volumes.awaits_report && other.status.state == NodeState::Down);
+        };
+        let is_nowhere = volume.nodes.is_empty() && state.nodes_with_volume_data(name).next().is_none();
+        let is_home_without_data = volume.nodes.contains_key(&node)
+            && state.node(node).is_some_and(|own| !own.volumes.has_data_of(name));
+        let is_abandoned = volume.standby_history.abandoned_epochs.contains(&epoch);
+        !volume.removing
+            && (is_nowhere || is_home_without_data || is_abandoned || state.is_volume_lost(volume))
+    })
 }
 
 /// Returns whether a node goes on with its last order after a recovery. While the last writer is unknown, the

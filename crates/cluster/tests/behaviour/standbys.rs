@@ -18,7 +18,7 @@ use wharf_cluster::{
         FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
         find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
         format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover, list_safe_ancestors,
-        name_round,
+        may_be_last_copy, name_round,
     },
     state::RecoveryController,
 };
@@ -227,6 +227,22 @@ fn the_last_copy_outlives_a_recovery_without_its_writer() {
     let node = find_third_node(&world, [writer, standby]);
     world.request(Command::UseVolume { name: DATA.to_owned(), node }).unwrap();
     assert_eq!(judge(&world, standby, DATA), Some(Leftover::Keep), "the empty volume replaces no copy");
+}
+
+#[test]
+fn an_older_agent_has_to_save_a_copy_that_may_be_the_last() {
+    let (mut world, writer, standby) = start();
+    let epoch = read_record(&world).order.epoch;
+    let is_last =
+        |world: &World, name: &str| may_be_last_copy(&world.state, standby, epoch, &[name.to_owned()]);
+    assert!(!is_last(&world, DATA));
+    recover(&mut world);
+    report_no_volumes(&mut world, &[writer]);
+    assert!(!is_last(&world, "younger"), "its writer may still report");
+    world.lose_node(writer);
+    assert!(is_last(&world, "younger"));
+    world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
+    assert!(is_last(&world, DATA));
 }
 
 /// Reports the same copy of both volumes.
