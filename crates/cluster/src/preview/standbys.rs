@@ -133,7 +133,19 @@ pub(super) fn create_warnings(before: &State, after: &State, stack: &str) -> Vec
     let mut seen = BTreeSet::new();
     for service in after.services_of(stack) {
         for volume in service.spec.template.container.volume_names().filter_map(|name| after.volume(name)) {
-            if volume.spec.standby.is_none() || !seen.insert(&volume.name) {
+            if !seen.insert(&volume.name) {
+                continue;
+            }
+            if volume.spec.standby.is_none() {
+                let declared = after.stack(stack).and_then(|known| known.volumes.get(&*volume.name));
+                if declared.is_some_and(|wanted| wanted.standby.is_some()) {
+                    let text = format!(
+                        "x-wharf-standby of volume {} has no effect, because this stack has not created it; with \
+                         all controllers upgraded, apply the file without that key, and then with it",
+                        volume.name
+                    );
+                    warnings.push((service.name.clone(), text));
+                }
                 continue;
             }
             let mut limits = list_limits(after, volume);

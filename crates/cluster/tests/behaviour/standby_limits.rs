@@ -78,6 +78,25 @@ fn a_stack_adopts_a_created_volume_and_no_other_stack_changes_its_standby() {
 }
 
 #[test]
+fn an_unchanged_file_adopts_no_volume_after_an_upgrade() {
+    let mut world = World::with_nodes(3);
+    world.propose(Command::RaiseLevel { to: Level::SEVENTH }).unwrap();
+    let node = world.node(0);
+    create_volume(&mut world, DATA, VolumeSpec::default(), node);
+    apply(&mut world, create_stack(&[DATA]));
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    let warnings = list_warnings(&world, &create_stack(&[DATA]));
+    assert!(warnings.contains("x-wharf-standby of volume shop_data has no effect"), "{warnings}");
+    apply(&mut world, create_stack(&[DATA]));
+    let volume = world.state.volume(DATA).unwrap();
+    assert!(volume.stack.is_none() && volume.spec.standby.is_none(), "{volume:?}");
+
+    apply(&mut world, create_stack(&[]));
+    apply(&mut world, create_stack(&[DATA]));
+    assert!(world.state.volume(DATA).unwrap().spec.standby.is_some());
+}
+
+#[test]
 fn a_run_joins_no_units() {
     let (mut world, writer, _) = start();
     let spec = VolumeSpec { standby: Some(StandbyPolicy::default()), ..VolumeSpec::default() };

@@ -23,6 +23,14 @@ pub(super) fn decide(
         return Ok(false);
     }
     let name = &*volume.name;
+    // An apply below this level has ignored the settings. Neither the same file nor a rollback may now
+    // restart tasks, or fail. The plan warns instead.
+    if state
+        .stack(stack)
+        .is_some_and(|known| known.volumes.get(name) == Some(wanted) && volume.created <= known.updated)
+    {
+        return Ok(false);
+    }
     if let Some(setting) = find_missing_setting(&volume.spec, wanted) {
         let Some(owner) = state.find_declaring_stack(volume) else { return Ok(true) };
         return Err(Rejection::Precondition(format!(
