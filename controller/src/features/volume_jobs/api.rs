@@ -206,12 +206,7 @@ async fn authorize_job(
     let mut message = None;
     // The inner volumes are added only after the first check, so that a refusal does not reveal which volumes
     // another stack has.
-    let includes_inner = match request.what {
-        Some(What::CreateSnapshot(_) | What::CreateBackup(_)) => true,
-        Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => request.source.is_empty(),
-        _ => false,
-    };
-    if decision.is_ok() && includes_inner {
+    if decision.is_ok() && includes_inner(request) {
         let mut copied = select_copied_volumes(&call.published.state(), &request.names);
         // A restore on a chosen node can give data to a directory that has none.
         if !request.node.is_empty() {
@@ -230,6 +225,18 @@ async fn authorize_job(
         None => decision?,
     }
     Ok(message)
+}
+
+/// Returns whether a job includes the volumes within its directories. A restore does so only on request,
+/// because older clients tell their users that these volumes keep their data.
+fn includes_inner(request: &VolumeJobRequest) -> bool {
+    match request.what {
+        Some(What::CreateSnapshot(_) | What::CreateBackup(_)) => true,
+        Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => {
+            request.includes_inner && request.source.is_empty()
+        }
+        _ => false,
+    }
 }
 
 /// Checks that the requested operation is possible with these volumes.
@@ -453,4 +460,17 @@ fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<
     let with_restic = list_nodes_with_restic(state);
     let nodes = choose_trusted_nodes(state, |node| Some(with_restic.contains(&node.id)));
     nodes.iter().map(|node| node.id).find(|node| sessions.is_responding(*node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_of_an_older_client_replaces_only_the_named_volumes() {
+        let what = Some(What::RestoreSnapshot("before".to_owned()));
+        let request = VolumeJobRequest { what, ..VolumeJobRequest::default() };
+        assert!(!includes_inner(&request));
+        assert!(includes_inner(&VolumeJobRequest { includes_inner: true, ..request }));
+    }
 }

@@ -49,7 +49,11 @@ pub(super) async fn start_job(visitor: &Visitor, form: &Fields) -> Result<Reply>
         "cancel" => (What::CancelJob(id), "cancellation of the job"),
         _ => return Err(Status::invalid_argument("job: is unknown; load the page again")),
     };
-    let request = VolumeJobRequest { resume: form.get("job") == "resume", ..create_request(name, what) };
+    let request = VolumeJobRequest {
+        resume: form.get("job") == "resume",
+        includes_inner: true,
+        ..create_request(name, what)
+    };
     let progress = visitor.api().run_volume_job(request).await?.into_inner();
     let (note_sender, mut note_receiver) = mpsc::unbounded_channel();
     // After the timeout, the spawned reader keeps running, so the leader does not cancel the job.

@@ -73,6 +73,7 @@ pub(super) async fn use_copy(
             names: names.clone(),
             node: node.clone(),
             accepts_older_data: force,
+            includes_inner: true,
             what: Some(What::RestoreSnapshot(snapshot.clone())),
             ..VolumeJobRequest::default()
         };

@@ -212,7 +212,15 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
     let node = args.node.unwrap_or_default();
-    let result = run_job(client, VolumeJobRequest { source, node, ..request }).await?;
+    let result = run_job(client, VolumeJobRequest { source, node, includes_inner: true, ..request }).await?;
+    // A controller that adds volumes names them.
+    if result.volumes.is_none() {
+        for name in inner.iter().copied().map(sanitize) {
+            eprintln!(
+                "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
+            );
+        }
+    }
     let names = result.volumes.map_or(names, |all| sanitize(&all.join(", ")));
     print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
