@@ -159,10 +159,14 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
     let name = &volume.name;
     let writer = volume.nodes.values().next()?;
-    let wait = advise(
-        &format!("To lose nothing, bring {writer} back. On its machine, check:"),
-        "systemctl status wharf-agent",
-    );
+    let wait =
+        if state.node(unit.record.order.writer).is_some_and(|node| node.status.state == NodeState::Ready) {
+            let text = format!("To lose nothing, repair the disk of {writer}. On its machine, read:");
+            advise(&text, "journalctl -u wharf-agent")
+        } else {
+            let text = format!("To lose nothing, bring {writer} back. On its machine, check:");
+            advise(&text, "systemctl status wharf-agent")
+        };
     let delay = unit.record.delay.as_ref().filter(|delay| delay.loss.is_some());
     let cause = delay.map_or_else(|| format!("{writer} is lost"), |delay| delay.reason.clone());
     let (reason, remedies) = match unit.check_promotable(state) {

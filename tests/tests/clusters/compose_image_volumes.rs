@@ -75,7 +75,6 @@ fn the_data_at_a_path_of_the_image_belongs_to_its_slot() {
     check_reboot(&mut cluster);
     check_drain(&cluster);
     check_down(&cluster, &image);
-    check_unreported_write(&mut cluster, &image);
 }
 
 /// Checks that the data of a task without marks, as an older agent leaves it, becomes a volume without a
@@ -184,8 +183,11 @@ fn check_down(cluster: &Cluster, image: &str) {
     );
 }
 
-/// Checks that data does not stay hidden if its node was lost before it could report the first write.
-fn check_unreported_write(cluster: &mut Cluster, image: &str) {
+#[test]
+fn a_first_write_that_a_lost_node_could_not_report_does_not_stay_hidden() {
+    let cluster =
+        &mut Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
+    let image = build_image(cluster);
     cluster.apply(&format!(
         "name: late\nservices: {{db: {{image: '{image}', command: [sleep, '9999'], stop_signal: SIGKILL}}}}\n"
     ));

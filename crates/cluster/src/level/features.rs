@@ -217,6 +217,8 @@ impl Level {
     pub const VOLUME_ADOPTION: Level = Level::EIGHTH;
     /// An agent that knows no leases gets no task with a volume that has a standby.
     pub const LEASED_PLACEMENTS: Level = Level::EIGHTH;
+    /// A bind mount of a task that has not started prevents no failover.
+    pub const RESERVED_DIRECTORY_FAILOVERS: Level = Level::EIGHTH;
 }
 
 /// Features of level 8 for the limits that users share.

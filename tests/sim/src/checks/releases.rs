@@ -12,6 +12,7 @@ use wharf_cluster::{
     model::{Release, ReleaseOrigin, RestartCondition, ServiceName, ServiceSpec, TaskState},
     state::State,
 };
+use wharf_routes::labels::LIMITED_LABEL;
 
 /// Specs of services before a release; `None` for a new service.
 type EarlierSpecs = BTreeMap<ServiceName, Option<Arc<ServiceSpec>>>;
@@ -129,8 +130,14 @@ fn can_convert(spec: &ServiceSpec) -> bool {
         && spec.canary.is_none()
 }
 
-/// Compares two specs, except for what scaling and restarts change.
+/// Compares two specs, except for what scaling and restarts change, and for the mark on the routes that a
+/// non-admin user has restored.
 fn has_same_settings(first: &ServiceSpec, second: &ServiceSpec) -> bool {
+    let [first, second] = [first, second].map(|spec| {
+        let mut spec = spec.clone();
+        spec.labels.remove(LIMITED_LABEL);
+        spec
+    });
     first.template.has_same_settings(&second.template)
         && first.template.placement == second.template.placement
         && (&first.labels, &first.depends_on, &first.update, first.canary)

@@ -15,8 +15,8 @@ use crate::{
     ids::{Millis, NodeId},
     level::Level,
     model::{
-        Availability, Node, Service, Slot, Standby, StandbyChange, StandbyPhase, StandbyStep, TRUST_LABEL,
-        Volume, expand::has_placeholder,
+        Availability, DirectoryEvidence, Node, Service, Slot, Standby, StandbyChange, StandbyPhase,
+        StandbyStep, TRUST_LABEL, Volume, expand::has_placeholder,
     },
     state::{Candidate, State, check_placement_rules},
 };
@@ -233,9 +233,14 @@ impl State {
         }
         // The checks need a slot. The first one stands for all slots of the service.
         let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+        // A task that waits for the writer's data has only reserved its bind mounts, and has no files there.
+        let has_only_reservations = self.level() >= Level::RESERVED_DIRECTORY_FAILOVERS
+            && self.directories_of(name, 1).all(|directory| directory.evidence == DirectoryEvidence::Placed);
         let checked = check_placement_rules(candidate, node)
             .and_then(|()| self.check_socket_node(candidate, node))
-            .and_then(|()| self.check_directories(candidate, node));
+            .and_then(
+                |()| if has_only_reservations { Ok(()) } else { self.check_directories(candidate, node) },
+            );
         checked.map_err(|reason| Obstacle(format!("{name} cannot run on {}: {reason}", node.name)))
     }
 
