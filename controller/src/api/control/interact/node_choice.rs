@@ -44,6 +44,13 @@ pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<In
                 "node {name} is not ready; to see why, run: wharf describe node {name}"
             )));
         }
+        // Other nodes would run what this one pushes.
+        let pushes = matches!(&interaction.what, Some(What::Build(build)) if !build.name.is_empty());
+        if pushes && !state.is_trusted(node) {
+            return Err(Status::failed_precondition(format!(
+                "node {name} is not trusted, so it builds no image for the cluster; name another node, or leave out --node"
+            )));
+        }
         &**node
     };
     Ok(InteractionTarget { task: None, node: node.id, node_name: node.name.clone() })
@@ -149,6 +156,20 @@ mod tests {
             // Each node may have an emulator, and reports an error otherwise.
             node("linux/riscv64", name);
         }
+    }
+
+    #[test]
+    fn an_untrusted_node_builds_no_image_even_if_it_is_named() {
+        let mut state = create_cluster(&["amd64"; 2]);
+        let build = Build { name: "app".to_owned(), ..Build::default() };
+        let target = "node-0".to_owned();
+        let interaction = Interaction { target, what: Some(What::Build(build)), ..Interaction::default() };
+        let node = choose_node(&state, &interaction).unwrap().node;
+        let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
+        let command = Command::SetNodeLabels { node, set, remove: Vec::new() };
+        state.execute(&Envelope { at: Timestamp(2), request: None, command, audit: None }).0.unwrap();
+        let refusal = choose_node(&state, &interaction).err().unwrap();
+        assert!(refusal.message().contains("node-0 is not trusted"), "{refusal}");
     }
 
     #[test]
