@@ -61,18 +61,16 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
 /// Returns the problem of the volume `name`, which has what a task wrote to a `VOLUME` of its image, while a
 /// later task of the slot began the volume `used` without that data.
 #[must_use]
-pub fn describe_superseded_data(name: &str, used: &str, mount: &ImageMount) -> Problem {
+pub fn describe_superseded_data(name: &str, node: &str, used: &str, mount: &ImageMount) -> Problem {
     let ImageMount { service, path, .. } = mount;
     let reason = format!(
         "A task had written to {path}, but its successor started before the cluster knew that. The service uses volume \
-         {used}. The earlier task's files are in volume {name}."
+         {used}. The earlier task's files are in volume {name} on {node}."
     );
     let remedies = vec![
         advise(
-            &format!(
-                "To use the earlier files, mount {name} at {path} as an external volume. To see where it is:"
-            ),
-            format!("wharf volume inspect {name}"),
+            "To keep them as a volume that containers can mount:",
+            format!("wharf volume use {name} --node {}", quote(node)),
         ),
         advise("If they are of no use, delete them:", format!("wharf volume rm {name}")),
     ];

@@ -49,8 +49,10 @@ impl Examination {
         if volume.removing {
             return self;
         }
-        if let Some((used, mount)) = state.find_superseding_volume(volume) {
-            self.problems.push(describe_superseded_data(&volume.name, used, mount));
+        if let Some((used, mount)) = state.find_superseding_volume(volume)
+            && let Some(node) = state.nodes_with_copies(volume).next()
+        {
+            self.problems.push(describe_superseded_data(&volume.name, &node.name, used, mount));
             self.repeat_soon(now);
         }
         // Only the volumes of such paths have a binding, which tells when they are assigned to a node.

@@ -115,6 +115,8 @@ impl Queue {
             | Event::VolumeUnplaced { name, .. }
             | Event::VolumeUsed { name, .. }
             | Event::VolumeMissing { name, .. }
+            | Event::VolumeFound { name, .. }
+            | Event::VolumeCopiesReported { name, .. }
             | Event::StandbyChanged { name, .. }
             | Event::VolumeRemoving { name }
             | Event::VolumeRemoved { name }
