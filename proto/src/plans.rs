@@ -47,16 +47,13 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
     for change in changed {
         let Some((_, name)) = change.service.split_once('/') else { continue };
         let Some(service) = spec.services.get(name) else { continue };
-        let mut add_note = |text: &str| {
-            notes.push(PlannedNote {
-                service: change.service.clone(),
-                text: text.to_owned(),
-                is_warning: false,
-            });
+        let mut add_note = |text: &str, is_warning: bool| {
+            notes.push(PlannedNote { service: change.service.clone(), text: text.to_owned(), is_warning });
         };
         if mounts_cluster_socket(service) && !has_role_label(service) {
             add_note(
                 "it mounts Docker's socket, and so has its creator's rights on the cluster (the label wharf.role: view reduces them)",
+                /* is_warning */ true,
             );
         }
         let policy = service.template.as_ref().and_then(|template| template.restart.as_ref());
@@ -70,11 +67,13 @@ pub fn add_notes(plan: &mut PlanStackResponse, spec: &StackSpec, completing_serv
                 add_note(
                     "it now also restarts after exit code 0, which is the default for a service with Swarm's keys in \
                      deploy, such as replicas or placement; for a set-up container, set restart: on-failure",
+                    /* is_warning */ false,
                 );
             }
         } else if completing_services.iter().any(|completing| completing == name) {
             add_note(
                 "it is not started again if its program ends with code 0, only after a failure; for a server, set restart: always",
+                /* is_warning */ false,
             );
         }
     }

@@ -85,5 +85,5 @@ pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
-pub use updates::{explain_rollback, find_removed_service, suspect_update};
+pub use updates::{explain_rollback, find_removed_service, offer_way_back, suspect_update};
 pub use volume_copies::advise_spare_copy;

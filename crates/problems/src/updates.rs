@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
+    model::{Commit, Progress, Release, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
     state::State,
 };
 use wharf_proto::v1::Problem;
@@ -24,6 +24,7 @@ const MAX_NAMED_SERVICES: usize = 5;
 /// Names the stack's last release with its undo, if that has completed within the last hour. The faults of a
 /// release do not always show during its rollout.
 pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, now: Timestamp) {
+    offer_way_back(problem, state, service);
     match state.stack(&service.name.stack) {
         Some(stack) if !stack.releases.is_empty() => suspect_release(problem, state, stack, service, now),
         _ => suspect_rollout(problem, state, service, now),
@@ -55,9 +56,37 @@ fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service:
     let changes =
         if changed.is_empty() { String::new() } else { format!(", for {}{more}", changed.join(", ")) };
     append_sentence(problem, &format!("The last change of {name} was {subject}{changes}."));
+    problem.remedies.push(advise(&text, format_undo(state, name, earlier.number)));
+}
+
+fn format_undo(state: &State, stack: &str, to: u64) -> String {
     // Without the slash, the command would mean a service with the name of the stack.
-    let slash = if state.services().any(|other| *other.name.service == *name) { "/" } else { "" };
-    problem.remedies.push(advise(&text, format!("wharf rollout undo {name}{slash} --to {}", earlier.number)));
+    let slash = if state.services().any(|other| *other.name.service == *stack) { "/" } else { "" };
+    format!("wharf rollout undo {stack}{slash} --to {to}")
+}
+
+/// Names the last release that worked, if an undo of the service has failed. The cluster does not roll an
+/// undo back.
+pub fn offer_way_back(problem: &mut Problem, state: &State, service: &Service) {
+    let Some(stack) = state.stack(&service.name.stack) else { return };
+    if let Some(number) = find_way_back(stack, &service.name.service) {
+        let command = format_undo(state, &stack.name, number);
+        problem.remedies.insert(0, advise("Return to the last release that worked:", command));
+    }
+}
+
+fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
+    let (undo, earlier) = stack.releases.split_last()?;
+    let has_failed = undo.origin == ReleaseOrigin::Undo && undo.outcome == ReleaseOutcome::Failed;
+    if !has_failed || !undo.services.contains_key(service) {
+        return None;
+    }
+    earlier.iter().rfind(|release| has_worked(release)).map(|release| release.number)
+}
+
+fn has_worked(release: &Release) -> bool {
+    matches!(release.outcome, ReleaseOutcome::Good | ReleaseOutcome::Undone)
+        && release.services.values().all(|change| change.progress == Progress::Done)
 }
 
 /// Adds to the problem of an automatic rollback which release it took back, and what it has left as it is.
@@ -139,7 +168,32 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
 mod tests {
     use super::*;
     use std::{collections::BTreeMap, sync::Arc};
-    use wharf_cluster::model::{Progress, Release, ServiceChange};
+    use wharf_cluster::model::ServiceChange;
+
+    #[test]
+    fn a_failed_undo_leads_to_the_last_release_that_worked() {
+        let create = |number: u64, outcome: ReleaseOutcome, progress: Progress| {
+            let mut release = Release { number, origin: ReleaseOrigin::Undo, outcome, ..Release::default() };
+            release.services.insert("web".to_owned(), ServiceChange { progress, ..ServiceChange::default() });
+            Arc::new(release)
+        };
+        let mut stack = Stack {
+            name: "shop".to_owned(),
+            version: 3,
+            volumes: BTreeMap::new(),
+            created: Timestamp::default(),
+            updated: Timestamp::default(),
+            releases: vec![
+                create(1, ReleaseOutcome::Undone, Progress::Done),
+                create(2, ReleaseOutcome::Undone, Progress::Failed),
+                create(3, ReleaseOutcome::Failed, Progress::Failed),
+            ],
+        };
+        assert_eq!(find_way_back(&stack, "web"), Some(1));
+        assert_eq!(find_way_back(&stack, "db"), None);
+        stack.releases.push(create(4, ReleaseOutcome::Good, Progress::Done));
+        assert_eq!(find_way_back(&stack, "web"), None);
+    }
 
     #[test]
     fn the_rollback_of_a_new_service_is_a_problem_for_a_day() {

@@ -166,6 +166,7 @@ fn only_allowed_addresses_reach_a_limited_port() {
     let plan = cluster.apply(&create_stack(""));
     let warning = "Warning on shop/db: port 5432/tcp of every node is open to everybody";
     assert!(plan.contains(warning) && plan.contains("wharf port-forward shop/db 5432"), "{plan}");
+    assert!(plan.contains("Warning on shop/near: it loses a limit"), "{plan}");
     wait_until("all ports are open", 60, || list_open_ports(&office, &PORTS), |open| *open == PORTS);
     check_doctor(&cluster);
     cluster.apply(&for_home);

@@ -73,7 +73,6 @@ pub(super) async fn plan_stack(
     let rights = call.rights().clone();
     let planned = crate::leader::offload::run_preview(move || {
         let mut planned = preview(&state, &spec).map_err(|rejection| convert_rejection(rejection, &spec))?;
-        planned.notes.extend(describe_next_runs(&spec, now));
         planned.notes.extend(kept_image_notes);
         let builds = list_rolled_back_builds(&state, &spec);
         planned.warnings.extend(builds.iter().map(|build| {
@@ -83,7 +82,8 @@ pub(super) async fn plan_stack(
         response.builds_to_keep =
             builds.into_iter().map(|build| (build.service.service.to_string(), build.present)).collect();
         project.add_to_plan(&state, &mut response);
-        for (service, text) in describe_compose_differences(&state, &spec) {
+        let next_runs = describe_next_runs(&spec, now).map(|(service, text)| (service.to_string(), text));
+        for (service, text) in describe_compose_differences(&state, &spec).into_iter().chain(next_runs) {
             response.notes.push(PlannedNote { service, text, is_warning: false });
         }
         Ok(response)
@@ -102,7 +102,8 @@ pub(super) fn describe_plan(
     planned.warnings.extend(describe_taken_ports(state, rights, command));
     planned.warnings.extend(describe_preempted(&planned.preempted, rights));
     let mut response = create_response(state, spec, &planned);
-    response.notes.extend(describe_ports(state, spec));
+    // Open ports matter more than the other notes.
+    response.notes.splice(..0, describe_ports(state, spec));
     response
 }
 
@@ -139,8 +140,12 @@ fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
                 None => ordinary_ports.push(port),
             }
         }
+        // A mistyped key or label would otherwise open the ports with a mere note.
+        let was_limited = state.service_named(&name).is_some_and(|known| {
+            !known.spec.allowed_sources.is_empty() && known.spec.allowed_sources != wanted.allowed_sources
+        });
         for text in describe_together(&ordinary_ports) {
-            add_note(text, false);
+            add_note(if was_limited { format!("it loses a limit: {text}") } else { text }, was_limited);
         }
         // Like the notes above, these appear once, with the change.
         if state.service_named(&name).is_none_or(|known| known.spec.allowed_sources != wanted.allowed_sources)

@@ -19,7 +19,7 @@ use wharf_problems::{
     Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_busy_volume,
     explain_parted_volumes, explain_rollback, explain_stranded_volume, explain_takeover, find_ended_server,
     find_image_problem, find_logged_task, find_next_deadline, find_service_problem, is_settled,
-    suspect_update,
+    offer_way_back, suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -122,6 +122,9 @@ pub(super) fn examine_service(
         Some(problem) if service.spec.mode.is_job() => excuse_stopped_job(state, problem),
         Some(problem) if problem.kind() == Some(Kind::ServiceFailing) => {
             suspect_update(problem, state, service, now);
+        }
+        Some(problem) if problem.kind() == Some(Kind::UpdateStopped) => {
+            offer_way_back(problem, state, service);
         }
         _ => {}
     }

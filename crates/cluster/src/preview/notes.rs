@@ -87,13 +87,13 @@ fn explain_scaled_writer(before: &State, service: &Service) -> Option<String> {
 
 /// Returns a note in one of two cases:
 ///
-/// * The service is a job that does not run, because the change takes an unfinished update back.
+/// * The service is a job that does not run, because the change is a rollback.
 /// * The service gets a new image, but a job that precedes it with the same program, such as its migration,
 ///   keeps the old image.
 fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<String> {
     let previous_service = before.service(service.id)?;
     if service.skips_run() && !previous_service.skips_run() {
-        return Some("it does not run again, because this takes an unfinished update back".to_owned());
+        return Some("it does not run again, because this change is a rollback".to_owned());
     }
     let old = &previous_service.spec.template.container.image;
     let new = &service.spec.template.container.image;

@@ -376,7 +376,7 @@ Not started yet: 1 task of shop/db, waiting for seed to complete
         add_notes(&mut plan, &spec, &completing);
         let notes: Vec<&str> = plan.notes.iter().map(|note| note.service.as_str()).collect();
         assert_eq!(notes, ["shop/proxy", "shop/seed"]);
-        assert!(plan.notes[0].text.contains("its creator's rights"));
+        assert!(plan.notes[0].is_warning && plan.notes[0].text.contains("its creator's rights"));
         // Nothing is said about services that do not change.
         let mut unchanged =
             PlanStackResponse { changes: vec![change("seed", "unchanged")], ..PlanStackResponse::default() };
