@@ -66,7 +66,10 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             if detach {
                 return Ok(());
             }
-            follow::wait_until_running(client, &scope, &before.for_rollback(true), wait_timeout).await
+            match follow::wait_until_running(client, &scope, &before.for_rollback(true), wait_timeout).await {
+                Ok(()) => Ok(()),
+                Err(failure) => Err(releases::add_way_back(client, &scope, &name, failure).await),
+            }
         }
         RolloutCommand::Restart { service, detach } => {
             let service = names::resolve_service(client, &service).await?;

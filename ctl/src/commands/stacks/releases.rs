@@ -11,14 +11,20 @@ use crate::{
     failure::{Failure, Result},
     output::{self, print_line, sanitize, time::format_age},
 };
-use std::io::{IsTerminal, stdin};
+use std::{
+    io::{IsTerminal, stdin},
+    time::Duration,
+};
+use tokio::time::timeout;
 use wharf_proto::{
     display::{describe_kept, describe_origin, shorten_image_digest},
     v1::{GetRequest, Kind, PlanUndoRequest, Release, ReleaseService, Stack, UndoPlan, UndoRolloutRequest},
 };
 
-/// Largest number of services whose changes the table describes for one release, without `-o wide`.
-const MAX_SERVICES: usize = 5;
+/// Largest number of characters for the changes of one release in the table, without `-o wide`.
+const MAX_CHANGES_WIDTH: usize = 80;
+/// Timeout of the request for the releases after a failure.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints the releases of a stack, oldest first.
 ///
@@ -31,15 +37,15 @@ pub(crate) async fn print_history(client: &Client, stack: &str, format: Format) 
         Format::Name => {
             return releases.iter().try_for_each(|release| print_line(&release.number.to_string()));
         }
-        Format::Table => MAX_SERVICES,
+        Format::Table => MAX_CHANGES_WIDTH,
         Format::Wide => usize::MAX,
     };
     let rows = releases.iter().map(|release| {
         vec![
             release.number.to_string(),
             format_age(release.created),
-            sanitize(&release.outcome),
-            sanitize(&describe_origin(release)),
+            sanitize(&describe_outcome(release)),
+            sanitize(&describe_return(&releases, release)),
             sanitize(&describe_release(release, limit)),
         ]
     });
@@ -60,19 +66,101 @@ async fn require_releases(client: &Client, stack: &str) -> Result<Vec<Release>> 
     Ok(releases)
 }
 
-/// Describes what a release has changed in its first `limit` services, and why it has its outcome.
+/// Returns the outcome that a release had before a user took it back. The progress of its services tells
+/// that, because it no longer changes.
+fn find_verdict(release: &Release) -> &str {
+    if release.outcome != "undone" {
+        &release.outcome
+    } else if release.services.iter().any(|change| change.progress == "failed") {
+        "failed"
+    } else if release.services.iter().all(|change| change.progress == "done") {
+        "good"
+    } else {
+        "unfinished"
+    }
+}
+
+fn describe_outcome(release: &Release) -> String {
+    let verdict = find_verdict(release);
+    if verdict == release.outcome { verdict.to_owned() } else { format!("{verdict}, {}", release.outcome) }
+}
+
+/// Says how a release was made. An undo of all releases since an earlier one names only that one.
+fn describe_return(releases: &[Release], release: &Release) -> String {
+    let mut earlier = releases.iter().rev().map(|other| other.number).filter(|other| *other < release.number);
+    let target = earlier.find(|number| !release.undoes.contains(number));
+    let is_return = release.origin == "undo" && release.undoes.len() > 1;
+    match target.filter(|target| is_return && release.undoes.iter().all(|undone| undone > target)) {
+        Some(target) => describe_origin(&Release {
+            origin: format!("return to {target}"),
+            author: release.author.clone(),
+            ..Release::default()
+        }),
+        None => describe_origin(release),
+    }
+}
+
+/// Describes why a release has its outcome, what stays, and its changes in about `limit` characters.
 fn describe_release(release: &Release, limit: usize) -> String {
-    let mut parts = Vec::from_iter(release.commit.iter().map(|commit| commit.subject.clone()));
-    parts.extend(release.services.iter().take(limit).map(describe_change));
-    if release.services.len() > limit {
-        parts.push(format!("{} more services", release.services.len() - limit));
+    let mut changes = Vec::from_iter(release.commit.iter().map(|commit| commit.subject.clone()));
+    changes.extend(release.services.iter().map(describe_change));
+    changes.extend(release.objects.iter().cloned());
+    let mut changes = changes.join("; ");
+    if let Some((end, _)) = changes.char_indices().nth(limit) {
+        changes.truncate(end);
+        changes.push_str("... (see -o wide)");
     }
-    parts.extend(release.objects.iter().cloned());
+    let mut parts = vec![release.reason.clone()];
     parts.extend(release.kept.iter().map(describe_kept));
-    if !release.reason.is_empty() {
-        parts.push(format!("{}: {}", release.outcome, release.reason));
-    }
+    parts.push(changes);
+    parts.retain(|part| !part.is_empty());
     parts.join("; ")
+}
+
+/// Returns a warning if the release to which a stack returns is not known to work.
+fn warn_of_target(target: &Release) -> Option<String> {
+    let finding = match find_verdict(target) {
+        "good" => return None,
+        "failed" | "rolled back" => "has failed, and may fail again",
+        _ => "is not known to work",
+    };
+    let reason = if target.reason.is_empty() { String::new() } else { format!(": {}", target.reason) };
+    Some(format!("warning: release {} {finding}{reason}", target.number))
+}
+
+/// Returns the line that names the last release that worked, unless the undo at the end has worked. `name`
+/// selects the stack on the command line.
+fn describe_way_back(releases: &[Release], name: &str) -> Option<String> {
+    let (undo, earlier) = releases.split_last()?;
+    if undo.origin != "undo" || undo.outcome == "good" {
+        return None;
+    }
+    let number = earlier.iter().rfind(|release| find_verdict(release) == "good")?.number;
+    Some(format!("\n  to return to the last release that worked: wharf rollout undo {name} --to {number}"))
+}
+
+/// Adds the way back to the error of an undo, which the cluster does not roll back. `name` is the argument
+/// of the command.
+pub(crate) async fn add_way_back(
+    client: &Client,
+    scope: &Scope,
+    name: &str,
+    mut failure: Failure,
+) -> Failure {
+    let (stack, name) = match scope {
+        Scope::Stack { name: stack, .. } => (stack.as_str(), name.to_owned()),
+        Scope::Services(services) => {
+            let Some((stack, _)) = services.first().and_then(|service| service.split_once('/')) else {
+                return failure;
+            };
+            (stack, format!("{stack}/"))
+        }
+    };
+    // This is only advice, so errors are ignored.
+    if let Ok(Ok(releases)) = timeout(ADVICE_TIMEOUT, require_releases(client, stack)).await {
+        failure.message.push_str(&describe_way_back(&releases, &name).unwrap_or_default());
+    }
+    failure
 }
 
 fn describe_change(change: &ReleaseService) -> String {
@@ -101,7 +189,7 @@ pub(crate) async fn undo_stack(
     to: Option<u64>,
     yes: bool,
 ) -> Result<(Scope, StateBeforeChange)> {
-    require_releases(client, &stack).await?;
+    let releases = require_releases(client, &stack).await?;
     let undo = plan_undo(client, &PlanUndoRequest { stack: stack.clone(), to, ..Default::default() }).await?;
     let planned = undo.plan.unwrap_or_default();
     let undone = Vec::from_iter(undo.undoes.iter().map(u64::to_string)).join(", ");
@@ -109,6 +197,10 @@ pub(crate) async fn undo_stack(
     plan::print_plan(&stack, &planned)?;
     for kept in &undo.kept {
         print_line(&sanitize(&describe_kept(kept)))?;
+    }
+    if let Some(warning) = releases.iter().find(|release| release.number == undo.to).and_then(warn_of_target)
+    {
+        print_line(&sanitize(&warning))?;
     }
     // Scripts are not asked, as for the undo of a service.
     confirm("Apply these changes?", yes || !stdin().is_terminal()).await?;
@@ -198,4 +290,58 @@ async fn print_joint_rollbacks(client: &Client, name: &str) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create_release(number: u64, outcome: &str, progress: &str) -> Release {
+        let change = ReleaseService {
+            name: "shop/web".to_owned(),
+            action: "update".to_owned(),
+            progress: progress.to_owned(),
+            ..ReleaseService::default()
+        };
+        Release { number, outcome: outcome.to_owned(), services: vec![change], ..Release::default() }
+    }
+
+    fn create_history() -> Vec<Release> {
+        vec![
+            create_release(2, "good", "done"),
+            Release { reason: "exit code 1".to_owned(), ..create_release(3, "rolled back", "failed") },
+            create_release(4, "undone", "done"),
+            create_release(5, "undone", "failed"),
+            create_release(6, "undone", "started"),
+            Release {
+                origin: "undo".to_owned(),
+                undoes: vec![4, 5, 6],
+                ..create_release(7, "failed", "failed")
+            },
+        ]
+    }
+
+    #[test]
+    fn the_history_shows_what_has_worked_and_where_an_undo_went() {
+        let releases = create_history();
+        assert_eq!(
+            Vec::from_iter(releases.iter().map(describe_outcome)),
+            ["good", "rolled back", "good, undone", "failed, undone", "unfinished, undone", "failed"]
+        );
+        assert_eq!(describe_return(&releases, &releases[5]), "return to 3");
+        let partial = Release { undoes: vec![4, 6], ..releases[5].clone() };
+        assert_eq!(describe_return(&releases, &partial), "undo of 4, 6");
+        assert_eq!(describe_release(&releases[1], usize::MAX), "exit code 1; update web");
+        assert_eq!(describe_release(&releases[1], 6), "exit code 1; update... (see -o wide)");
+    }
+
+    #[test]
+    fn a_return_to_a_failed_release_warns_and_names_the_way_back() {
+        let releases = create_history();
+        let warning = "warning: release 3 has failed, and may fail again: exit code 1";
+        assert_eq!(warn_of_target(&releases[1]).unwrap(), warning);
+        assert_eq!(warn_of_target(&releases[2]), None);
+        assert!(describe_way_back(&releases, "shop").unwrap().ends_with("wharf rollout undo shop --to 4"));
+        assert_eq!(describe_way_back(&releases[..4], "shop"), None);
+    }
 }
