@@ -52,6 +52,7 @@ impl Described for Volume {
             .with("USED BY", Value::Services(self.used_by.clone()))
             .with("SIZE", describe_size(self.size, limit))
             .with("BACKUP", describe_backup(self))
+            .with_wide("FORMER COPIES", format_former_copies(self))
             .with_wide("DRIVER", if spec.driver.is_empty() { LOCAL_DRIVER } else { &spec.driver })
             .with_wide("OPTIONS", format_labels(&spec.options))
             .with_wide("LABELS", format_labels(&spec.labels))
@@ -76,9 +77,21 @@ fn format_nodes(volume: &Volume) -> String {
         Some(NodeState::Ready) => node.node.clone(),
         _ => format!("{} ({})", node.node, node.state),
     });
-    let copies = volume.copies.iter().map(|copy| format!("{} (other data)", copy.node));
+    // A lost writer can only put its data aside when it returns.
+    let has_standby = volume.spec.as_ref().is_some_and(|spec| spec.standby.is_some());
+    let copies = volume.copies.iter().map(|copy| match copy.state() {
+        Some(NodeState::Down) if has_standby => format!("{} (former, down)", copy.node),
+        _ => format!("{} (other data)", copy.node),
+    });
     let standby = volume.standby.as_ref().map(|standby| standby.describe());
     Vec::from_iter(homes.chain(standby).chain(copies)).join(",")
+}
+
+/// Lists the former copies as `NODE:SNAPSHOT`, in the order of the column `NODES`.
+fn format_former_copies(volume: &Volume) -> String {
+    let kept = volume.all_copies.iter().filter(|copy| !copy.snapshot.is_empty());
+    let former = kept.filter(|copy| copy.role == CopyRole::Former.as_str());
+    Vec::from_iter(former.map(|copy| format!("{}:{}", copy.node, copy.snapshot))).join(",")
 }
 
 /// Adds to the list of a volume's `nodes` its former copies with their ages, and the other nodes that have

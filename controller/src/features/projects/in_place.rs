@@ -27,6 +27,7 @@ use wharf_cluster::{
     access::{Privilege, check_privilege},
     directories::{Arrangement, find_inner_path, format_volume_name, has_data},
     ids::NodeId,
+    level::Level,
     model::DirectoryMount,
     state::State,
 };
@@ -196,15 +197,19 @@ impl<'a> Staging<'a> {
 
     /// Returns whether the source of a mount can be used in place. That is impossible in these cases:
     ///
-    /// * Its volume, or that of a path within it, has settings in the Compose file.
+    /// * Its volume, or that of a path within it, has settings in the Compose file. Its own backups do not
+    ///   count, unless the volume of a path within it inherits them.
     /// * Its volume has data already.
     /// * A parent directory is mounted too.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let stack = self.contents.stack;
         let has_settings = |other: &OfferedMount| {
-            let settings =
+            let mut settings =
                 spec.volumes.get(&format_volume_name(stack, &other.source)).cloned().unwrap_or_default();
+            if other.source == offer.source && state.level() >= Level::NODE_PATH_BACKUPS {
+                settings.backup = None;
+            }
             // `directory` is set by the controller, not by the user.
             v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default()
         };

@@ -15,8 +15,8 @@ use crate::{
     ids::{Millis, NodeId},
     level::Level,
     model::{
-        Availability, DirectoryEvidence, Node, Service, Slot, Standby, StandbyChange, StandbyPhase,
-        StandbyStep, TRUST_LABEL, Volume, expand::has_placeholder,
+        Availability, DirectoryEvidence, Node, NodeState, Service, Slot, Standby, StandbyChange,
+        StandbyPhase, StandbyStep, TRUST_LABEL, Volume, expand::has_placeholder,
     },
     state::{Candidate, State, check_placement_rules},
 };
@@ -267,7 +267,9 @@ impl State {
             self.check_standby_node(volumes, node)?;
             self.check_standby_trust(writer, node)?;
             if !node.is_schedulable() {
-                return Err(Obstacle(format!("{} cannot start tasks at present", node.name)));
+                let is_down = node.status.state == NodeState::Down;
+                let cause = if is_down { "is down" } else { "cannot start tasks at present" };
+                return Err(Obstacle(format!("{} {cause}", node.name)));
             }
             let has_data_on_node = |volume: &&&Volume| {
                 node.volumes.has_data_of(&volume.name) || node.volumes.to_delete.contains_key(&volume.name)
