@@ -19,8 +19,8 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     model::{Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
-        LEASE, Unit, find_failover_obstacle, find_former_epoch, find_lasting_user, format_kept_snapshot_name,
-        is_loss_allowed, list_limits, list_uncopied_writes,
+        LEASE, Unit, find_abandoned_writes, find_failover_obstacle, find_former_epoch, find_lasting_user,
+        format_kept_snapshot_name, is_loss_allowed, list_limits, list_uncopied_writes,
     },
     state::{KnownCopy, State},
 };
@@ -92,15 +92,29 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
     };
     let kept = state.list_copies(volume).into_iter().find(is_kept);
     let show = || vec![advise("See the present copies of the volume:", "wharf volume ls")];
+    let offer = |copy: &KnownCopy<'_>, text: &str| {
+        let node = quote(&copy.node.name);
+        let remove = format!("wharf volume rm {name} --snapshot {} --node {node}", copy.snapshot);
+        // The present data has a later epoch than any former copy.
+        let switch = format!("{} --force", copy.format_command(name));
+        vec![advise("If its data is not needed:", remove), advise(text, switch)]
+    };
+    // The snapshot's name makes the problem's id unique, so that each failover causes its own notification.
+    let subject = format!("{name}/{snapshot}");
+    if let Some(copy) = find_abandoned_writes(state, volume, failover) {
+        let title = format!("Volume {name} is back on {from} after a failover to {to}");
+        let reason = format!(
+            "{to} keeps the writes that it got after the failover as the snapshot {}.",
+            copy.snapshot
+        );
+        let remedies = offer(&copy, "To return to it, and put the present data aside:");
+        let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
+        return Problem { since: failover.at.0, ..problem };
+    }
     let (place, remedies) = match (state.node_named(from), kept) {
         (_, Some(copy)) => {
-            let node = quote(&copy.node.name);
             let snapshot = copy.snapshot;
-            let remove = format!("wharf volume rm {name} --snapshot {snapshot} --node {node}");
-            let remedies = vec![
-                advise("If its data is not needed:", remove),
-                advise("To go back to it, and put the later writes aside:", copy.format_command(name)),
-            ];
+            let remedies = offer(&copy, "To go back to it, and put the later writes aside:");
             (format!("{from} has returned, and keeps its data as the snapshot {snapshot}"), remedies)
         }
         (Some(former), None) if former.status.state == NodeState::Ready => {
@@ -120,8 +134,6 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         LEASE.as_secs()
     );
     let title = format!("Volume {name} has failed over from {from} to {to}");
-    // The snapshot's name makes the problem's id unique, so that each failover causes its own notification.
-    let subject = format!("{name}/{snapshot}");
     let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
     Problem { since: failover.at.0, ..problem }
 }

@@ -9,8 +9,9 @@
 
 use crate::{
     ids::Timestamp,
-    model::{KEPT_PREFIX, format_epoch, parse_epoch},
+    model::{Failover, KEPT_PREFIX, Volume, format_epoch, parse_epoch},
     planted_bugs::{self, Bug},
+    state::{KnownCopy, State},
 };
 
 /// Largest number of recorded ancestors. A copy that is older than these stays until a user removes it.
@@ -84,4 +85,25 @@ pub fn find_former_epoch(snapshot: &str) -> Option<u64> {
         return parse_epoch(rest.split_once('-')?.0);
     }
     parse_epoch(snapshot.strip_prefix(KEPT_PREFIX)?)
+}
+
+/// Returns the former copy with the writes since a failover, if the volume has gone back to the previous
+/// writer without them. A copy that another failover has left is not meant.
+#[must_use]
+pub fn find_abandoned_writes<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+    failover: &Failover,
+) -> Option<KnownCopy<'a>> {
+    state.node_named(&failover.from).filter(|node| volume.nodes.contains_key(&node.id))?;
+    let to = state.node_named(&failover.to)?.id;
+    let before = find_former_epoch(&failover.snapshot)?;
+    let failovers = &volume.standby_history.failovers;
+    let later = state.list_copies(volume).into_iter().filter(|copy| {
+        copy.node.id == to
+            && copy.snapshot.starts_with(KEPT_PREFIX)
+            && find_former_epoch(copy.snapshot).is_some_and(|epoch| epoch > before)
+            && failovers.iter().all(|other| other.snapshot != copy.snapshot)
+    });
+    later.min_by_key(|copy| find_former_epoch(copy.snapshot))
 }

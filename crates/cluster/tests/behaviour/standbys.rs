@@ -10,13 +10,13 @@ use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
     ids::{Millis, NodeId, Timestamp},
     model::{
-        CopyRole, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep, VolumeCopy,
-        VolumeSpec,
+        CopyRole, Failover, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep,
+        VolumeCopy, VolumeSpec,
     },
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
-        FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_former_epoch,
-        find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
+        FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_abandoned_writes,
+        find_former_epoch, find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
         format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover, list_safe_ancestors,
         may_be_last_copy, name_round,
     },
@@ -119,6 +119,35 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
     assert!(read_record(&world).order.standby.is_some_and(|third| third != writer));
     assert_eq!(judge(&world, writer, DATA), Some(Leftover::Keep));
+}
+
+#[test]
+fn a_healthy_writer_is_left_by_a_move_instead_of_a_failover() {
+    let (mut world, writer, standby) = start();
+    let check = |world: &World, node: NodeId| {
+        world.state.check_failover_needed(world.state.volume(DATA).unwrap(), node).map_err(|error| error.0)
+    };
+    assert!(check(&world, standby).unwrap_err().contains("wharf volume move shop_data --to"));
+    assert_eq!(check(&world, writer), Ok(()));
+    world.lose_node(writer);
+    assert_eq!(check(&world, standby), Ok(()));
+}
+
+#[test]
+fn the_writes_since_a_failover_are_found_after_the_way_back() {
+    let (mut world, writer, standby) = start();
+    let copy = VolumeCopy { snapshot: format_kept_snapshot_name(51), ..create_former_copy(51) };
+    report_copy(&mut world, standby, &copy);
+    let find = |home: NodeId, epoch: u64| {
+        let [from, to] = [home, standby].map(|node| world.state.node_name(node));
+        let snapshot = format_kept_snapshot_name(epoch);
+        let failover = Failover { at: world.now, from, to, copied: world.now, loss: Millis(0), snapshot };
+        let found = find_abandoned_writes(&world.state, world.state.volume(DATA).unwrap(), &failover);
+        found.map(|found| found.snapshot.to_owned())
+    };
+    assert_eq!(find(writer, 26), Some(copy.snapshot));
+    assert_eq!(find(writer, 60), None, "the copy is older than the failover");
+    assert_eq!(find(find_third_node(&world, [writer, standby]), 26), None, "the volume has not gone back");
 }
 
 #[test]

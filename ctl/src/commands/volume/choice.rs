@@ -10,7 +10,7 @@ use crate::{
     failure::{Failure, Result},
     output::{print_line, sanitize, time::format_age},
 };
-use wharf_cluster::model::CopyRole;
+use wharf_cluster::model::{CopyRole, NodeState};
 use wharf_proto::v1::{
     Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
 };
@@ -80,6 +80,16 @@ pub(super) async fn use_copy(
         copies::run_job(client, job).await?;
         for name in &names {
             print_line(&format!("volume {name} is now on {node}, with the data of {snapshot}"))?;
+        }
+        let copied = volume.filter(|volume| volume.standby.is_some());
+        if let Some(home) = copied.and_then(|volume| volume.homes.first())
+            && home.state() == Some(NodeState::Ready)
+        {
+            print_line(&format!(
+                "{0} keeps the previous data as a former copy; to see its name: wharf volume ls -o wide; to \
+                 return to it: wharf volume use {name} --node {0} --snapshot NAME --force",
+                sanitize(&home.node)
+            ))?;
         }
     } else {
         client.write(request, async |mut api, request| api.use_volume(request).await).await?;

@@ -9,7 +9,7 @@ use crate::{
     error::Obstacle,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{CopyRole, Node, NodeState, Volume},
+    model::{CopyRole, Node, NodeState, StandbyPhase, Volume},
     planted_bugs::{self, Bug},
     state::{
         State,
@@ -243,6 +243,33 @@ impl State {
             )));
         }
         Ok(())
+    }
+
+    /// Checks that a person's choice of `node` causes no failover from a healthy writer.
+    ///
+    /// # Errors
+    /// With the command that loses nothing.
+    pub fn check_failover_needed(&self, volume: &Volume, node: NodeId) -> Result<(), Obstacle> {
+        let Some(record) = volume.standby.as_deref() else { return Ok(()) };
+        let order = &record.order;
+        let would_begin =
+            record.has_copy && order.standby == Some(node) && order.phase != StandbyPhase::Takeover;
+        let is_healthy =
+            self.node(order.writer).is_some_and(|writer| writer.status.state == NodeState::Ready)
+                && record.delay.as_ref().is_none_or(|delay| delay.loss.is_none())
+                && !volume.missing_on.contains(&order.writer)
+                && !volume.standby_history.expects_data
+                && self.find_newer_copy(volume).is_none();
+        if !would_begin || !is_healthy {
+            return Ok(());
+        }
+        let name = &volume.name;
+        Err(Obstacle(format!(
+            "volume {name} would fail over and lose its last writes, although {} is ready; to lose nothing: \
+             wharf volume move {name} --to {}; to fail over nevertheless, add --force",
+            self.node_name(order.writer),
+            quote(&self.node_name(node))
+        )))
     }
 
     /// Checks a person's choice to start a volume with the data on `node`, or with its `snapshot`. With
