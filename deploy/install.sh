@@ -27,7 +27,8 @@ find_installation() {
 # download_with_wget URL: prints a file. wget cannot forbid a redirect from HTTPS to HTTP, so the download fails afterwards.
 download_with_wget() {
     local log
-    if ! { log=$(wget --no-verbose --server-response --timeout 60 --tries 1 --output-document - "$1" 2>&1 >&3); } 3>&1; then
+    # With one try, a connection that the server has closed after a redirect would be an error.
+    if ! { log=$(wget --no-verbose --server-response --no-http-keep-alive --timeout 60 --tries 1 --output-document - "$1" 2>&1 >&3); } 3>&1; then
         tail -n 2 <<<"$log" >&2
         return 1
     fi

@@ -357,6 +357,12 @@ async fn the_leader_calls_no_registry_that_only_a_user_has_named() {
     wait_for_audit(&cluster).await;
     let agent = Agent::start(&cluster, "a1").await;
     agent.state.lock().digest = Some(create_digest('2'));
+    // Without this permit, users may not even name a loopback address.
+    let permit = v1::access_record::Value::Permit(v1::Permit { allowed: vec!["host-network".to_owned()] });
+    let record =
+        Some(v1::AccessRecord { name: "shop".to_owned(), value: Some(permit), ..Default::default() });
+    let request = v1::StoreAccessRequest { request_id: new_request_id(), record, try_provider: false };
+    cluster.any_client().await.store_access(request).await.unwrap();
     let user = Client::new(connect_user(&cluster, 0, "deploy:shop").await);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();

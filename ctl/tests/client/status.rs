@@ -19,7 +19,7 @@ fn the_client_finds_problems_itself_if_the_controllers_are_older() {
 critical: Node a 1 is down (node-lost:a 1)
     its agent is not connected
     On its machine, check: systemctl status wharf-agent
-    If the machine is gone: wharf node rm a 1
+    If the machine is gone: wharf node rm 'a?1'
 
 1 problem needs attention; ";
     assert!(outcome.code == 1 && outcome.err.is_empty() && outcome.out.starts_with(expected), "{outcome:#?}");

@@ -128,7 +128,7 @@ fn only_allowed_addresses_reach_a_limited_port() {
         "{plan}"
     );
     assert!(!plan.contains("on shop/db: port") && !plan.contains("on shop/near: port"), "{plan}");
-    assert!(plan.contains("Note on shop/db: docker compose and docker stack deploy do not send"), "{plan}");
+    assert!(plan.contains("shop/db, shop/near: docker compose and docker stack deploy do not"), "{plan}");
     let _echoes = ["shop/db", "shop/near"].map(|service| start_echo(&cluster, service));
     let list_tasks =
         |cluster: &Cluster| ["shop/db", "shop/near"].map(|name| cluster.running_tasks(name)[0].pid);
@@ -179,6 +179,7 @@ fn only_allowed_addresses_reach_a_limited_port() {
 
 /// Creates a container and a service as `docker compose` and `docker stack deploy` do: with a label.
 fn check_label(cluster: &Cluster, image: &str, home: &Host, office: &Host) {
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache", "--default"]);
     let docker = cluster.docker();
     let label = "wharf.allow=10.88.0.80/28";
     docker.run_ok(&["run", "--detach", "--init", "--label", label, "--publish", "9301:80", image]);

@@ -213,8 +213,7 @@ fn a_project_of_docker_compose_moves_with_its_data_and_back() {
     import_busybox(&cluster, "latest");
     let image = import_busybox(&docker, "latest");
     let registry = cluster.registry_address();
-    // A volume that the user has created survives even `--volumes`.
-    let replacements = [("192.0.2.1:5000", registry.as_str()), ("wharf down\n", "wharf down --volumes\n")];
+    let replacements = [("192.0.2.1:5000", registry.as_str())];
     let reader = Reader { docker: &docker, ..Reader::open(&cluster, "from-compose.md", &replacements) };
     fs::write(reader.directory.join("compose.yaml"), PROJECT).unwrap();
     reader.run(&format!("docker pull {image} && docker tag {image} busybox && docker tag {image} app:1"));

@@ -188,6 +188,16 @@ impl Scenario {
         })
     }
 
+    fn describe_releases(&self) -> String {
+        let stack = self.world.checks.history.latest_state().and_then(|state| state.stack(STACK));
+        let lines = stack.into_iter().flat_map(|stack| &stack.releases).map(|release| {
+            let commit =
+                release.commit.as_ref().map_or("no commit", |(commit, _)| Commit::shorten(&commit.id));
+            format!("release {} of {commit}: {:?} {}", release.number, release.outcome, release.reason)
+        });
+        Vec::from_iter(lines).join("\n")
+    }
+
     fn is_finished(&self) -> bool {
         let source = self.world.checks.history.latest_state().and_then(|state| state.source(STACK));
         let last = source.and_then(|source| source.stacks.get(STACK)?.deployments.last());
@@ -225,6 +235,10 @@ pub fn run_source_scenario(seed: u64) -> Result<Results, Violation> {
         scenario.step()?;
     }
     scenario.world.stop_faults();
+    // While no commit has worked, nothing can be restored, and a last one that crashes would do so for ever.
+    if scenario.results.deployed == 0 && !works(&format_commit_id(scenario.pushes)) {
+        scenario.pushes += 1;
+    }
     let deadline = scenario.world.now + scenario.world.options.recovery_time;
     while !scenario.is_finished() {
         ensure(scenario.world.now < deadline, Check::DeploymentLost, || {
@@ -233,7 +247,9 @@ pub fn run_source_scenario(seed: u64) -> Result<Results, Violation> {
         scenario.step()?;
     }
     while let Err(difference) = scenario.world.check_converged() {
-        ensure(scenario.world.now < deadline, Check::NotConverged, || difference)?;
+        ensure(scenario.world.now < deadline, Check::NotConverged, || {
+            format!("{difference}\n{}", scenario.describe_releases())
+        })?;
         (0..10).try_for_each(|_| scenario.step())?;
     }
     Ok(scenario.results)

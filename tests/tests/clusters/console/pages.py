@@ -165,7 +165,8 @@ def update(console):
     console.shows(".rollout", "from version 2 to 3: 1 of 2 tasks are done")
     console.inspect("rollout")
     console.confirm("Return to version 1")
-    expect(page.locator("#versions tr", has_text="current").locator("td").nth(2)).to_have_text("2")
+    # The release that brought version 2 had also raised the replicas from 1.
+    expect(page.locator("#versions tr", has_text="current").locator("td").nth(2)).to_have_text("1")
     console.shows("#settings", "busybox:1")
     # The button is gone, but the keyboard keeps its place.
     assert page.evaluate("document.activeElement.closest('#versions') !== null")

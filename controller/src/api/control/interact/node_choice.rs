@@ -163,11 +163,13 @@ mod tests {
         let mut state = create_cluster(&["amd64"; 2]);
         let build = Build { name: "app".to_owned(), ..Build::default() };
         let target = "node-0".to_owned();
-        let interaction = Interaction { target, what: Some(What::Build(build)), ..Interaction::default() };
+        let interaction = Interaction { target, what: Some(What::Build(build)) };
         let node = choose_node(&state, &interaction).unwrap().node;
         let set = [("wharf.trusted".to_owned(), "false".to_owned())].into();
-        let command = Command::SetNodeLabels { node, set, remove: Vec::new() };
-        state.execute(&Envelope { at: Timestamp(2), request: None, command, audit: None }).0.unwrap();
+        let raise = Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST };
+        for command in [raise, Command::SetNodeLabels { node, set, remove: Vec::new() }] {
+            state.execute(&Envelope { at: Timestamp(2), request: None, command, audit: None }).0.unwrap();
+        }
         let refusal = choose_node(&state, &interaction).err().unwrap();
         assert!(refusal.message().contains("node-0 is not trusted"), "{refusal}");
     }

@@ -40,11 +40,28 @@ pub fn check(world: &mut World) {
         assert!(!service.removing, "removed services are deleted");
         let is_updating = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
         let has_unmet_dependency = dependency::find_unmet(&world.state, service).is_some();
-        let is_waiting = has_unmet_dependency || !service.unplaced.is_empty();
-        assert!(!is_updating || is_waiting, "the rollout does not end: {service:?}");
+        // The rollout of a job ends with its run. That of a global job needs a node, and waits for lost ones.
+        let awaits_node = service.spec.mode == Mode::GlobalJob
+            && (!has_eligible_node(&world.state, service) || has_task_on_lost_node(&world.state, service));
+        let is_waiting = has_unmet_dependency || !service.unplaced.is_empty() || awaits_node;
+        let tasks = || Vec::from_iter(world.state.tasks_of(service.id));
+        assert!(!is_updating || is_waiting, "the rollout does not end: {:?} of {service:?}", tasks());
         check_service(&world.state, service);
     }
     check_agents(world);
+}
+
+fn has_task_on_lost_node(state: &State, service: &Service) -> bool {
+    let mut nodes = state.tasks_of(service.id).filter(|task| !task.is_final()).filter_map(|task| task.node);
+    nodes.any(|node| state.node(node).is_some_and(|node| node.status.state == NodeState::Down))
+}
+
+fn has_eligible_node(state: &State, service: &Service) -> bool {
+    state.nodes().any(|node| {
+        let candidate =
+            Candidate { template: &service.spec.template, service: service.id, slot: Slot::Node(node.id) };
+        check_eligibility(state, candidate, node).is_ok()
+    })
 }
 
 /// Returns true if the task may still write data on a node that is down.
