@@ -2,10 +2,11 @@
 
 use super::{
     checks::Violation,
+    controller::Proposer,
     net::{Machine, NetworkQuality},
     options::Options,
     rng::Rng,
-    time::SECOND,
+    time::{MILLI, SECOND},
     trace::TraceMode,
     workload::Operation,
     world::World,
@@ -134,6 +135,33 @@ pub fn run_database_update_scenario() -> Option<Violation> {
         world.queue_operation(Operation::Command(Box::new(apply)));
         world.run_until(world.now + 60 * SECOND);
     }
+    world.violation
+}
+
+/// Gives up the move of a task just after its new node has restored it. Returns the violated rule, if any.
+///
+/// # Panics
+/// If the situation does not arise.
+#[must_use]
+pub fn run_task_move_scenario() -> Option<Violation> {
+    let mut world = start_cluster(2);
+    world.options.has_schedules_and_moves = true;
+    let task = *world.nodes[0].containers.keys().next().expect("each node has tasks");
+    let to = world.nodes[1].id.expect("the node has joined");
+    world.queue_operation(Operation::Command(Box::new(Command::MoveTask { task, to })));
+    let deadline = world.now + 60 * SECOND;
+    while !world.nodes[1].containers.contains_key(&task) {
+        assert!(world.now < deadline, "the task is not restored");
+        world.run_until(world.now + 10 * MILLI);
+    }
+    // Any event lets an agent look at its tasks.
+    world.advance_task(1, task);
+    let leader = world.leader().expect("the cluster has converged");
+    let moving = world.checks.history.latest_state().and_then(|state| state.task(task)?.moving.as_ref());
+    let end = Command::EndTaskMove { task, number: moving.expect("the task moves").number, complete: false };
+    world.propose_commands(leader, Proposer::Other, vec![end]);
+    world.process_effects(leader);
+    world.run_until(world.now + 30 * SECOND);
     world.violation
 }
 

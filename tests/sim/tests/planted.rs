@@ -13,6 +13,7 @@ use wharf_sim::{
         copies::{STORY_KINDS, run_copy_scenario},
         registries::run_registry_scenario,
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
+        run_task_move_scenario,
         sources::run_source_scenario,
         standbys::run_standby_scenario,
     },
@@ -80,7 +81,6 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::LostRunRepeated => 66,
         Bug::VoteForgotten | Bug::ReportsGoBack => 39,
         Bug::NodeLossIgnored => 41,
-        Bug::ArrivalUnmarked => 127,
         _ => 1,
     }
 }
@@ -92,10 +92,8 @@ fn assert_found(bug: Bug) {
     let first = first.unwrap_or_else(|| first_seed(bug));
     let mut seeds = first..first + MAX_SEEDS;
     // Each bug is looked for with the workload that finds it sooner.
-    let has_schedules_and_moves = matches!(
-        bug,
-        Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed | Bug::ArrivalUnmarked
-    );
+    let has_schedules_and_moves =
+        matches!(bug, Bug::LostRunRepeated | Bug::LateRunsDropped | Bug::MovingVolumeUsed);
     let has_priorities = bug == Bug::VictimsNotSpared;
     let found = seeds.find_map(|seed| {
         let options = Some(choose_options(seed))
@@ -133,7 +131,7 @@ macro_rules! test_bugs {
             let mut tested = vec![$(Bug::$bug,)*];
             // These have separate tests.
             tested.extend([Bug::RemovedUnconfirmed, Bug::SessionNumbersReused, Bug::WritersOverlap]);
-            tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests]);
+            tested.extend([Bug::DeploymentRepeated, Bug::RebalancingNeverRests, Bug::ArrivalUnmarked]);
             tested.push(Bug::StandbyKeepsConfirming);
             tested.extend([Bug::SuccessorUnchecked, Bug::OlderDiskUnnoticed, Bug::MergedWithoutData]);
             tested.extend([Bug::FormerCopyIgnored, Bug::FormerCopyDiscarded, Bug::MissedFailoverIgnored]);
@@ -165,7 +163,6 @@ test_bugs! {
     a_run_that_starts_twice_is_found: LostRunRepeated,
     a_lost_run_is_found: LateRunsDropped,
     a_write_that_a_move_leaves_behind_is_found: MovingVolumeUsed,
-    a_moved_task_that_runs_on_both_nodes_is_found: ArrivalUnmarked,
 }
 
 /// Runs a scenario that provokes a bug which few random seeds find.
@@ -190,6 +187,13 @@ fn reused_session_numbers_are_found() {
 #[test]
 fn two_writers_of_a_volume_are_found() {
     assert_provoked(Bug::WritersOverlap, run_database_update_scenario);
+}
+
+#[test]
+fn a_moved_task_that_runs_on_both_nodes_is_found() {
+    assert_provoked(Bug::ArrivalUnmarked, run_task_move_scenario);
+    let violation = run_task_move_scenario();
+    assert!(violation.is_none(), "the scenario also fails without the bug: {violation:?}");
 }
 
 #[test]
