@@ -19,6 +19,7 @@ use crate::program::node_identity;
 use crate::proxy;
 use crate::rootless::Namespaces;
 use crate::settings::Settings;
+use crate::spec::volume_data_dir;
 use crate::tasks::secrets;
 use crate::volumes::snapshots::Snapshots;
 use crate::volumes::standby;
@@ -74,6 +75,10 @@ pub(crate) async fn reset(
     }
     let data_dir = local.data_dir.clone();
     let run_dir = local.run_dir.clone();
+    if !delete_volumes {
+        // The lock of the data directory is still held, so no agent starts meanwhile.
+        standby::unpack_stores(&volumes)?;
+    }
     drop(local);
     release_namespaces(namespaces).await?;
     remove_run_dir(&run_dir)?;
@@ -169,18 +174,21 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     if kept.is_empty() {
         return remove_dir(data_dir, /* kept */ None);
     }
-    let mut kept_directories = kept.clone();
-    // A volume that is replicated to a standby node has its data in a shared directory, not in its own.
-    let is_in_store = |name: &String| {
-        standby::find_unit(&volumes, name).is_some() || Snapshots::of(&volumes, name).has_links()
-    };
-    if kept.iter().any(is_in_store) {
-        kept_directories.insert(standby::UNITS_DIR.to_owned());
-    }
-    remove_dir(&volumes, Some(&kept_directories))?;
+    remove_dir(&volumes, Some(&kept))?;
     remove_dir(data_dir, Some(&["volumes".to_owned()].into()))?;
-    println!("kept the data of volumes in {}: {}", volumes.display(), join_names(&kept));
-    println!("To delete it, run: wharf-agent reset --yes --delete-volumes");
+    kept.iter().try_for_each(|name| print_kept_data(&volumes, name))
+}
+
+/// Prints the directories that have the data of a volume and of its snapshots.
+fn print_kept_data(volumes: &Path, name: &str) -> Result<()> {
+    let data = volume_data_dir(volumes, name);
+    if std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some()) {
+        println!("kept volume {name} in {}", data.display());
+    }
+    let snapshots = Snapshots::of(volumes, name);
+    for snapshot in snapshots.list().with_context(|| format!("cannot list the snapshots of {name}"))? {
+        println!("kept a snapshot of {name} in {}", snapshots.find_data(&snapshot.id)?.display());
+    }
     Ok(())
 }
 

@@ -96,12 +96,6 @@ impl Snapshots {
         if is_link { if_exists(fs::read_link(data)) } else { Ok(None) }
     }
 
-    /// Returns whether the files of any snapshot are in the store of a standby, or may be.
-    pub(crate) fn has_links(&self) -> bool {
-        let is_plain = |snapshot: &SavedCopy| matches!(self.read_link(&snapshot.id), Ok(None));
-        !self.list().is_ok_and(|all| all.iter().all(is_plain))
-    }
-
     /// Removes a snapshot that is a link, and the directories that become empty.
     pub(crate) fn remove_link(&self, name: &str) -> io::Result<()> {
         if_exists(fs::remove_dir_all(self.build_path(name)?))?;

@@ -18,7 +18,7 @@
 //!
 //! * `unit`: durable record and lease of a unit; `leader`: fetches the orders; `duties`: carries them out
 //! * `store`: the btrfs; `size_limit`: its quota; `placement`: moves volumes into a store and out of it
-//! * `space`: the size of a store on the node's disk
+//! * `space`: the size of a store on the node's disk; `unpack`: empties the stores at a reset
 //! * `former`: keeps the data of a former role; `ancestors`: tells when it may go; `inventory`: reports it
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
 //!   `stream`: validates what a writer sends; `fallback`: replaces a failing stream with a full one
@@ -43,6 +43,7 @@ mod space;
 mod store;
 mod stream;
 mod unit;
+mod unpack;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -65,6 +66,7 @@ use crate::volumes::quota::QuotaError;
 pub(crate) use placement::{Replacement, find_unit, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;
+pub(crate) use unpack::unpack_stores;
 
 /// Subdirectory of the volumes directory that contains the units. This name is stored on the disks of nodes.
 pub(crate) const UNITS_DIR: &str = ".standby";

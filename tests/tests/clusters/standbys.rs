@@ -92,6 +92,7 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     trial.wait_for_writes(|_| true);
     let plan = trial.apply(COUNTER, &image, "{x-wharf-standby: {}}");
     assert!(plan.contains("volume shop_data gets a standby"), "{plan}");
+    assert!(plan.contains("the standby of a volume changes"), "{plan}");
     let (writer, standby) = trial.wait_for_copy();
     trial.wait_for_writes(|node| node == writer);
     assert_eq!(trial.check_witness(), [None, None], "the data stays, with one restart");
@@ -143,6 +144,27 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     wait_until("the failover names no snapshot", TIMEOUT, read, |status| {
         status.contains("failed-over:shop_data/") && !status.contains("--snapshot")
     });
+
+    // A reset leaves the data of the new writer, and the copy of its standby, as plain directories.
+    let (_, spare) = trial.wait_for_copy();
+    let entries = trial.read_witness();
+    for node in [&spare, &standby] {
+        trial.cluster.kill_agent(find_index(node));
+    }
+    for (node, line) in
+        [(&spare, "kept a snapshot of shop_data in "), (&standby, "kept volume shop_data in ")]
+    {
+        let printed = crate::stores::reset_agent(&trial.cluster, find_index(node));
+        let kept = printed.lines().find_map(|found| found.strip_prefix(line)).expect(&printed);
+        let volumes = trial.cluster.agent_dirs(find_index(node)).1.join("volumes");
+        assert!(fs::read_dir(kept).unwrap().count() > 0 && !volumes.join(".standby").exists(), "{printed}");
+    }
+    let data = trial.cluster.agent_dirs(find_index(&standby)).1.join("volumes/shop_data/_data");
+    for entry in entries {
+        if let Entry::Confirmed { node, number, .. } = entry {
+            assert!(node != standby || data.join(number.to_string()).exists(), "the volume lacks {number}");
+        }
+    }
 }
 
 #[test]

@@ -34,7 +34,7 @@ use crate::volumes::quota::{self, QuotaError};
 use crate::volumes::snapshots::{RESTORE_FILE, Snapshots};
 
 /// Name of the marker. It is stored on the disks of nodes.
-const MARKER_FILE: &str = "standby-unit";
+pub(super) const MARKER_FILE: &str = "standby-unit";
 /// Directory of a unit for data that is unfinished, or no longer needed.
 const SCRATCH_DIR: &str = "scratch";
 
@@ -142,7 +142,7 @@ fn unbind(data: &Path) -> io::Result<()> {
 }
 
 /// Swaps two directories atomically and durably.
-fn exchange(first: &Path, second: &Path) -> io::Result<()> {
+pub(super) fn exchange(first: &Path, second: &Path) -> io::Result<()> {
     renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE)?;
     sync_parent(second)
 }
@@ -293,7 +293,7 @@ impl Placement<'_> {
         tracing::warn!(
             volume = name,
             snapshot,
-            "another node has the volume; its data on this node is now a snapshot"
+            "this node is not the volume's writer; its data of the volume is now a snapshot"
         );
         Ok(())
     }
