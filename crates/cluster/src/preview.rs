@@ -25,7 +25,7 @@ pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 pub use preempted::{PreemptedTask, list_preempted};
 pub use sleepers::Sleeper;
-pub use standbys::describe_standby_losses;
+pub use standbys::{STANDBY_RESTART, describe_standby_losses};
 pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{

@@ -19,8 +19,8 @@ use wharf_cluster::{
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
     preview::{
-        Action, PlannedTask, PreemptedTask, Preview, describe_compose_differences, describe_taken_ports,
-        preview,
+        Action, PlannedTask, PreemptedTask, Preview, STANDBY_RESTART, describe_compose_differences,
+        describe_taken_ports, preview,
     },
     releases::list_rolled_back_builds,
     state::{Rejection, State},
@@ -219,17 +219,21 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         changes: planned
             .changes
             .iter()
-            .map(|change| PlannedChange {
-                service: change.service.to_string(),
-                action: describe_action(change.action).to_owned(),
-                differences: change.fields.iter().map(ToString::to_string).collect(),
-                tasks: count_affected_tasks(
-                    state,
-                    spec,
-                    &change.service,
-                    change.action,
-                    count_placed(&change.service),
-                ),
+            .map(|change| {
+                describe_standby_restart(state, planned, &change.service, change.action).unwrap_or_else(
+                    || PlannedChange {
+                        service: change.service.to_string(),
+                        action: describe_action(change.action).to_owned(),
+                        differences: change.fields.iter().map(ToString::to_string).collect(),
+                        tasks: count_affected_tasks(
+                            state,
+                            spec,
+                            &change.service,
+                            change.action,
+                            count_placed(&change.service),
+                        ),
+                    },
+                )
             })
             .collect(),
         placements: planned.placements.iter().map(convert_placement).collect(),
@@ -257,6 +261,23 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
             })
             .collect(),
     }
+}
+
+/// Returns the change of a service that keeps its spec, but restarts for the standby of a volume.
+fn describe_standby_restart(
+    state: &State,
+    planned: &Preview,
+    service: &ServiceName,
+    action: Action,
+) -> Option<PlannedChange> {
+    let restarts = matches!(action, Action::Unchanged)
+        && planned.notes.iter().any(|(noted, text)| noted == service && text.ends_with(STANDBY_RESTART));
+    restarts.then(|| PlannedChange {
+        service: service.to_string(),
+        action: describe_action(Action::Update).to_owned(),
+        differences: vec!["the standby of a volume changes".to_owned()],
+        tasks: count_wanted_tasks(state, service),
+    })
 }
 
 fn convert_notes(notes: &[(ServiceName, String)], is_warning: bool) -> impl Iterator<Item = PlannedNote> {

@@ -98,6 +98,9 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
     notes
 }
 
+/// End of the note for a service whose tasks are replaced, because a volume gets or loses its standby.
+pub const STANDBY_RESTART: &str = "its node copies the data in the background, and then restarts the tasks";
+
 /// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.
 pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
     let volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
@@ -122,7 +125,7 @@ pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> 
         }
         // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the
         // data in both cases: into that file system, or back out of it.
-        Some(format!("volume {name} {change}: its node copies the data, and then restarts the tasks"))
+        Some(format!("volume {name} {change}: {STANDBY_RESTART}"))
     });
     notes.collect()
 }
