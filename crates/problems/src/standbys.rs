@@ -37,6 +37,9 @@ const FAILOVER_TIME: Duration = Duration::from_secs(3600);
 /// Returns the problems of a volume's standby.
 #[must_use]
 pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> Vec<Problem> {
+    if volume.removing {
+        return Vec::new();
+    }
     let recent =
         volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME));
     // A volume has no writer before its first use. A writer that was removed from the cluster is lost, too.

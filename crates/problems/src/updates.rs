@@ -113,8 +113,9 @@ pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
     let service = format!("{}/{name}", stack.name);
     let title = format!("The new service {service} has failed, and was removed again");
     let reason = format!("Release {} was taken back: {}", failed.number, failed.reason);
-    let remedies =
-        vec![offer_all_logs(&service), advise("Correct the cause or undo the change, and run:", APPLY)];
+    // The spec is gone, so it is unknown whether the project builds the image.
+    let text = "Correct the cause or undo the change, and run, with --build if you have changed its source:";
+    let remedies = vec![offer_all_logs(&service), advise(text, APPLY)];
     let problem =
         create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
