@@ -58,14 +58,37 @@ pub fn write_certificates(directory: &Path, context: &ClientContext) -> Result<(
 pub fn replace_certificates(old_certificate: &str, context: &ClientContext) -> Result<()> {
     // Without a home directory, `docker` has no contexts.
     let Ok(contexts) = contexts_directory() else { return Ok(()) };
-    let Some(entries) = if_exists(fs::read_dir(contexts.join("tls")))? else { return Ok(()) };
-    for entry in entries {
-        let directory = certificate_directory(&contexts, &entry?.file_name().to_string_lossy());
-        let certificate = fs::read_to_string(directory.join(CERTIFICATE_FILE));
-        // Contexts for other servers may lack this file, so an error only means that the context is not ours.
-        if certificate.is_ok_and(|certificate| certificate == old_certificate) {
-            write_certificates(&directory, context)?;
-        }
+    for id in list_users(&contexts, old_certificate)? {
+        write_certificates(&certificate_directory(&contexts, &id), context)?;
     }
     Ok(())
+}
+
+/// Removes all Docker contexts that use a certificate. Returns whether there was one.
+///
+/// # Errors
+/// If a file cannot be read or removed.
+pub fn remove_contexts(certificate: &str) -> Result<bool> {
+    let Ok(contexts) = contexts_directory() else { return Ok(false) };
+    let ids = list_users(&contexts, certificate)?;
+    for id in &ids {
+        for part in ["meta", "tls"] {
+            if_exists(fs::remove_dir_all(contexts.join(part).join(id)))?;
+        }
+    }
+    Ok(!ids.is_empty())
+}
+
+/// Returns the IDs of the Docker contexts that use a certificate.
+fn list_users(contexts: &Path, certificate: &str) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for entry in if_exists(fs::read_dir(contexts.join("tls")))?.into_iter().flatten() {
+        let id = entry?.file_name().to_string_lossy().into_owned();
+        let found = fs::read_to_string(certificate_directory(contexts, &id).join(CERTIFICATE_FILE));
+        // Contexts for other servers may lack this file, so an error only means that the context is not ours.
+        if found.is_ok_and(|found| found == certificate) {
+            ids.push(id);
+        }
+    }
+    Ok(ids)
 }

@@ -37,6 +37,8 @@ Examples:
     ///
     /// Refuses to leave data behind, to stop tasks that cannot run elsewhere, and to endanger the majority of
     /// the controllers. It deletes the machine's containers, images and keys, but no volume.
+    ///
+    /// The removal of the last machine ends the cluster, and uninstalls Wharf.
     #[command(visible_alias = "remove")]
     #[command(after_help = "\
 Examples:

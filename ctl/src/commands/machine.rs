@@ -14,6 +14,7 @@ mod members;
 mod open_ports;
 mod probe;
 mod proof;
+pub(super) mod redundancy;
 pub(super) mod registry;
 mod release;
 mod remove;

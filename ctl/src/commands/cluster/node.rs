@@ -105,6 +105,27 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Du
     } else if !yes {
         drain.confirm_stranding().await?;
     }
+    let stranded = evacuate(client, node, (!detach).then_some(wait_timeout)).await?;
+    let effect = summarize_impact(&stranded);
+    if detach {
+        return print_line(&format!(
+            "draining {node}{effect}; to follow it: wharf get tasks --node {node} -w"
+        ));
+    }
+    let purpose = if stranded.is_empty() { "let it run new tasks" } else { "start these tasks" };
+    print_line(&format!("{node} is drained{effect}; to {purpose} again: wharf node activate {node}"))
+}
+
+/// Marks a node as drained, and returns the services that lose tasks. With a timeout, also waits for the end
+/// of the drain.
+///
+/// # Errors
+/// If a request fails, or the drain takes too long.
+pub(crate) async fn evacuate(
+    client: &Client,
+    node: &str,
+    wait_timeout: Option<Duration>,
+) -> Result<Vec<StrandedService>> {
     report_jobs(client, node).await;
     // The public DNS records that lead to the node must be read now, because the drain removes them.
     let withdrawal = Withdrawal::expect(client, node).await;
@@ -112,18 +133,13 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Du
     for service in &stranded {
         print_line(&describe_impact(service))?;
     }
-    let effect = summarize_impact(&stranded);
-    if detach {
-        return print_line(&format!(
-            "draining {node}{effect}; to follow it: wharf get tasks --node {node} -w"
-        ));
+    if let Some(wait_timeout) = wait_timeout {
+        if let Some(withdrawal) = withdrawal {
+            withdrawal.wait(wait_timeout).await?;
+        }
+        wait_until_drained(client, node, wait_timeout).await?;
     }
-    if let Some(withdrawal) = withdrawal {
-        withdrawal.wait(wait_timeout).await?;
-    }
-    wait_until_drained(client, node, wait_timeout).await?;
-    let purpose = if stranded.is_empty() { "let it run new tasks" } else { "start these tasks" };
-    print_line(&format!("{node} is drained{effect}; to {purpose} again: wharf node activate {node}"))
+    Ok(stranded)
 }
 
 /// Returns the part of a drain's last line that names the services which lose tasks; empty if none does.

@@ -123,12 +123,14 @@ stop_programs() { systemctl disable --quiet --now "${@/#/wharf-}"; }
 clean_up() {
     local user
     lock_machine
-    stop_programs "${roles[@]}"
+    # The reset can fail. The last controller of a cluster must still run then, so that the removal can be repeated.
+    stop_programs agent
     if [ -d "$data/agent" ]; then
         wharf-agent --log warn reset --yes --data-dir "$data/agent" --run-dir /run/wharf </dev/null
     fi
-    # wharf-setup has given these users the rights of an admin. /etc/environment can give both the directory of one of them.
-    for user in root ${SUDO_USER:-}; do
+    stop_programs "${roles[@]}"
+    # wharf-setup has given some of these users the rights of an admin. /etc/environment can give one the directory of another.
+    for user in $(list_client_users); do
         runuser -u "$user" -- sh -c 'case ${XDG_CONFIG_HOME:-} in "$HOME"/*) ;; *) unset XDG_CONFIG_HOME ;; esac
             cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
             wharf context rm default --yes; fi' sh "$1" </dev/null

@@ -16,6 +16,7 @@
 
 pub(super) mod addresses;
 mod controllers;
+mod earlier;
 mod first;
 mod ports;
 mod registries;
@@ -116,13 +117,13 @@ pub(super) async fn add<'a>(
             run_all(additions.iter_mut().map(|addition| addition.join(client, &controller_addresses)))
                 .await?;
         test_network(client, &nodes).await?;
-        controllers::add_controllers(
+        let destinations = controllers::add_controllers(
             client,
             args,
             additions.into_iter().map(|addition| addition.machine).collect(),
         )
         .await?;
-        registries::add_standbys(client, &args.machines).await
+        registries::add_standbys(client, &destinations).await
     };
     steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
 }

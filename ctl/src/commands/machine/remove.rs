@@ -6,10 +6,13 @@
 //! 3. Drain its node, remove its controller, and then remove its node. Close the others' firewalls for it.
 //! 4. Check that the cluster works without the machine, and only then delete the machine's data.
 //!
-//! The machine keeps its certificates until the last step, so that a second run finds what is left to do.
+//! The machine keeps its certificates until the last step, so that a second run finds what is left to do. The
+//! module `last` removes the last machine.
 //!
 //! `Facts` are what the machine reports about itself, such as the ids in these certificates. `Members` are
 //! the controllers and nodes of the cluster.
+
+mod last;
 
 use super::{
     POLL_INTERVAL, advise, checks,
@@ -21,9 +24,10 @@ use super::{
     },
     members::Members,
     proof,
+    shell::Shell,
 };
 use crate::{
-    cli::{NodeCommand, RemoveMachine},
+    cli::RemoveMachine,
     client::{Client, into_nodes, into_tasks, into_volumes, list_request, request_id},
     commands::{
         cluster::{drain::Drain, node, registry_identity::revoke_registry},
@@ -49,7 +53,8 @@ const DISTRUST_ADVICE: &str =
 pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
     let members = Members::fetch(client).await?;
     let machine = Machine::inspect(members.find_destination(&args.machine), &[]).await;
-    let Machine { shell, facts } = &machine.map_err(|failure| advise(failure, LOST_ADVICE))?;
+    let machine = machine.map_err(|failure| advise(failure, LOST_ADVICE))?;
+    let Machine { shell, facts } = &machine;
     let refuse = |reason: String| Failure::failed(format!("{reason}\nNothing was changed"));
     if let Some(reason) = find_refusal(&args.machine, &shell.name, facts, &members) {
         return Err(refuse(reason));
@@ -57,14 +62,9 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     let node = members.find_node(facts);
     let controller = members.find_controller(facts);
     let has_registry = facts.find_id(REGISTRY).is_some();
-    for (role, is_member) in
-        [(AGENT, node.is_some()), (CONTROLLER, controller.is_some()), (REGISTRY, has_registry)]
-    {
-        if !is_member {
-            continue;
-        }
-        let proven = proof::verify(shell, facts, role, &client.credentials.get()).await;
-        proven.map_err(|failure| refuse(format!("{}\n{DISTRUST_ADVICE}", failure.message)))?;
+    verify_members(client, &machine, &members).await.map_err(|failure| refuse(failure.message))?;
+    if last::is_last(facts, &members) {
+        return last::end_cluster(client, args, &machine, &members, wait_timeout).await;
     }
 
     // Print the plan for the node, the controller and the registry.
@@ -92,7 +92,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
     }
     print_line(&format!(
-        "{}: delete its containers, images, keys and settings; its programs stay",
+        "{}: delete its containers, images, keys, settings and firewall rules; its programs stay",
         shell.name
     ))?;
     let host = firewall::find_host(facts, &members, /* proxy */ None);
@@ -144,7 +144,37 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     let advice = format!("To continue, run this command again with the name {}", shell.name);
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
     kept.lines().try_for_each(|line| print_line(&format!("{}: {}", shell.name, sanitize(line))))?;
+    close_own_ports(shell).await;
     print_line(&format!("{} has left the cluster", shell.name))
+}
+
+/// Fails unless the machine has the key of each member that it claims to be.
+async fn verify_members(
+    client: &Client,
+    Machine { shell, facts }: &Machine,
+    members: &Members,
+) -> Result<()> {
+    for (role, is_member) in [
+        (AGENT, members.find_node(facts).is_some()),
+        (CONTROLLER, members.find_controller(facts).is_some()),
+        (REGISTRY, facts.find_id(REGISTRY).is_some()),
+    ] {
+        if is_member {
+            let proven = proof::verify(shell, facts, role, &client.credentials.get()).await;
+            proven.map_err(|failure| advise(failure, DISTRUST_ADVICE))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes Wharf's rules from the firewall of a machine that has left. A failure is a warning.
+async fn close_own_ports(shell: &Shell) {
+    if let Err(failure) = shell.call(&["close_ports"]).await {
+        eprintln!(
+            "warning: a firewall may still have Wharf's rules; remove them yourself. {}",
+            failure.message
+        );
+    }
 }
 
 /// Removes the rules that admit a former member from the firewalls of `members`. Failures are warnings.
@@ -206,11 +236,12 @@ fn find_refusal(word: &str, name: &str, facts: &Facts, members: &Members) -> Opt
             "{name}: no package of Wharf is installed there; for other machines, use wharf node rm"
         ));
     }
-    // The remaining reasons only apply to a machine with a controller.
-    let controller = members.find_controller(facts)?;
+    // The remaining reasons only apply to a machine with a controller that other machines need.
+    let controller = members.find_controller(facts).filter(|_| !last::is_last(facts, members))?;
     if controller.role != "learner" && members.count_voters() == 1 {
         return Some(format!(
-            "{name} has the only voting controller, and the cluster would end with it; first run: wharf machine add --controllers 3 MACHINE..."
+            "{name} has the only voting controller, which the other machines need; to end the cluster, remove them first. To keep it, run: {}",
+            super::redundancy::format_command(members, super::redundancy::DEFAULT_CONTROLLERS)
         ));
     }
     let problem = checks::check_controllers(members, Some(&controller.id)).into_iter().next()?;
@@ -324,18 +355,15 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
         }
     };
     check_again().await?;
-    let command = NodeCommand::Drain {
-        node: node.name.clone(),
-        detach: false,
-        live: false,
-        volumes: false,
-        dry_run: false,
-        // The user has confirmed the plan of the removal.
-        yes: true,
-    };
-    node::run(client, command, wait_timeout).await?;
-    wait_for_csi_volumes(client, node, wait_timeout).await?;
+    empty_node(client, node, wait_timeout).await?;
     check_again().await
+}
+
+/// Drains a node, and waits until it has neither tasks nor CSI volumes.
+async fn empty_node(client: &Client, node: &Node, wait_timeout: Duration) -> Result<()> {
+    node::evacuate(client, &node.name, Some(wait_timeout)).await?;
+    print_line(&sanitize(&format!("{} is drained", node.name)))?;
+    wait_for_csi_volumes(client, node, wait_timeout).await
 }
 
 /// Waits until the node has released its CSI volumes, which only its agent can do.
@@ -371,7 +399,10 @@ mod tests {
         assert_eq!(refuse("m1", 3, |_| ()), "");
         assert_eq!(refuse("root@m", 3, |members| members.controllers[0].reachable = false), "");
         assert!(refuse("m2", 3, |_| ()).contains("not the machine of node m2"));
-        assert!(refuse("m1", 1, |_| ()).contains("only voting controller"));
+        assert_eq!(refuse("m1", 1, |_| ()), "", "the last machine ends the cluster");
+        assert!(
+            refuse("m1", 2, |members| members.controllers.truncate(1)).contains("only voting controller")
+        );
         assert!(
             refuse("m1", 2, |members| members.controllers[1].role = "learner".into()).contains("only voting")
         );

@@ -25,6 +25,7 @@ const SCRIPT: &str = concat!(
     "only_functions=1\n",
     include_str!("../../../../deploy/install.sh"),
     include_str!("actions.sh"),
+    include_str!("leave.sh"),
     include_str!("network.sh")
 );
 /// Enables connection multiplexing, and overrides the user's settings for interactive logins. A remote

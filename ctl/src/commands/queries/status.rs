@@ -6,6 +6,7 @@
 use crate::{
     cli::{Format, Status},
     client::{Client, list_request},
+    commands::machine::redundancy::fetch_hint,
     failure::{FAILED, Failure, Result},
     output::{
         Ink, Style, print_line, print_value, sanitize,
@@ -25,7 +26,7 @@ const MAX_CONSEQUENCES: usize = 10;
 /// Prints the problems.
 ///
 /// # Errors
-/// With the exit code 1 if there are problems, and if the list cannot be read.
+/// With the exit code 1 if there are problems other than past failovers, and if the list cannot be read.
 pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
     let stack = args.stack.as_deref().unwrap_or_default();
     let mut list = list_problems(client, stack).await?;
@@ -34,8 +35,19 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         client.get(&GetRequest { names: vec![stack.to_owned()], ..list_request(Kind::Stack) }).await?;
     }
     print_list(&list, args)?;
+    // An incomplete list can mean that there is no leader, for which the requests of the hint would wait.
+    if matches!(args.output, Format::Table | Format::Wide)
+        && !args.watch
+        && stack.is_empty()
+        && list.incomplete.is_empty()
+        && let Some(hint) = fetch_hint(client).await
+    {
+        eprintln!("{}", Style::detect().paint(Ink::Faint, &hint));
+    }
     if !args.watch {
-        return if list.problems.is_empty() { Ok(()) } else { Err(Failure::exit(FAILED.into())) };
+        // A failover is listed for an hour. Whatever it has left to repair is a problem of its own.
+        let is_past = |problem: &Problem| problem.kind() == Some(wharf_problems::Kind::FailedOver);
+        return if list.problems.iter().all(is_past) { Ok(()) } else { Err(Failure::exit(FAILED.into())) };
     }
     let mut is_reachable = true;
     loop {

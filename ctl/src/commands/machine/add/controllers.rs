@@ -2,12 +2,13 @@
 //!
 //! With `--controllers N`, too few suitable machines are an error. Without it, the command offers three
 //! controllers as soon as the cluster has three nodes. Either all missing controllers are started or none.
-//! Only machines that the command names get a controller, because a controller holds the keys of the cluster.
+//! A controller holds the keys of the cluster, so a machine gets one only if the command names it, or if the
+//! user answers a question that names it. `--yes` answers no such question.
 //!
 //! `Facts` are what a machine reports about itself. `Facts::find_id` returns the id of its agent or
 //! controller if that program has joined a cluster.
 
-use super::{Addition, addresses, reject_problems};
+use super::{Addition, addresses, earlier, reject_problems};
 use crate::{
     cli::AddMachines,
     client::Client,
@@ -19,6 +20,7 @@ use crate::{
             firewall::{self, Gaps, needs::Host},
             members::{Members, fetch_token},
             proof::prove_node,
+            redundancy::{DEFAULT_CONTROLLERS, format_command},
             run_all,
         },
     },
@@ -27,9 +29,6 @@ use crate::{
 };
 use tokio::time::{Instant, sleep};
 use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
-
-/// Smallest number of controllers that survives the loss of one.
-const DEFAULT_CONTROLLERS: usize = 3;
 
 /// Returns the line of the plan about new controllers, or `None` if none will be started or offered.
 /// `members` is `None` if the first machine creates the cluster.
@@ -63,23 +62,33 @@ pub(super) fn describe_plan(
             "{target_count} controllers need {missing} more machines; name them in this command, also those that have joined already"
         ))),
         Some(_) => Ok(Some(format!("then: start controllers on {place}, so that there are {target_count}"))),
-        None if node_count < target_count || candidates.len() < missing => Ok(None),
+        None if node_count < target_count => Ok(None),
+        None if candidates.len() < missing => Ok((!args.yes).then(|| {
+            format!("then: offer to run {target_count} controllers, if other machines are suitable")
+        })),
         None => Ok(Some(format!(
             "then: offer to run {target_count} controllers, the new ones on {place} (--yes accepts that, --controllers 1 declines it)"
         ))),
     }
 }
 
-/// Starts controllers on the machines of this command. A controller gets the keys of the cluster, so no other
-/// node gets one. Also stores the addresses at which this computer reaches the machines.
-pub(super) async fn add_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
+/// Starts controllers, and stores the addresses at which this computer reaches the machines. Returns the SSH
+/// destinations of the command's machines, and of the other machines that have got a controller.
+pub(super) async fn add_controllers(
+    client: &Client,
+    args: &AddMachines,
+    added: Vec<Machine>,
+) -> Result<Vec<String>> {
     addresses::label_nodes(client, &added).await?;
-    start_controllers(client, args, added).await?;
-    addresses::save_controllers(client).await
+    let mut started = start_controllers(client, args, added).await?;
+    addresses::save_controllers(client).await?;
+    started.retain(|destination| !args.machines.contains(destination));
+    Ok([args.machines.clone(), started].concat())
 }
 
-/// Starts the controllers that are missing, if enough machines are suitable and the user agrees.
-async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<()> {
+/// Starts the controllers that are missing, if enough machines are suitable and the user agrees. Returns the
+/// SSH destinations of their machines.
+async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machine>) -> Result<Vec<String>> {
     let target_count = args.controllers.unwrap_or(DEFAULT_CONTROLLERS);
     let members = Members::fetch(client).await?;
     // A learner may be left from an earlier attempt that stopped while the controller was joining. Finish
@@ -91,17 +100,27 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     }
     let missing = target_count.saturating_sub(members.controllers.len());
     if missing == 0 || (args.controllers.is_none() && members.nodes.len() < target_count) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let chosen = choose(&members, added, missing).await?;
+    let named: Vec<String> =
+        added.iter().filter_map(|machine| machine.facts.find_id(AGENT)).map(str::to_owned).collect();
+    let mut chosen = choose(&members, added, missing).await?;
+    if args.controllers.is_none() && !args.yes {
+        let lacking = missing - chosen.len();
+        let others = earlier::inspect(&members, &named, lacking).await;
+        chosen.extend(choose(&members, others, lacking).await?);
+    }
+    let command = format_command(&members, target_count);
     // Start all missing controllers or none. Two are worse than one, because the loss of either stops the
     // cluster.
     if chosen.len() < missing {
         let text = format!(
-            "no controller was added; for {target_count} of them, name {missing} suitable machines: wharf machine add --controllers \
-             {target_count} MACHINE..."
+            "no controller was added; for {target_count} of them, name {missing} suitable machines: {command}"
         );
-        return if args.controllers.is_some() { Err(Failure::failed(text)) } else { print_line(&text) };
+        if args.controllers.is_some() {
+            return Err(Failure::failed(text));
+        }
+        return print_line(&text).map(|()| Vec::new());
     }
     let names = chosen.iter().map(|machine| machine.shell.name.as_str()).collect::<Vec<_>>().join(" and ");
     let question = format!(
@@ -114,9 +133,7 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
     // With `--controllers`, the user has already confirmed the controllers, but not any new firewall rules.
     let is_confirmed = args.yes || (args.controllers.is_some() && rules.is_empty());
     if confirm(&question, is_confirmed).await.is_err() {
-        return print_line(&format!(
-            "to add them later, repeat this command with --controllers {target_count}"
-        ));
+        return print_line(&format!("to add them later: {command}")).map(|()| Vec::new());
     }
     // Add the firewall rules, and check that the existing controllers are healthy before the membership
     // changes.
@@ -128,7 +145,7 @@ async fn start_controllers(client: &Client, args: &AddMachines, added: Vec<Machi
             advise(failure, "Do not keep an even number of controllers: see wharf get controllers, and wharf controller rm")
         })?;
     }
-    Ok(())
+    Ok(chosen.iter().map(|machine| machine.shell.name.clone()).collect())
 }
 
 /// Returns up to `count` machines that can run a controller.
