@@ -160,11 +160,28 @@ unpack_archive() {
     systemctl daemon-reload
 }
 
-# Volumes with a standby need btrfs-progs. The packages cannot depend on it, because some distributions lack btrfs.
-install_btrfs() {
-    ! has_program mkfs.btrfs || return 0
-    grep -qw btrfs /proc/filesystems || modprobe --dry-run btrfs || return 0
-    if has_program apt-get; then install_with_apt btrfs-progs; else dnf install --assumeyes --quiet btrfs-progs; fi
+# Prints the missing packages of the programs that backups, Git sources and volumes with a standby need.
+list_missing_tools() {
+    has_program restic || echo restic
+    has_program git || echo git
+    has_program mkfs.btrfs || ! { grep -qw btrfs /proc/filesystems || modprobe --dry-run btrfs; } &>/dev/null || echo btrfs-progs
+}
+
+# Installs them, and prints a warning about those that still lack. Wharf's packages cannot depend on them, because some distributions
+# do not have all of them.
+install_tools() {
+    local missing name log=$downloads/tools.log
+    mapfile -t missing < <(list_missing_tools)
+    [ "${#missing[@]}" != 0 ] || return 0
+    install -d -m 755 "$downloads"
+    if has_program apt-get; then
+        install_with_apt "${missing[@]}" || true
+    else
+        for name in "${missing[@]}"; do dnf install --assumeyes --quiet "$name" || true; done
+    fi >"$log" 2>&1 </dev/null
+    for name in $(list_missing_tools); do
+        echo "cannot install $name (see $log); wharf status names it as soon as the cluster needs it"
+    done
 }
 
 # install_package NAME: installs a package of the downloads.
@@ -172,8 +189,6 @@ install_package() {
     local log=$downloads/install.log installer=unpack_archive
     [[ $1 != *.deb ]] || installer=install_with_apt
     [[ $1 != *.rpm ]] || installer=install_rpm
-    # This comes first, because an agent looks for the programs when it starts.
-    install_btrfs >"$log" 2>&1 </dev/null || echo "cannot install btrfs-progs; install it before you give a volume a standby" >&2
     # With its output in a file, the installation also completes if the connection to this machine is lost.
     "$installer" "$downloads/$1" >"$log" 2>&1 </dev/null || {
         tail -n 15 "$log" >&2
@@ -264,6 +279,7 @@ main() {
         install_package "${package#* }"
         echo "installed ${package#* }"
     fi
+    install_tools >&2
     [ -n "$join" ] || return 0
     wharf doctor --local --controller "$join"
     WHARF_TOKEN=$token wharf-setup join "$join" "${address[@]}"

@@ -5,6 +5,7 @@ pub(crate) mod address;
 mod csi_plugins;
 pub mod description;
 pub(crate) mod limitations;
+mod programs;
 pub mod session;
 pub mod streams;
 pub mod trouble;

@@ -27,6 +27,7 @@ pub(crate) fn spawn_updates(
     floating_address: &FloatingAddress,
     description: &watch::Sender<NodeDescription>,
 ) {
+    tokio::spawn(super::programs::update_programs(host.user_namespace.is_none(), description.clone()));
     if host.ignores_memory_limits() {
         tokio::spawn(update_memory(worker.clone(), description.clone()));
     }

@@ -7,6 +7,7 @@
 //!   long a service keeps failing
 //! * `registries`: the cluster's registry, and tasks that cannot pull from it; `removed_nodes`: removed nodes
 //!   that still connect
+//! * `programs`: optional programs that a node lacks, although the cluster needs them
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
@@ -33,6 +34,7 @@ mod kind;
 mod machines;
 mod past;
 mod problem;
+mod programs;
 mod registries;
 mod removed_nodes;
 mod routes;
@@ -69,6 +71,7 @@ pub use machines::{
 };
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
+pub use programs::list_needed_programs;
 pub use registries::{
     describe_diverged_replicas, describe_unreachable_registry, describe_waiting_primary,
     examine_registry_standbys,

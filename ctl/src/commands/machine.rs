@@ -13,6 +13,7 @@ mod join_command;
 mod members;
 mod open_ports;
 mod probe;
+mod programs;
 mod proof;
 pub(super) mod redundancy;
 pub(super) mod registry;

@@ -36,6 +36,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
         limits::check_texts("routed_subnets", message.routed_subnets.iter())?;
         limits::check_texts("limitations", message.limitations.keys())?;
         limits::check_texts("limitations", message.limitations.values())?;
+        limits::check_texts("missing_programs", message.missing_programs.iter())?;
         check_labels(&message.labels)?;
         limits::check_texts("volume_plugins", message.volume_plugins.keys())?;
         limits::check_count("csi_plugins", message.csi_plugins.len())?;
@@ -74,6 +75,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             boot_id: message.boot_id,
             routed_subnets: message.routed_subnets.iter().filter_map(|text| text.parse().ok()).collect(),
             limitations: message.limitations,
+            missing_programs: message.missing_programs,
             csi_plugins: message.csi_plugins.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             volume_plugins: plugins.collect::<Result<_, Invalid>>()?,
         })
@@ -113,6 +115,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             boot_id: node.boot_id.clone(),
             routed_subnets: node.routed_subnets.iter().map(ToString::to_string).collect(),
             limitations: node.limitations.clone(),
+            missing_programs: node.missing_programs.clone(),
             csi_plugins: node.csi_plugins.iter().map(Into::into).collect(),
             volume_plugins: node
                 .volume_plugins

@@ -41,6 +41,8 @@ const ROUND_BUDGET: usize = 50_000;
 const PART_COST: usize = 20;
 /// Time between two examinations of the certificates, which expire.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two examinations of a node that lacks a program, which any stack may come to need.
+const PROGRAM_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest observation from which the growth of a disk is extrapolated. A build or a restore can write for
 /// minutes, and would cause a false alarm with a shorter one.
 const MIN_TREND_SECONDS: u64 = 1800;
@@ -253,7 +255,12 @@ impl Examiner {
                     announce_failovers(problem, state, *id);
                     warn_about_volume_data(problem, state, *id);
                 }
-                Examination::from(Vec::from_iter(problem)).with_failovers(state, *id, *now)
+                let mut examination =
+                    Examination::from(Vec::from_iter(problem)).with_failovers(state, *id, *now);
+                if !state.node(*id)?.description.missing_programs.is_empty() {
+                    examination.repeat_by(now.plus(PROGRAM_INTERVAL));
+                }
+                examination
             }
             Part::Service(id) => {
                 let service = state.service(*id)?;

@@ -221,6 +221,12 @@ pub(crate) async fn plan_loss(
             lost.map(|copy| format!("volume {} would lose its copy on {}", volume.name, copy.describe(now))),
         );
     }
+    for node in state.nodes().filter(|node| !nodes.contains(&node.id)) {
+        let needed = wharf_problems::list_needed_programs(&state, node);
+        notes.extend(
+            needed.into_iter().map(|(_, text)| format!("node {} would remain, but {text}", node.name)),
+        );
+    }
     let copy = state.clone();
     let loss = run_preview(move || plan_node_loss(&copy, &nodes)).await.ok_or_else(describe_panic)?;
     let loss = loss.map_err(WriteError::Rejected)?;

@@ -265,6 +265,12 @@ impl Level {
     pub const ROUTES_OF_VERSIONS: Level = Level::EIGHTH;
 }
 
+/// Features of level 8 for the programs of machines.
+impl Level {
+    /// A node says which optional programs its machine lacks.
+    pub const MISSING_PROGRAMS: Level = Level::EIGHTH;
+}
+
 /// Features of level 8 for backups.
 impl Level {
     /// The state records restores, and commands after a copy, that the next leader has to finish.

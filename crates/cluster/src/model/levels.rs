@@ -115,7 +115,11 @@ impl NodeDescription {
             boot_id,
             routed_subnets,
             limitations,
+            missing_programs,
         } = self;
+        if !missing_programs.is_empty() {
+            return Level::MISSING_PROGRAMS;
+        }
         if *runs_pre_start {
             return Level::PRE_START;
         }
@@ -155,6 +159,9 @@ impl NodeDescription {
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
         lowered.runs_pre_start &= level >= Level::PRE_START;
+        if level < Level::MISSING_PROGRAMS {
+            lowered.missing_programs.clear();
+        }
         if level < Level::SEVENTH {
             lowered.limits_sources = false;
             lowered.trouble_cause = None;

@@ -215,6 +215,9 @@ pub struct NodeDescription {
     /// remedy. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limitations: BTreeMap<String, String>,
+    /// Optional programs that the machine lacks, by the names of their packages. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub missing_programs: Vec<String>,
 }
 
 /// Part of a node that keeps it from running new tasks.

@@ -58,6 +58,8 @@ print_facts() {
     list_ports udp 07
     echo "installation=$(find_installation)"
     echo "version=$(find_version)"
+    list_missing_tools | sed 's/^/missing_tool=/'
+    [ -e "$settings/controller.env" ] || echo unconfigured=controller
     [ ! -e "$upgrade_mark" ] || echo "upgraded_from=$(cat "$upgrade_mark")"
     grep -q -e --bootstrap "$settings/controller.env" && echo feature=bootstrap
     for role in "${roles[@]}"; do
@@ -91,6 +93,11 @@ print_package_state() { if has_package "$@"; then echo stored; fi; }
 install_programs() {
     lock_machine
     install_package "$1"
+}
+
+complete_tools() {
+    lock_machine
+    install_tools
 }
 
 # create_cluster ADDRESS

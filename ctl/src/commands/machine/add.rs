@@ -133,6 +133,11 @@ fn print_additions(additions: &[Addition], new_context: Option<&str>, args: &Add
     for (position, addition) in additions.iter().enumerate() {
         let created_context = if position == 0 { new_context } else { None };
         print_line(&addition.describe(created_context))?;
+        let Machine { shell, facts } = &addition.machine;
+        let tools: Vec<&str> = facts.list("missing_tool").collect();
+        if !tools.is_empty() {
+            print_line(&format!("{}: install {} from its distribution", shell.name, tools.join(", ")))?;
+        }
         if args.address.is_empty()
             && let Some(line) = addition.describe_other_addresses()
         {
@@ -272,11 +277,16 @@ impl Addition {
     }
 
     async fn install(&self, release: Option<&Release>) -> Result<()> {
-        let (Some(release), Some(package)) = (release, &self.package) else { return Ok(()) };
         let shell = &self.machine.shell;
-        eprintln!("{}: installing version {}", shell.name, package.version);
-        release.store(shell, package).await?;
-        shell.call(&["install_programs", &package.name]).await.map(drop)
+        if let (Some(release), Some(package)) = (release, &self.package) {
+            eprintln!("{}: installing version {}", shell.name, package.version);
+            release.store(shell, package).await?;
+            shell.call(&["install_programs", &package.name]).await?;
+        }
+        for line in shell.call(&["complete_tools"]).await?.lines() {
+            eprintln!("{}", Finding::warning(&shell.name, line));
+        }
+        Ok(())
     }
 
     /// Joins as a node, and returns the node when it is ready.

@@ -241,6 +241,8 @@ pub(super) fn check_programs(name: &str, facts: &Facts) -> Vec<Finding> {
                 name,
                 &format!("{unit} keeps failing; for the cause, run there: journalctl -u {unit}"),
             ));
+        } else if program.role == CONTROLLER && facts.lacks_controller_settings() {
+            // `check_unit_settings` has the remedy for this.
         } else if !program.is_wanted() {
             findings.push(Finding::problem(
                 name,

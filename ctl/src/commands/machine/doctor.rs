@@ -142,6 +142,7 @@ impl Report {
         let problems = list_problems(client, "").await.unwrap_or_default().problems;
         let mut findings = checks::check_cluster(members);
         findings.extend(problems.iter().filter_map(checks::check_clock));
+        findings.extend(members.nodes.iter().flat_map(super::programs::check_needed_programs));
         self.add(findings, Some(success))?;
         self.check_registries(client).await?;
 
@@ -230,6 +231,13 @@ impl Report {
         findings.extend(checks::check_address(name, &facts, facts.get("address")));
         findings.extend(firewall::check_machine(name, &facts, controllers, members, self.proxy.as_ref()));
         findings.extend(checks::check_programs(name, &facts));
+        findings.extend(super::programs::check_unit_settings(name, &facts, members));
+        // With --all, the check of the cluster has reported these.
+        if !args.all
+            && let Some(node) = members.and_then(|members| members.find_node(&facts))
+        {
+            findings.extend(super::programs::check_needed_programs(node));
+        }
         let success = if facts.is_member() {
             format!("{name} runs its {}", roles.join(", "))
         } else {

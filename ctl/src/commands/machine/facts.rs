@@ -190,6 +190,14 @@ impl Facts {
         self.programs.iter().any(|program| program.role == role && program.is_wanted())
     }
 
+    /// Returns whether a controller was only ever started by hand. Its unit would start it without
+    /// `--advertise`, and so change its address to the machine's host name.
+    pub(super) fn lacks_controller_settings(&self) -> bool {
+        self.find_id(CONTROLLER).is_some()
+            && !self.is_wanted(CONTROLLER)
+            && self.has("unconfigured", CONTROLLER)
+    }
+
     pub(super) fn to_text(&self) -> String {
         self.values.iter().flat_map(|(name, value)| [name, "=", value, "\n"]).collect()
     }

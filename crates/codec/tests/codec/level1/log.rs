@@ -108,6 +108,7 @@ fn node_commands() -> Vec<Command> {
         keeps_standbys: false,
         routed_subnets: Vec::new(),
         limitations: BTreeMap::new(),
+        missing_programs: Vec::new(),
     };
     let with_hostname =
         |hostname: &str| NodeDescription { hostname: hostname.to_owned(), ..description.clone() };
