@@ -6,6 +6,7 @@
 
 mod confinement;
 mod process;
+pub(crate) mod registry;
 mod supervision;
 
 use std::path::Path;

@@ -9,6 +9,7 @@
 //! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
 //! * `inner_volumes`: chooses the nested directories of a restore
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
+//! * `registry_backups`: adds the images of the cluster's registry to each backup of the state
 //! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes
 //! * `upload`: stores the existing data that a client has for a path of its project
@@ -33,6 +34,7 @@ mod job_volume;
 mod legacy_copy;
 mod locks;
 mod moves;
+mod registry_backups;
 mod repositories;
 mod restore;
 mod rounds;

@@ -15,7 +15,8 @@ mod retention;
 pub use crate::state::describe_pause;
 pub use checks::{DueCheck, find_due_checks, is_repository_known};
 pub use cluster_repository::{
-    SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup, locate_repository,
+    REGISTRY_TAG, SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup,
+    locate_repository,
 };
 pub use coverage::describe_data_without_backup;
 pub use labels::{

@@ -33,7 +33,7 @@ use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
 use crate::volumes::mirror::extras::{self, Extras};
 use crate::volumes::progress::Progress;
-use crate::volumes::restic::{Restic, find_backup_file};
+use crate::volumes::restic::{Restic, find_backup_file, registry};
 use crate::worker::Worker;
 use files::{JobFiles, NodePath, Purpose};
 
@@ -200,6 +200,13 @@ impl Job {
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
             Step::FindBackup(wanted) => {
                 reply.copies.extend(find_backup_file(wanted.directory, wanted.id).await?);
+            }
+            Step::FindRegistry(store) => {
+                registry::check_store(&self.worker.components.node_config.data_dir, &store).await?;
+            }
+            Step::UploadRegistry(request) => {
+                let data = &self.worker.components.node_config.data_dir;
+                self.find_repository()?.upload_registry(data, &request).await?;
             }
             Step::RemoveBackups(request) => {
                 reply.warning = self.find_repository()?.remove(&request.ids).await?;

@@ -10,7 +10,7 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     level::Level,
-    model::RepositoryCheck,
+    model::{BackupPolicy, RepositoryCheck},
 };
 use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
 
@@ -141,6 +141,28 @@ pub(super) async fn delete_backups(agent: &mut AgentJob, backups: &[&StoredBacku
         backups.iter().map(|backup| format!("{} of {}", backup.id, format_time(backup.at.0))).collect();
     let warning = if warning.is_empty() { warning } else { format!("; warning: {warning}") };
     Ok(format!("deleted backup {}{warning}", names.join(", ")))
+}
+
+/// Deletes this cluster's backups of the state or the registry that no rule keeps, and returns a text that
+/// names them.
+pub(super) async fn delete_expired_in_section(
+    job: &Job,
+    agent: &mut AgentJob,
+    policy: &BackupPolicy,
+    cluster: &str,
+    tag: &str,
+) -> Result<String> {
+    job.running.begin_step("deleting old backups");
+    let copies = agent.run(Step::ListBackups(tag.to_owned())).await?.copies;
+    let mut own: Vec<_> = copies.iter().map(convert).collect();
+    let inherited = list_inherited_names(&job.core.published.state(), policy, &own, job.core.proposer.now());
+    own.retain(|backup| backup.cluster == cluster || inherited.contains(&backup.cluster));
+    // With a schedule, `find_expired` would keep manual backups for ever, and users have no command to delete
+    // a backup of the state. So remove the schedule: the rules then also apply to manual backups that are a
+    // day old.
+    let rules = BackupPolicy { schedule: None, ..policy.clone() };
+    let expired = find_expired(&rules, &own, job.core.proposer.now());
+    delete_backups(agent, &expired).await
 }
 
 /// Deletes the backup with this id.

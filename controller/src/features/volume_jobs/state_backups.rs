@@ -15,6 +15,7 @@ use super::{
     agent_job::AgentJob,
     backups::describe_failure,
     locks::Resource,
+    registry_backups::store_registry,
     repositories::{self, Access},
     running::LIST,
     sharing::{read_last_warning, warn_if_unshared},
@@ -26,10 +27,7 @@ use crate::{
     leader::dispatcher::Sessions,
 };
 use wharf_cluster::{
-    backup::{
-        SET_REPOSITORY_COMMAND, STATE_TAG, Section, find_expired, list_cluster_names, list_inherited_names,
-        list_nodes_with_restic,
-    },
+    backup::{SET_REPOSITORY_COMMAND, STATE_TAG, Section, list_cluster_names, list_nodes_with_restic},
     command::Command,
     event::Event,
     ids::{NodeId, RequestId, Timestamp},
@@ -173,21 +171,27 @@ async fn store(
         by_hand: job.rights.is_some(),
         ..UploadBackup::default()
     };
-    let copies = agent.run(Step::Upload(upload)).await?.copies;
+    let copies = agent.run(Step::Upload(upload.clone())).await?.copies;
     let id = copies.first().context("the agent has not named the backup")?.id.clone();
     // Check the repository before deleting anything, so that a damaged repository does not lose its older
     // backups as well.
     job.running.begin_step("checking the repository");
     let checked = agent.run(Step::CheckRepository(NoArguments {})).await;
     checked.with_context(|| format!("backup {id} was stored, but the repository has failed its check"))?;
-    let deleted =
-        repositories::describe_deletion(delete_expired(job, &mut agent, &repository.policy, &cluster).await);
+    let deleted = repositories::describe_deletion(
+        repositories::delete_expired_in_section(job, &mut agent, &repository.policy, &cluster, STATE_TAG)
+            .await,
+    );
     if !deleted.is_empty() {
         job.send_note(deleted.clone());
     }
     let unshared = warn_if_unshared(job, &location, node, &id).await;
     let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
-    let parts: Vec<String> = [unshared, deleted].into_iter().filter(|part| !part.is_empty()).collect();
+    let images = Box::pin(store_registry(job, &repository, upload)).await;
+    let images =
+        images.with_context(|| format!("backup {id} has the state, but not the registry's images"))?;
+    let parts: Vec<String> =
+        [unshared, images, deleted].into_iter().filter(|part| !part.is_empty()).collect();
     job.send_copies(copies);
     Ok((BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() }, node))
 }
@@ -209,26 +213,6 @@ async fn encrypt_state(core: &Core, repository: Arc<ClusterRepository>) -> Resul
         Ok(key.encrypt_state(&file)?.into())
     };
     tokio::task::spawn_blocking(encrypt).await?
-}
-
-/// Deletes the backups of this cluster that no rule keeps, and returns a text that names them.
-async fn delete_expired(
-    job: &Job,
-    agent: &mut AgentJob,
-    policy: &BackupPolicy,
-    cluster: &str,
-) -> Result<String> {
-    job.running.begin_step("deleting old backups of the state");
-    let copies = agent.run(Step::ListBackups(STATE_TAG.to_owned())).await?.copies;
-    let mut own: Vec<_> = copies.iter().map(repositories::convert).collect();
-    let inherited = list_inherited_names(&job.core.published.state(), policy, &own, job.core.proposer.now());
-    own.retain(|backup| backup.cluster == cluster || inherited.contains(&backup.cluster));
-    // With a schedule, `find_expired` would keep manual backups for ever, and users have no command to delete
-    // a backup of the state. So remove the schedule: the rules then also apply to manual backups that are a
-    // day old.
-    let rules = BackupPolicy { schedule: None, ..policy.clone() };
-    let expired = find_expired(&rules, &own, job.core.proposer.now());
-    repositories::delete_backups(agent, &expired).await
 }
 
 /// Starts the job of a node that can open the repository.

@@ -10,6 +10,8 @@ use crate::{ids::Timestamp, model::BackupPolicy, state::State};
 pub const SET_REPOSITORY_COMMAND: &str = "wharf backup --repository LOCATION --password-file FILE";
 /// Tag of the backups of the state. Agents treat it like the name of a volume.
 pub const STATE_TAG: &str = "wharf-state";
+/// Tag of the backups of the registry's store.
+pub const REGISTRY_TAG: &str = "wharf-registry";
 /// Path of the only file in such a backup.
 pub const STATE_FILE: &str = "_data/state";
 
@@ -18,6 +20,8 @@ pub const STATE_FILE: &str = "_data/state";
 pub enum Section<'a> {
     /// The backups of the state.
     State,
+    /// The backups of the images and accounts of the cluster's registry.
+    Registry,
     /// The backups of the volume with this name.
     Volume(&'a str),
 }
@@ -29,6 +33,7 @@ impl Section<'_> {
     pub fn to_path(self) -> String {
         match self {
             Section::State => "state".to_owned(),
+            Section::Registry => "registry".to_owned(),
             // A volume's name can contain `@`, which in a location would end a user name. It is replaced with
             // `=`, which no volume's name contains, so the paths stay unique.
             Section::Volume(name) => format!("volumes/{}", name.replace('@', "=")),
