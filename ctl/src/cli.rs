@@ -36,7 +36,7 @@ pub use auth::{
     AccessTokenCommand, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand, ProviderSettings,
     RuleCommand,
 };
-pub use backup::{Backup, InspectFormat, Restore};
+pub use backup::{Backup, InspectFormat, Restore, RestoreOnMachine};
 pub use balance::{Rebalance, Switch};
 pub use cluster::{ContextCommand, ControllerCommand, NodeCommand, TokenCommand, TokenRole};
 pub use command::Command;

@@ -65,6 +65,25 @@ pub struct Backup {
     pub restic_password: Option<String>,
 }
 
+#[derive(Debug, Args)]
+pub struct RestoreOnMachine {
+    /// Restore the cluster whose backups are in this repository, instead of creating an empty one
+    #[arg(long, value_name = "LOCATION", requires = "password_file")]
+    pub restore: Option<String>,
+    /// File with the password of the repository
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub password_file: Option<PathBuf>,
+    /// File with a secret for the repository, as for wharf backup; can be repeated
+    #[arg(long = "secret-file", value_name = "PURPOSE=FILE", value_parser = parse_key_value, requires = "restore")]
+    pub secret_files: Vec<(String, String)>,
+    /// ID of the backup of the state [default: the newest]
+    #[arg(long, value_name = "ID", requires = "restore")]
+    pub backup: Option<String>,
+    /// Let the restored cluster act on the outside world. Without this, it is a drill
+    #[arg(long, requires = "restore")]
+    pub original_is_gone: bool,
+}
+
 fn parse_retention_rule(text: &str) -> anyhow::Result<(String, u32)> {
     let (rule, count) = parse_key_value(text)?;
     Ok((rule, count.parse()?))

@@ -64,6 +64,8 @@ pub struct AddMachines {
     #[arg(long, value_name = "NUMBER",
           value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|number| number.parse::<usize>()))]
     pub controllers: Option<usize>,
+    #[command(flatten)]
+    pub restore: super::backup::RestoreOnMachine,
     /// Check the machines, print the plan, and change nothing
     #[arg(long)]
     pub dry_run: bool,

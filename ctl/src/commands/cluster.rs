@@ -2,7 +2,7 @@
 
 pub(super) mod audit;
 pub(super) mod backup;
-mod backup_repository;
+pub(super) mod backup_repository;
 pub(super) mod certificate;
 pub(super) mod context;
 pub(super) mod controller;

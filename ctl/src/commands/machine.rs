@@ -49,7 +49,7 @@ pub(crate) async fn run<'a>(
     wait_timeout: Duration,
 ) -> Result<()> {
     match command {
-        MachineCommand::Add(args) => add::add(open_client, options, &args).await,
+        MachineCommand::Add(args) => Box::pin(add::add(open_client, options, &args, wait_timeout)).await,
         MachineCommand::Command(args) => join_command::print(open_client()?, &args).await,
         MachineCommand::Rm(args) => remove::remove(open_client()?, &args, wait_timeout).await,
     }

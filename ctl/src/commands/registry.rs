@@ -1,6 +1,6 @@
 //! `wharf registry`: manages the settings of the registries that the cluster uses.
 
-mod replace;
+pub(super) mod replace;
 mod user;
 
 use super::{login::parse_host, queries::get, stacks::rm::remove_object};

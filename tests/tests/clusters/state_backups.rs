@@ -69,7 +69,7 @@ fn destroy_machines(cluster: &mut Cluster) {
     fs::remove_file(cluster.path("token")).expect("delete the secret");
 }
 
-/// Follows "From the repository to new machines" in docs/disaster.md.
+/// Takes the steps by hand. `tools/scripts/machine-restore.sh` tests the command that takes all of them.
 #[test]
 fn the_repository_and_its_password_bring_the_cluster_back_on_new_machines() {
     let (mut cluster, options) = start_cluster();

@@ -5,7 +5,7 @@
 //! to the cluster. The repository has a *section* for the state and one for each volume. Each section has its
 //! own restic password, which is derived from that key.
 
-pub(super) mod download;
+pub(in crate::commands) mod download;
 
 use crate::{
     cli::{Backup, Format, InspectFormat},
@@ -93,7 +93,7 @@ fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> 
 
 /// Derives the key of the repository from the password in a file. The password itself never leaves this
 /// machine.
-fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
+pub(in crate::commands) fn read_key(path: Option<&Path>) -> Result<RepositoryKey> {
     let path = path.ok_or_else(|| Failure::usage("the repository needs --password-file"))?;
     let text = fs::read_to_string(path).map_err(Failure::of_file("read", path))?;
     // Editors may add a byte order mark or a line feed, which must not change the key.

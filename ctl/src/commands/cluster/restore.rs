@@ -96,7 +96,7 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
 }
 
 /// Ends the silence of a restored cluster.
-async fn activate(client: &Client, yes: bool) -> Result<()> {
+pub(in crate::commands) async fn activate(client: &Client, yes: bool) -> Result<()> {
     let question = format!(
         "Let the cluster of context {} take over the channels, schedules, DNS records and repositories of its original?",
         client.context

@@ -61,7 +61,8 @@ print_facts() {
     list_missing_tools | sed 's/^/missing_tool=/'
     [ -e "$settings/controller.env" ] || echo unconfigured=controller
     [ ! -e "$upgrade_mark" ] || echo "upgraded_from=$(cat "$upgrade_mark")"
-    grep -q -e --bootstrap "$settings/controller.env" && echo feature=bootstrap
+    grep -q -e --bootstrap -e --restore "$settings/controller.env" && echo feature=bootstrap
+    grep -q -e --restore "$settings/controller.env" && echo feature=restored
     for role in "${roles[@]}"; do
         systemctl show --property ActiveState,MainPID,ExecStart "wharf-$role" | while IFS='=' read -r name value; do
             case $name in

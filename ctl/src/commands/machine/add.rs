@@ -8,6 +8,8 @@
 //! 5. Test the network between the nodes.
 //! 6. Add controllers and standbys of the registry, if there are enough machines.
 //!
+//! With `--restore`, step 4 restores the cluster instead of creating it, and its volumes follow at the end.
+//!
 //! Every step skips what is already done, so the command can be repeated after a failure.
 //!
 //! `Facts` are what a machine reports about itself. `Members` are the controllers and nodes of the cluster.
@@ -20,6 +22,7 @@ mod earlier;
 mod first;
 mod ports;
 mod registries;
+mod restore;
 
 use super::{
     POLL_INTERVAL, START_TIMEOUT, advise,
@@ -63,18 +66,24 @@ pub(super) async fn add<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     options: GlobalOptions<'_>,
     args: &AddMachines,
+    wait_timeout: std::time::Duration,
 ) -> Result<()> {
     if !args.address.is_empty() && args.address.len() != args.machines.len() {
         return Err(Failure::usage("give --address once for each machine, in their order"));
     }
     // Exactly one of these is set: the context of the cluster to create, or the members of the existing
     // cluster.
-    let new_context = first::find_new_context(options)?;
+    let mut new_context = first::find_new_context(options)?;
+    let restore = restore::Restore::prepare(&args.restore)?;
+    // A restore never uses the present context, whose cluster may be the running original.
     let members = match new_context {
-        Some(_) => None,
-        None => Some(Members::fetch(open_client()?).await?),
+        None if restore.is_none() => Some(Members::fetch(open_client()?).await?),
+        _ => None,
     };
     let mut additions = inspect(args, members.as_ref()).await?;
+    if let (Some(_), Some(first)) = (&restore, additions.first()) {
+        new_context = Some(restore::choose_context(first, options).await?);
+    }
     let refuse = |failure| advise(failure, "Nothing was changed");
     reject_problems(&check(&additions, members.as_ref())).map_err(refuse)?;
     let release = args.from.as_deref().map(Release::new);
@@ -92,6 +101,7 @@ pub(super) async fn add<'a>(
     let ports = PortPlan::create(&additions, &existing, members.as_ref(), proxy.as_ref()).await;
     reject_problems(&ports.check().await?).map_err(refuse)?;
     print_additions(&additions, new_context.as_deref(), args)?;
+    restore.iter().try_for_each(restore::Restore::print_plan)?;
     let standbys_line = registries::describe_plan(&additions, members.as_ref(), controllers_line.is_some());
     for line in ports.describe().into_iter().chain(controllers_line).chain(standbys_line) {
         print_line(&line)?;
@@ -107,10 +117,17 @@ pub(super) async fn add<'a>(
 
     let steps = async {
         run_all(additions.iter().map(|addition| addition.install(release.as_ref()))).await?;
+        let mut restored = None;
         if let (Some(context), Some(first)) = (&new_context, additions.first()) {
-            first::create_cluster(first, context).await?;
+            match &restore {
+                Some(restore) => restored = Some(restore.start_cluster(first, context, options).await?),
+                None => first::create_cluster(first, context).await?,
+            }
         }
-        let client = open_client()?;
+        let client = match &restored {
+            Some(client) => client,
+            None => open_client()?,
+        };
         let controller_addresses =
             Members::fetch(client).await.map_err(first::explain_unreachable)?.list_addresses();
         let nodes =
@@ -123,7 +140,11 @@ pub(super) async fn add<'a>(
             additions.into_iter().map(|addition| addition.machine).collect(),
         )
         .await?;
-        registries::add_standbys(client, &destinations).await
+        registries::add_standbys(client, &destinations).await?;
+        match &restore {
+            Some(restore) => restore.finish(client, &nodes, wait_timeout).await,
+            None => Ok(()),
+        }
     };
     steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
 }

@@ -26,6 +26,7 @@ const SCRIPT: &str = concat!(
     include_str!("../../../../deploy/install.sh"),
     include_str!("actions.sh"),
     include_str!("leave.sh"),
+    include_str!("restore.sh"),
     include_str!("network.sh")
 );
 /// Enables connection multiplexing, and overrides the user's settings for interactive logins. A remote

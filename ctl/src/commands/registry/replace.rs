@@ -184,7 +184,11 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
 /// * In the mirrors of other registries, `new` replaces `lost`, and comes first.
 ///
 /// Each request is valid on its own, so a second run can continue after any of them.
-fn plan_settings(registries: &Registries, lost: &str, new: &str) -> Vec<SetRegistryRequest> {
+pub(in crate::commands) fn plan_settings(
+    registries: &Registries,
+    lost: &str,
+    new: &str,
+) -> Vec<SetRegistryRequest> {
     let change = |host: &str| SetRegistryRequest {
         request_id: request_id(),
         host: host.to_owned(),

@@ -41,20 +41,31 @@ pub(in crate::commands::cluster) async fn download_backup(
         None => choose_newest(location, list_backups(location, &key).await?)?,
     };
     let encrypted = run_restic(location, &key, &["dump", "--", &id, &format!("/{STATE_FILE}")]).await?;
-    let backup = key.decrypt_state(&encrypted).map_err(|_| {
+    let mut file = tempfile::tempfile()?;
+    file.write_all(&decrypt_backup(&key, &id, &encrypted)?)?;
+    Ok(file)
+}
+
+pub(in crate::commands) fn decrypt_backup(
+    key: &RepositoryKey,
+    id: &str,
+    encrypted: &[u8],
+) -> Result<Vec<u8>> {
+    key.decrypt_state(encrypted).map_err(|_| {
         Failure::failed(format!(
             "backup {id} was changed, or no controller has made it: choose another with --backup"
         ))
-    })?;
-    let mut file = tempfile::tempfile()?;
-    file.write_all(&backup)?;
-    Ok(file)
+    })
 }
 
 /// Returns the backups of all clusters, the oldest first.
 async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCopy>> {
-    let output = run_restic(location, key, &["snapshots", "--json", "--tag", STATE_TAG]).await?;
-    let found: Option<Vec<Snapshot>> = serde_json::from_slice(&output)
+    parse_backups(&run_restic(location, key, &["snapshots", "--json", "--tag", STATE_TAG]).await?)
+}
+
+/// Parses the output of `restic snapshots --json`, and returns the backups, the oldest first.
+pub(in crate::commands) fn parse_backups(output: &[u8]) -> Result<Vec<SavedCopy>> {
+    let found: Option<Vec<Snapshot>> = serde_json::from_slice(output)
         .map_err(|error| Failure::failed(format!("cannot read the output of restic: {error}")))?;
     let convert = |snapshot: Snapshot| SavedCopy {
         id: snapshot.short_id,
@@ -76,7 +87,7 @@ async fn list_backups(location: &str, key: &RepositoryKey) -> Result<Vec<SavedCo
 ///
 /// * Several clusters have backups. One of them may be a copy that was restored for a recovery drill.
 /// * Some backups, but not all, are dated in the future. They may be old ones, made while a clock was wrong.
-fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
+pub(in crate::commands) fn choose_newest(location: &str, backups: Vec<SavedCopy>) -> Result<String> {
     let now = now_millis();
     let mut newest_by_group = BTreeMap::new();
     for backup in backups {

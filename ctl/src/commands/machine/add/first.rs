@@ -13,7 +13,7 @@ use crate::{
 use wharf_identity::ClientContext;
 
 pub(super) const CONTROLLER_PORT: u16 = 7400;
-const REGISTRY_PORT: u16 = 5000;
+pub(super) const REGISTRY_PORT: u16 = 5000;
 
 /// Returns the name of the context to create, or `None` if the user has a cluster already. A context is
 /// created if `--context` names one that does not exist, or if the user has neither a context nor a login in
@@ -40,6 +40,12 @@ pub(super) async fn create_cluster(first: &Addition, name: &str) -> Result<()> {
         eprintln!("{}: starting the cluster", shell.name);
         shell.call(&["create_cluster", &first.address]).await?;
     }
+    save_context(first, name, is_founder).await
+}
+
+/// Saves the admin's context of the machine's controller. A founder also has the cluster's registry.
+pub(super) async fn save_context(first: &Addition, name: &str, is_founder: bool) -> Result<()> {
+    let shell = &first.machine.shell;
     let text = shell.call(&["print_admin_context"]).await?;
     // The parser's error is discarded, because its message could quote the private key.
     let context =

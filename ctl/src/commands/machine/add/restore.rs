@@ -1,0 +1,290 @@
+//! Part of `wharf machine add --restore`: brings a cluster back from its repository, on new machines.
+//!
+//! 1. Give the first machine the registry's images, and start its controller from the backup of the state.
+//! 2. Remove the lost nodes, and let the new registry stand in for the lost one.
+//! 3. Start the registry and the agent. The caller then adds the other machines.
+//! 4. Restore the volumes, and wait for the services.
+//!
+//! A repetition finds its place from the machine and the cluster: step 1 is done if the controller has its
+//! identity, step 2 if the agent or the registry has, and a volume is done if it has a node.
+//!
+//! The restored cluster is silent, and no step logs in to a machine of the original or writes to the
+//! repository. So the command is also a drill.
+
+mod source;
+
+use super::{Addition, first};
+use crate::{
+    cli::RestoreOnMachine,
+    client::{Api, Client, into_volumes, list_request, request_id},
+    client_addresses::format_address,
+    commands::{
+        cluster::restore::activate,
+        machine::{
+            facts::{AGENT, CONTROLLER, Machine, REGISTRY},
+            members::{Members, fetch_node_token},
+        },
+        registry::replace::plan_settings,
+        stacks::{
+            follow::{self, Scope},
+            rm::remove_object,
+        },
+        volume::follow_job,
+    },
+    contexts::{Contexts, DEFAULT_CONTEXT},
+    failure::{Failure, Result},
+    login::GlobalOptions,
+    output::{print_line, sanitize, time::format_timestamp},
+    registries::Registries,
+};
+use source::Source;
+use std::time::Duration;
+use wharf_cluster::{
+    model::{NodeState, can_copy_volume},
+    state::ACTIVATE_COMMAND,
+};
+use wharf_proto::{
+    kinds::REGISTRIES,
+    v1::{
+        Kind, Node, RegistryMirrors, RemoveNodeRequest, Service, SetRegistryRequest, Volume,
+        VolumeJobRequest, volume_job_request::What,
+    },
+};
+
+/// Name of the new context, if the user has others.
+const RESTORED_CONTEXT: &str = "restored";
+/// Time after which the nodes that still run have connected, and the others are no longer ready.
+const RECONNECT_TIME: Duration = Duration::from_secs(30);
+
+/// Restore that the user has requested.
+pub(super) struct Restore<'a> {
+    args: &'a RestoreOnMachine,
+    source: Source,
+}
+
+/// Checks that the first machine can get a restored cluster, and returns the name of its context. The context
+/// of the original has the same cluster id, so only one that an earlier attempt has saved is used again.
+pub(super) async fn choose_context(first: &Addition, options: GlobalOptions<'_>) -> Result<String> {
+    let Machine { shell, facts } = &first.machine;
+    if facts.is_member() && !facts.has("feature", "restored") {
+        return Err(Failure::failed(format!(
+            "{}: it belongs to a cluster, and a restore needs a new machine; nothing was changed",
+            shell.name
+        )));
+    }
+    if first.address.is_empty() {
+        return Err(Failure::usage(format!(
+            "{}: its address is unknown; name it with --address",
+            shell.name
+        )));
+    }
+    let host = shell.find_host().await.unwrap_or_else(|| first.address.clone());
+    let address = format_address(&host, first::CONTROLLER_PORT);
+    let contexts = Contexts::open()?;
+    let is_from_earlier_attempt = |name: &str| {
+        contexts.load(name).is_ok_and(|context| {
+            let cluster = context.credentials().ok().map(|found| found.identity().cluster.clone());
+            context.addresses.contains(&address)
+                && facts.list_clusters().any(|own| Some(own) == cluster.as_deref())
+        })
+    };
+    let names = contexts.names()?;
+    let name = match options.context {
+        Some(name) => name,
+        None if names.is_empty() => DEFAULT_CONTEXT,
+        None => {
+            // The original's context also matches if the machine has the address of a lost one.
+            let mut candidates = [RESTORED_CONTEXT].into_iter().chain(names.iter().map(String::as_str));
+            candidates.find(|name| is_from_earlier_attempt(name)).unwrap_or(RESTORED_CONTEXT)
+        }
+    };
+    if contexts.contains(name)? && !is_from_earlier_attempt(name) {
+        return Err(Failure::usage(format!(
+            "the context {name} exists, and the restored cluster needs its own; name a new one with --context"
+        )));
+    }
+    Ok(name.to_owned())
+}
+
+impl<'a> Restore<'a> {
+    /// Reads the password and the secrets. Returns `None` without `--restore`.
+    pub(super) fn prepare(args: &'a RestoreOnMachine) -> Result<Option<Self>> {
+        let Some(location) = &args.restore else { return Ok(None) };
+        Ok(Some(Restore { args, source: Source::open(location, args)? }))
+    }
+
+    pub(super) fn print_plan(&self) -> Result<()> {
+        print_line(&format!(
+            "restore its state, images and volumes from {}, without the nodes that it had",
+            self.source.location
+        ))?;
+        print_line(if self.args.original_is_gone {
+            "then: take over the channels, schedules, DNS records and repositories of the original"
+        } else {
+            "it stays silent, as in a drill; but its containers reach what their settings name, such as a mail server"
+        })
+    }
+
+    /// Takes the steps 1 to 3, and returns a client of the restored cluster.
+    pub(super) async fn start_cluster(
+        &self,
+        first: &Addition,
+        context: &str,
+        options: GlobalOptions<'_>,
+    ) -> Result<Client> {
+        let Machine { shell, facts } = &first.machine;
+        if facts.find_id(CONTROLLER).is_none() {
+            self.restore_controller(first).await?;
+        }
+        shell.call(&["await_restored_controller"]).await?;
+        first::save_context(first, context, /* is_founder */ true).await?;
+        let client = Client::open(Some(context), &[], options.timeout)?;
+        Members::fetch(&client).await.map_err(first::explain_unreachable)?;
+        if facts.find_id(AGENT).is_none() && facts.find_id(REGISTRY).is_none() {
+            // An expired token would only show in the log of the agent.
+            fetch_node_token(&client).await?;
+            remove_lost_nodes(&client, &first.address).await?;
+            replace_registry(&client, &format_address(&first.address, first::REGISTRY_PORT)).await?;
+        }
+        eprintln!("{}: starting the registry and the agent", shell.name);
+        shell.call(&["create_cluster", &first.address]).await?;
+        Ok(client)
+    }
+
+    async fn restore_controller(&self, first: &Addition) -> Result<()> {
+        let shell = &first.machine.shell;
+        let chosen = self.source.choose_state(shell, self.args.backup.as_deref()).await?;
+        let state = self.source.read_state(shell, &chosen.id).await?;
+        match self.source.restore_registry(shell, &chosen).await? {
+            Some(images) => {
+                print_line(&format!("restored the images as of {}", format_timestamp(images.created)))?
+            }
+            None => eprintln!(
+                "warning: the repository has no images; build or push those of the lost registry again"
+            ),
+        }
+        let size = state.len().to_string();
+        shell.call_with_input(&["restore_controller", &first.address, &size], state.as_slice()).await?;
+        print_line(&sanitize(&format!(
+            "restoring the state as of {} (backup {})",
+            format_timestamp(chosen.created),
+            chosen.id
+        )))
+    }
+
+    /// Takes step 4. `nodes` are those of the named machines, and the first gets the volumes.
+    pub(super) async fn finish(&self, client: &Client, nodes: &[Node], wait_timeout: Duration) -> Result<()> {
+        let context = &client.context;
+        print_line(&format!("to make the restored cluster your default, run: wharf context use {context}"))?;
+        if let Some(node) = nodes.first() {
+            restore_volumes(client, node).await?;
+        }
+        if self.args.original_is_gone {
+            activate(client, /* yes */ true).await?;
+        }
+        let services = client.list::<Service>(&list_request(Kind::Service)).await?;
+        let names: Vec<String> = services.into_iter().map(|service| service.name).collect();
+        if !names.is_empty() {
+            let before = follow::record_state_of_services(client, &names).await?;
+            follow::wait_until_running(client, &Scope::Services(names), &before, wait_timeout).await?;
+        }
+        print_line("the cluster is restored, and its services run")?;
+        if !self.args.original_is_gone {
+            print_line(&format!(
+                "it is silent; if the original is gone for good, and this is no drill, run: {ACTIVATE_COMMAND} --context {context}"
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the nodes of the backup, before the first new node joins.
+async fn remove_lost_nodes(client: &Client, address: &str) -> Result<()> {
+    let mut nodes = Members::fetch(client).await?.nodes;
+    // Nodes that have survived find the controller if it has the address of a lost machine. They keep their
+    // place, because their volumes are newer than any backup.
+    if nodes.iter().filter_map(|node| node.description.as_ref()).any(|machine| machine.address == address) {
+        eprintln!("waiting {} s for nodes that still run", RECONNECT_TIME.as_secs());
+        tokio::time::sleep(RECONNECT_TIME).await;
+        nodes = Members::fetch(client).await?.nodes;
+        nodes.retain(|node| node.state() != Some(NodeState::Ready));
+    }
+    for node in nodes {
+        let request = RemoveNodeRequest { request_id: request_id(), node: node.id, force: true };
+        client.write(request, async |mut api, request| api.remove_node(request).await).await?;
+        print_line(&sanitize(&format!("removed node {} from the restored cluster", node.name)))?;
+    }
+    Ok(())
+}
+
+/// Makes the registry at `new`, which has not started yet, serve the image names of the lost one.
+async fn replace_registry(client: &Client, new: &str) -> Result<()> {
+    let registries = Registries::fetch(client).await?;
+    let own = registries.list().filter(|found| found.cache || (found.default && !found.primary.is_empty()));
+    let Some(lost) = own.max_by_key(|found| found.cache) else { return Ok(()) };
+    let requests = if lost.host != new {
+        plan_settings(&registries, &lost.host, new)
+    } else if lost.primary.is_empty() {
+        Vec::new()
+    } else {
+        // The cluster would wait for the lost replicas, and refuse a new identity at this address.
+        remove_object(client, &REGISTRIES, new).await?;
+        vec![SetRegistryRequest {
+            request_id: request_id(),
+            host: new.to_owned(),
+            mirrors: Some(RegistryMirrors { hosts: lost.mirrors.clone() }),
+            default: Some(lost.default),
+            cache: Some(lost.cache),
+            ..SetRegistryRequest::default()
+        }]
+    };
+    for request in requests {
+        client.write(request, async |mut api, request| api.set_registry(request).await).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether no node of the cluster has the data of a volume, and a backup could have it.
+fn needs_restore(volume: &Volume) -> bool {
+    let can_copy = volume.spec.as_ref().is_some_and(|spec| can_copy_volume(&spec.driver, &spec.options));
+    can_copy
+        && volume.csi.is_none()
+        && !volume.removing
+        && volume.homes.iter().all(|home| home.state == "gone")
+}
+
+/// Restores the newest backup of each volume. The state does not know the backups that were made after it, so
+/// each volume is tried. One that fails does not keep the others from returning.
+async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
+    let mut failures = Vec::new();
+    for volume in into_volumes(client.get(&list_request(Kind::Volume)).await?) {
+        if !needs_restore(&volume) {
+            continue;
+        }
+        let name = &volume.name;
+        match restore_volume(client, name, node).await {
+            Ok(()) => print_line(&sanitize(&format!("restored volume {name} on {}", node.name)))?,
+            Err(failure) if volume.homes.is_empty() => {
+                eprintln!("{}", sanitize(&format!("leaving out {name}, which had no data: {}", failure.message)));
+            }
+            Err(failure) => failures.push(sanitize(&format!(
+                "volume {name} was not restored, and its services wait: {}; to start with an empty one: wharf volume use \
+                 {name} --node {} --context {}",
+                failure.message, node.name, client.context
+            ))),
+        }
+    }
+    if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("\nerror: "))) }
+}
+
+async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> {
+    let request = VolumeJobRequest {
+        names: vec![name.to_owned()],
+        node: node.name.clone(),
+        what: Some(What::RestoreBackup("latest".to_owned())),
+        ..VolumeJobRequest::default()
+    };
+    let call = |mut api: Api, request| async move { api.run_volume_job(request).await };
+    follow_job(client.write(request, call).await?).await?;
+    Ok(())
+}
