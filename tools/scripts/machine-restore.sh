@@ -1,0 +1,114 @@
+# Tests that machines get the programs for backups, and that one command restores a cluster on a new machine. test-machines sources this
+# file. The cluster must have the nodes ma and mb, and run the project with its volume on mb. It is the same afterwards.
+# shellcheck shell=bash disable=SC2154 # That script sets the variables.
+
+# The new machine is also the SFTP server of the repository.
+new_machine=mr
+new_number=21
+new_address=$subnet.$new_number
+
+has_status() { { wharf status 2>&1 || true; } | grep -e "$1"; }
+lacks_status() { ! has_status "$1"; }
+restored() { wharf --context restored "$@"; }
+serves_restored_site() {
+    curl --fail --silent --show-error --noproxy '*' --max-time 5 --cacert "$work/restored.pem" \
+        --resolve "new.shop.test:443:$new_address" https://new.shop.test/ | grep -x hello
+}
+has_restored_data() { restored exec shop/db cat /data/file | grep -x precious; }
+has_restored_address() { restored get controllers | grep -F "$new_address:7400"; }
+list_repository() { run_on "$new_machine" sh -c 'find /home/ann/repository -type f ! -path "*/locks/*" | sort | sha256sum'; }
+
+# Cuts the power of the new machine.
+stop_new_machine() {
+    local process
+    process=$(cat "$work/$new_machine.pid")
+    pgrep -P "$process" | xargs -r kill -KILL
+    wait "$process" || true
+    "${on_router[@]}" ip link del "to-$new_machine"
+    ip netns del "$bridge-$new_machine"
+    umount --recursive "$work/$new_machine/root"
+}
+
+# Creates such a cluster, to run these tests alone.
+start_original_cluster() {
+    succeed wharf machine add ma ann@mb --from "$work/1.0.2" --yes
+    succeed apply_project mb
+    succeed wharf exec shop/db sh -c 'echo precious >/data/file'
+}
+
+test_missing_programs() {
+    succeed run_on ma dpkg --purge restic
+    check "a node without restic is a problem before a backup fails" has_status "it lacks restic"
+    refuse "problem: node ma: it lacks restic" wharf doctor ma
+    succeed wharf plan --without-node mb
+    expect "node ma would remain, but it lacks restic"
+    # The machines reach no mirror. They have the file of the package, but may have lost the lists.
+    tar -C "$container_system/root" -cf - var/lib/apt/lists | run_on ma tar -C / -xf -
+    succeed wharf machine add ma --yes
+    expect "ma: install restic"
+    check "wharf machine add installs it beside an installed package" lacks_status "it lacks restic"
+}
+
+# The drill runs beside the original, whose firewalls keep the new machine from its registry.
+test_drill() {
+    local client before command=(wharf machine add "$new_machine" --from "$work/1.0.2" --restore "$@" --yes)
+    before="$(list_repository) $(list_senders ma 7400) $(wharf get nodes -o name | xargs)"
+    refuse "a restore needs a new machine" wharf machine add mb --restore "$@" --yes
+    refuse "the context default exists" "${command[@]}" --context default
+
+    "${command[@]}" >"$work/first" 2>&1 </dev/null &
+    client=$!
+    wait_until 90 grep -q -e "removed node" -e ^error "$work/first" || true
+    kill -KILL "$client" 2>/dev/null || true
+    wait "$client" 2>/dev/null || true
+    grep -q "removed node" "$work/first" || die "FAILED: the restore does not begin: $(cat "$work/first")"
+    succeed "${command[@]}"
+    expect "restored volume data on $new_machine"
+    expect "it is silent"
+    restored certificate authority >"$work/restored.pem"
+    check "an interrupted restore continues, and brings back the site with its built image" serves_restored_site
+    check "and the data" has_restored_data
+    refuse --original-is-gone restored backup --now
+    equals "the drill leaves the repository, the original and its context alone" \
+        "$(list_repository) $(list_senders ma 7400) $(wharf get nodes -o name | xargs)" "$before"
+    check "no file has the keys of the cluster" run_on "$new_machine" test ! -e /var/lib/wharf/restore.bak
+
+    stop_new_machine
+    boot_machine "$new_machine" "$new_number"
+    check "the restored site survives a reboot" serves_restored_site
+    check "with its data" has_restored_data
+}
+
+test_controller_by_hand() {
+    local remedy
+    run_on "$new_machine" sh -ec 'systemctl disable --quiet --now wharf-controller && rm /etc/wharf/controller.env
+        systemd-run --quiet --unit by-hand wharf-controller --data-dir /var/lib/wharf/controller --advertise "$1:7400"' sh "$new_address"
+    check "a controller runs without its unit" has_restored_address
+    refuse "stays down after a reboot" restored doctor "$new_machine"
+    remedy=$(sed -n 's/^problem: .*stays down after a reboot.*run there: //p' "$work/output")
+    succeed run_on "$new_machine" sh -c "systemctl stop by-hand && $remedy"
+    check "the remedy of wharf doctor keeps its address" has_restored_address
+    check "which is in the settings of its unit" run_on "$new_machine" grep -F "$new_address:7400" /etc/wharf/controller.env
+}
+
+test_restore() {
+    local repository=("sftp:ann@$new_address:/home/ann/repository" --password-file "$work/password"
+        --secret-file "ssh_key=$work/key" --secret-file "known_hosts=$work/known_hosts")
+    # The clean-up needs the name, and the other tests must not see it.
+    machines+=("$new_machine")
+    add_ssh_host "$new_machine" "$new_address"
+    boot_machine "$new_machine" "$new_number"
+    echo "correct horse battery" >"$work/password"
+    succeed wharf backup --repository "${repository[@]}" --schedule @yearly
+    expect "storing the images of the registry on ma"
+    succeed wharf volume backup data
+    test_missing_programs
+    test_drill "${repository[@]}"
+    test_controller_by_hand
+
+    succeed wharf backup --off
+    succeed wharf context rm restored --yes
+    stop_new_machine
+    find "${hierarchies[@]/%//$bridge-$new_machine}" -depth -type d -delete 2>/dev/null || true
+    unset 'machines[-1]'
+}
