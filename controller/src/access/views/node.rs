@@ -36,6 +36,10 @@ impl View for v1::Node {
 /// Converts a node, with its number of tasks and reserved resources.
 pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
     let load = state.load(node.id);
+    let mut description: v1::NodeDescription = (&*node.description).into();
+    // A missing program limits the node only while the cluster needs it, which its agent does not know.
+    let needed = wharf_problems::list_needed_programs(state, node);
+    description.limitations.extend(needed.into_iter().map(|(program, text)| (program.to_owned(), text)));
     v1::Node {
         id: node.id.to_string(),
         name: node.name.clone(),
@@ -44,7 +48,7 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
         state: node.status.state.to_string(),
         message: explain_node(state, node),
         since: node.status.since.0,
-        description: Some((&*node.description).into()),
+        description: Some(description),
         joined: node.joined.0,
         tasks: u32::try_from(load.tasks.len()).unwrap_or(u32::MAX),
         reserved: Some(load.reserved.into()),

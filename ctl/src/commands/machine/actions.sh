@@ -190,6 +190,7 @@ upgrade_programs() {
         printf '# wharf upgrade removes this file when it has finished.\n[Service]\nEnvironment=WHARF_MAX_LEVEL=%s\n' "$3" >"$level_hold"
         systemctl daemon-reload
     fi
+    install_tools >&2
     [ "$previous" = "$2" ] || WHARF_NO_RESTART=1 install_package "$1"
     for role in controller agent; do
         ! is_wanted "$role" || systemctl restart "wharf-$role"
