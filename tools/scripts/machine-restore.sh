@@ -38,7 +38,7 @@ start_original_cluster() {
 
 test_missing_programs() {
     succeed run_on ma dpkg --purge restic
-    check "a node without restic is a problem before a backup fails" has_status "it lacks restic"
+    check "a node without restic is a problem before a backup fails" has_status "lacks restic"
     refuse "problem: node ma: it lacks restic" wharf doctor ma
     succeed wharf plan --without-node mb
     expect "node ma would remain, but it lacks restic"
@@ -46,7 +46,8 @@ test_missing_programs() {
     tar -C "$container_system/root" -cf - var/lib/apt/lists | run_on ma tar -C / -xf -
     succeed wharf machine add ma --yes
     expect "ma: install restic"
-    check "wharf machine add installs it beside an installed package" lacks_status "it lacks restic"
+    check "wharf machine add installs it beside an installed package" run_on ma restic version
+    check "and the problem ends" lacks_status "lacks restic"
 }
 
 # The drill runs beside the original, whose firewalls keep the new machine from its registry.

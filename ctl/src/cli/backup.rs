@@ -67,7 +67,7 @@ pub struct Backup {
 
 #[derive(Debug, Args)]
 pub struct RestoreOnMachine {
-    /// Restore the cluster whose backups are in this repository, instead of creating an empty one
+    /// Restore the cluster from this repository, instead of creating an empty one
     #[arg(long, value_name = "LOCATION", requires = "password_file")]
     pub restore: Option<String>,
     /// File with the password of the repository

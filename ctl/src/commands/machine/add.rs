@@ -120,7 +120,9 @@ pub(super) async fn add<'a>(
         let mut restored = None;
         if let (Some(context), Some(first)) = (&new_context, additions.first()) {
             match &restore {
-                Some(restore) => restored = Some(restore.start_cluster(first, context, options).await?),
+                Some(restore) => {
+                    restored = Some(Box::pin(restore.start_cluster(first, context, options)).await?)
+                }
                 None => first::create_cluster(first, context).await?,
             }
         }
@@ -142,7 +144,7 @@ pub(super) async fn add<'a>(
         .await?;
         registries::add_standbys(client, &destinations).await?;
         match &restore {
-            Some(restore) => restore.finish(client, &nodes, wait_timeout).await,
+            Some(restore) => Box::pin(restore.finish(client, &nodes, wait_timeout)).await,
             None => Ok(()),
         }
     };
