@@ -121,7 +121,7 @@ pub(super) async fn add<'a>(
         if let (Some(context), Some(first)) = (&new_context, additions.first()) {
             match &restore {
                 Some(restore) => {
-                    restored = Some(Box::pin(restore.start_cluster(first, context, options)).await?)
+                    restored = Some(Box::pin(restore.start_cluster(first, context, options)).await?);
                 }
                 None => first::create_cluster(first, context).await?,
             }
