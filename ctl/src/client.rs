@@ -177,6 +177,12 @@ impl Client {
         Ok(self.client.call(call).await?)
     }
 
+    /// Waits for a connection to any controller. A command that limits the time of its calls does this first,
+    /// because its limit would hide why the cluster cannot be reached.
+    pub async fn connect(&self) -> Result<()> {
+        self.call_service(|_| async { Ok(Response::new(())) }).await
+    }
+
     /// Lists objects.
     pub async fn get(&self, request: &GetRequest) -> Result<Vec<Object>> {
         Ok(self.client.get(request).await?)

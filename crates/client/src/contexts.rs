@@ -219,7 +219,7 @@ impl Contexts {
         match names.len() {
             0 => Err(Error::new(
                 ErrorKind::Invalid,
-                "no context exists; log in with wharf auth login, or add the file that wharf-controller --bootstrap created: wharf context add FILE",
+                "no context exists; create a cluster with wharf machine add USER@HOST, log in to one with wharf auth login, or add a controller's admin.json: wharf context add FILE",
             )),
             1 => Ok(names.remove(0)),
             _ => Err(Error::new(

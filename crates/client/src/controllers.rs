@@ -3,13 +3,19 @@
 
 use crate::{Error, ErrorKind, Result, Transport, is_transient};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::{Code, Response, Status, metadata::MetadataMap};
-use wharf_identity::{Connected, CredentialsCell, DialError, Dialer};
+use wharf_identity::{Connected, CredentialsCell, DialError, Dialer, limit_first_connection};
 
 /// Timeout of a call with its retries, unless the caller sets another timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,6 +69,8 @@ pub struct Controllers {
     pub hooks: Arc<dyn Hooks>,
     /// Connection in use, unless it is known to be broken.
     connection: Mutex<Option<Connected>>,
+    /// True once any controller has accepted a connection.
+    has_connected: AtomicBool,
 }
 
 /// Failure of one attempt of a call.
@@ -76,10 +84,17 @@ impl Controllers {
     /// that are then in the cell.
     pub fn new(addresses: Vec<String>, credentials: CredentialsCell) -> Self {
         let dialer = Dialer::new(addresses, credentials);
-        Controllers { dialer, timeout: DEFAULT_TIMEOUT, hooks: Arc::new(()), connection: Mutex::default() }
+        Controllers {
+            dialer,
+            timeout: DEFAULT_TIMEOUT,
+            hooks: Arc::new(()),
+            connection: Mutex::default(),
+            has_connected: AtomicBool::new(false),
+        }
     }
 
-    /// Makes a call. If the connection breaks, retries it with other controllers until the timeout.
+    /// Makes a call. If the connection breaks, retries it with other controllers until the timeout. Gives up
+    /// sooner if this client has never had a connection.
     pub(crate) async fn call<T, F>(&self, call: impl Fn(Transport) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -89,18 +104,26 @@ impl Controllers {
         let mut last_error = describe_timeout(self.timeout);
         let mut is_reported = false;
         for delay in retry_delays(RETRY_DELAY) {
+            let attempt_started = Instant::now();
             match timeout_at(deadline, self.attempt(&call)).await {
                 Err(_timed_out) => break,
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(AttemptError { error, is_retryable: false })) => return Err(error),
                 Ok(Err(AttemptError { error, is_retryable: true })) => last_error = error,
             }
-            if Instant::now() + delay >= deadline {
+            // The next attempt to connect will probably take as long as this one.
+            let end_of_retries = if self.has_connected.load(Ordering::Relaxed) {
+                deadline
+            } else {
+                let limit = limit_first_connection(self.timeout).saturating_sub(attempt_started.elapsed());
+                deadline.min(started + limit)
+            };
+            if Instant::now() + delay >= end_of_retries {
                 break;
             }
             if started.elapsed() >= RETRY_NOTICE_DELAY && !is_reported {
                 is_reported = true;
-                self.hooks.report_retries(&last_error, deadline.duration_since(Instant::now()));
+                self.hooks.report_retries(&last_error, end_of_retries.duration_since(Instant::now()));
             }
             sleep(delay).await;
         }
@@ -168,6 +191,7 @@ impl Controllers {
             return Ok(connection.clone());
         }
         let connection = self.dialer.connect().await?;
+        self.has_connected.store(true, Ordering::Relaxed);
         self.hooks.use_connection(&connection, &self.dialer).await;
         Ok(current.insert(connection).clone())
     }

@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 use tonic::{Code, Status};
-use wharf_identity::DialError;
+use wharf_identity::{DialError, explain_unreachable};
 
 /// Result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -104,9 +104,22 @@ impl From<DialError> for Error {
                  wrong. Otherwise, copy the file admin.json from the data directory of any controller, usually \
                  /var/lib/wharf/controller, and run: wharf context add admin.json"
             ),
-            error => format!(
-                "{error}; check that a controller is running and that this is the right context (wharf context ls)"
-            ),
+            error => {
+                let attempts = match &error {
+                    DialError::All { attempts } => attempts.as_slice(),
+                    single => std::slice::from_ref(single),
+                };
+                match explain_unreachable(attempts) {
+                    Some(advice) => {
+                        format!(
+                            "{error}\n{advice} Also check that this is the right context (wharf context ls)"
+                        )
+                    }
+                    None => format!(
+                        "{error}; check that a controller is running and that this is the right context (wharf context ls)"
+                    ),
+                }
+            }
         };
         Error::new(ErrorKind::Unreachable, message)
     }

@@ -39,6 +39,7 @@ mod tls;
 mod token;
 mod trust;
 mod unknown_token;
+mod unreachable;
 mod vault;
 
 pub use access_token::{AccessTextError, AccessToken, OneTimeCode, generate_account_id};
@@ -70,4 +71,5 @@ pub use tls::{Protocols, TlsError, client_config, server_config};
 pub use token::{CaHash, JoinToken, TokenError, TokenSecret};
 pub use trust::client_verifier;
 pub use unknown_token::is_foreign_token;
+pub use unreachable::{explain_unreachable, limit_first_connection};
 pub use vault::{VAULT_FILE, VaultError, VaultKey};

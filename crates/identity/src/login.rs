@@ -17,6 +17,7 @@ use crate::credentials::{Credentials, CredentialsError};
 use crate::dial::{DialError, DialTarget, connect_with};
 use crate::keys::{KeyAndRequest, KeyError};
 use crate::tls::{TlsError, build_pinned_config};
+use crate::unreachable::{explain_unreachable, limit_first_connection};
 
 /// Time after which the next controller is tried in parallel. A machine that is down does not respond at all,
 /// so waiting for its error would take the whole connect timeout.
@@ -74,7 +75,7 @@ impl LoginClient {
     }
 
     /// Connects to a controller and calls `send` with the connection. Retries until the timeout for as long
-    /// as the error is `LoginError::Unavailable`.
+    /// as the error is `LoginError::Unavailable`, but gives up sooner if it never gets a connection.
     async fn call_with_retries<T, F>(
         &self,
         send: impl Fn(IdentityApiClient<Channel>) -> F,
@@ -82,13 +83,17 @@ impl LoginClient {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = Instant::now() + self.timeout;
+        let started = Instant::now();
+        let deadline = started + self.timeout;
+        let mut has_connected = false;
         let mut addresses = self.cluster.addresses.clone();
         let mut last_error =
             LoginError::Unavailable(format!("no controller responded within {:?}", self.timeout));
         loop {
+            let attempt_started = Instant::now();
             let attempt = async {
                 let channel = self.connect(&addresses).await?;
+                has_connected = true;
                 let response = send(IdentityApiClient::new(channel)).await?;
                 Ok(response.into_inner())
             };
@@ -96,6 +101,10 @@ impl LoginClient {
                 Err(_elapsed) => return Err(last_error),
                 Ok(Err(error @ LoginError::Unavailable(_))) => last_error = error,
                 Ok(result) => return result,
+            }
+            let end_of_next_attempt = started.elapsed() + RETRY_DELAY + attempt_started.elapsed();
+            if !has_connected && end_of_next_attempt > limit_first_connection(self.timeout) {
+                return Err(last_error);
             }
             // The next attempt starts with another controller, because this controller may accept connections
             // while it is partitioned from the others.
@@ -144,7 +153,10 @@ fn combine_errors(errors: &[DialError]) -> LoginError {
     match errors {
         [] => LoginError::Refused(DialError::NoAddress.to_string()),
         _ if errors.iter().any(|error| matches!(error, DialError::Unreachable { .. })) => {
-            LoginError::Unavailable(message)
+            LoginError::Unavailable(match explain_unreachable(errors) {
+                Some(advice) => format!("{message}\n{advice}"),
+                None => message,
+            })
         }
         _ => LoginError::Refused(message),
     }

@@ -145,8 +145,12 @@ async fn resolve_target(client: Option<&Client>, name: &str) -> Result<ImageName
 /// Fails if the cluster does not answer. Falling back to Docker Hub would be dangerous: a pull could get a
 /// stranger's image, and a push could publish a private one.
 async fn fetch_registries(client: &Client, name: &str) -> Result<Registries> {
-    let fetched = tokio::time::timeout(REGISTRIES_TIMEOUT, Registries::fetch(client)).await;
-    let fetched = fetched.unwrap_or_else(|_| Err(Failure::unreachable("no controller responds")));
+    let fetched = match client.connect().await {
+        Ok(()) => tokio::time::timeout(REGISTRIES_TIMEOUT, Registries::fetch(client))
+            .await
+            .unwrap_or_else(|_| Err(Failure::unreachable("no leader responds"))),
+        Err(failure) => Err(failure),
+    };
     fetched.map_err(|mut failure| {
         failure.message = format!(
             "cannot ask the cluster for its default registry: {}; try again, or write {name} with its registry",

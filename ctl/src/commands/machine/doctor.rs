@@ -111,16 +111,27 @@ impl Report {
     /// leader does not answer, it reports that, and returns the possibly stale members that any controller
     /// knows.
     async fn inspect_cluster(&mut self, client: &Client, checks_cluster: bool) -> Result<Option<Members>> {
+        // Without a connection, nothing is known about the cluster's health.
+        if let Err(failure) = client.connect().await {
+            self.add(vec![Finding::problem("the cluster", &failure.message)], /* success */ None)?;
+            return Ok(None);
+        }
         let members = match Members::fetch(client).await {
             Ok(members) => members,
             Err(failure) => {
-                let text = format!(
-                    "{}; check the controllers' machines, and start a majority (docs/disaster.md)",
-                    failure.message
-                );
-                self.add(vec![Finding::problem("the cluster", &text)], /* success */ None)?;
                 // A stale read needs no leader, so it may still return the members.
-                return Ok(Members::read(client, /* stale */ true).await.ok());
+                let members = Members::read(client, /* stale */ true).await.ok();
+                let lacks_leader = members.as_ref().is_some_and(|members| {
+                    members.controllers.iter().all(|controller| controller.role != "leader")
+                });
+                let mut text = failure.message;
+                if lacks_leader {
+                    text.push_str(
+                        "; check the controllers' machines, and start a majority (docs/disaster.md)",
+                    );
+                }
+                self.add(vec![Finding::problem("the cluster", &text)], /* success */ None)?;
+                return Ok(members);
             }
         };
         // Read the state of the proxies before the network test, because its routes start further proxies.

@@ -29,6 +29,7 @@ const MAX_CONSEQUENCES: usize = 10;
 /// With the exit code 1 if there are problems other than past failovers, and if the list cannot be read.
 pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
     let stack = args.stack.as_deref().unwrap_or_default();
+    client.connect().await?;
     let mut list = list_problems(client, stack).await?;
     if !stack.is_empty() && list.problems.is_empty() {
         // This fails if the stack does not exist, so that a misspelled name does not look healthy.
