@@ -9,6 +9,7 @@ pub(crate) use settings::{Setting, collect_settings};
 
 use crate::model::{ServiceSpec, TaskTemplate};
 use std::{collections::BTreeSet, fmt};
+use wharf_routes::labels::LIMITED_LABEL;
 
 /// Largest number of characters of a value that is shown in full. Of longer values only the part that differs
 /// is shown.
@@ -51,6 +52,18 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
         found.push(Difference { setting: "options".to_owned(), change: "changed".to_owned() });
     }
     found
+}
+
+/// Returns `from` with what the leader has recorded about the writer of `to`: the author, and the mark of
+/// routes that need permits. These are in nobody's file, so users are not shown them as differences.
+#[must_use]
+pub fn copy_authorship(from: &ServiceSpec, to: &ServiceSpec) -> ServiceSpec {
+    let mut copy = ServiceSpec { author: to.author.clone(), ..from.clone() };
+    copy.labels.remove(LIMITED_LABEL);
+    if let Some(mark) = to.labels.get(LIMITED_LABEL) {
+        copy.labels.insert(LIMITED_LABEL.to_owned(), mark.clone());
+    }
+    copy
 }
 
 /// Returns the settings in which two versions of a service's template differ.

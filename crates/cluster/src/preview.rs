@@ -31,6 +31,7 @@ pub use taken_ports::{check_taken_ports, describe_taken_ports};
 use crate::{
     command::{Command, Rollback},
     current_tasks::CurrentTasks,
+    diff::copy_authorship,
     event::Event,
     handlers::derive_events,
     ids::NodeId,
@@ -284,10 +285,12 @@ fn collect_changes(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Cha
             Event::ServiceCreated { name, .. } => (name.clone(), Action::Create, Vec::new()),
             Event::ServiceUpdated { id, spec, rollout, .. } => {
                 let Some(service) = state.service(*id) else { continue };
-                if only_records_container_name(&service.spec, spec) {
+                let before = copy_authorship(&service.spec, spec);
+                let only_changes_author = rollout.is_none() && before == **spec;
+                if only_changes_author || only_records_container_name(&before, spec) {
                     continue;
                 }
-                let fields = diff_specs(&service.name.stack, &service.spec, spec);
+                let fields = diff_specs(&service.name.stack, &before, spec);
                 let action = match rollout {
                     Some(_) => Action::Update,
                     None if service.spec.mode != spec.mode => Action::Scale,

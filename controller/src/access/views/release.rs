@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    diff::diff_specs,
+    diff::{copy_authorship, diff_specs},
     model::{self, ServiceChange},
     state::State,
 };
@@ -22,9 +22,8 @@ pub(crate) fn convert_releases(
             (Some(before), Some(after)) => {
                 // Neither the author nor the hints are settings.
                 let before = model::ServiceSpec {
-                    author: after.author.clone(),
                     rollback_hints: after.rollback_hints,
-                    ..(**before).clone()
+                    ..copy_authorship(before, after)
                 };
                 diff_specs(&stack.name, &before, after).iter().map(ToString::to_string).collect()
             }
