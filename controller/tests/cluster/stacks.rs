@@ -92,7 +92,7 @@ async fn a_task_without_a_node_has_a_reason() {
         constraints: vec!["node.labels.disk==ssd".to_owned()],
         ..v1::Placement::default()
     });
-    let plan = v1::PlanStackRequest { spec: Some(spec.clone()), changes: None };
+    let plan = v1::PlanStackRequest { spec: Some(spec.clone()), ..Default::default() };
     let planned = client.plan_stack(plan).await.unwrap().into_inner();
     // The stack does not exist yet, so its version is 0.
     assert_eq!((planned.version, planned.placements.len(), planned.unplaced.len()), (0, 0, 1));
@@ -133,7 +133,7 @@ async fn changes_of_one_service_keep_the_others_and_require_the_expected_version
         let services = [(name.to_owned(), changed.clone())].into();
         Some(v1::StackSpec { name: "shop".to_owned(), services, ..v1::StackSpec::default() })
     };
-    let plan = v1::PlanStackRequest { spec: None, changes: changes("web") };
+    let plan = v1::PlanStackRequest { changes: changes("web"), ..Default::default() };
     let planned = client.plan_stack(plan).await.unwrap().into_inner();
     let mut actions: Vec<(&str, &str)> =
         planned.changes.iter().map(|change| (change.service.as_str(), change.action.as_str())).collect();

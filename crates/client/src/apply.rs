@@ -190,7 +190,7 @@ impl Client {
         if let Some(project) = &mut sent.project {
             project.chunks.clear();
         }
-        let request = &PlanStackRequest { spec: Some(sent), changes: None };
+        let request = &PlanStackRequest { spec: Some(sent), ..PlanStackRequest::default() };
         let mut plan = self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await?;
         add_notes(&mut plan, spec, completing_services);
         plan.notes.extend(self.describe_restart_loops(spec, completing_services).await?);

@@ -4,7 +4,7 @@
 //! * `grants`: roles and stack patterns as text; `rights`: the roles of a caller; `actions`: the role that
 //!   each action needs
 //! * `privileges`: settings that reach beyond a stack; `permits`: checks them against the exceptions that
-//!   admins have made
+//!   admins have made; `missing_permits`: lists all exceptions that a stack lacks
 //! * `commands`: checks that several commands share; `objects`: checks of volumes, networks, secrets and
 //!   configs
 //! * `sockets`: rights of containers that mount Docker's socket; `containers`: who may enter a container
@@ -24,6 +24,7 @@ mod forward_auth;
 mod grants;
 mod images;
 mod metadata;
+mod missing_permits;
 mod objects;
 mod permits;
 mod privileges;
@@ -52,6 +53,7 @@ pub use images::{
     list_local_registries, may_refresh_image,
 };
 pub use metadata::{MetadataService, list_metadata_services};
+pub use missing_permits::{check_build_permits, list_missing_permits};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
 pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
 pub(crate) use permits::is_permitted;

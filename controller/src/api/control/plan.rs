@@ -10,9 +10,13 @@ use std::collections::BTreeMap;
 use tonic::Status;
 
 use super::stack_spec;
-use crate::{access::Call, core::propose::WriteError, features::projects::StagedProject};
+use crate::{
+    access::{Call, refuse},
+    core::propose::WriteError,
+    features::projects::StagedProject,
+};
 use wharf_cluster::{
-    access::Rights,
+    access::{Rights, check_build_permits},
     command::Command,
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
@@ -65,6 +69,14 @@ pub(super) async fn plan_stack(
     // From here on, `state` is a copy in which the project's files are already stored.
     let state = project.simulate_upload(call, &state)?;
     // Authorize the command now, so that users learn of a missing permit or a full quota before they confirm.
+    check_build_permits(
+        &state,
+        call.rights(),
+        &spec,
+        &request.pushed_images,
+        request.builds_use_host_network,
+    )
+    .map_err(refuse)?;
     let command = Command::ApplyStack { spec: spec.clone(), expected_version };
     call.check(&state, &command)?;
     crate::features::projects::check_stack_files(call, &state, &spec)?;

@@ -6,6 +6,7 @@
 
 use super::{
     Action, Privilege, Refusal, Rights, Subject, check_registry_call, find_service_owner, find_socket_rights,
+    missing_permits::add_missing_permits,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
     privileges::{HIGH_PRIORITY, list_container_privileges},
@@ -58,6 +59,12 @@ impl<'a> User<'a> {
     /// Checks a whole stack, including the parts that do not change: by changing only a config or a volume, a
     /// user could take control of an unchanged privileged service.
     pub(crate) fn check_stack(&self, spec: &StackSpec) -> Result<(), Refusal> {
+        self.check_parts(spec).map_err(|refusal| add_missing_permits(self.state, self.rights, spec, refusal))
+    }
+
+    /// Checks the parts of a stack, up to the first refusal. `missing_permits` must know each permit that is
+    /// needed here.
+    fn check_parts(&self, spec: &StackSpec) -> Result<(), Refusal> {
         let StackSpec { name: stack, services, volumes, networks, secrets, configs, project: _ } = spec;
         let User { state, rights } = *self;
         rights.check_creation(stack)?;

@@ -102,6 +102,17 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
     }
 }
 
+/// Returns the permit that a caller lacks to push an image, or `None` if a permit is needless or no help.
+pub(super) fn find_push_privilege(state: &State, rights: &Rights, name: &str) -> Option<Privilege> {
+    check_image_write(state, rights, ImageWrite::Push(name)).err()?;
+    let (host, repository) = split_name(name);
+    if !is_own_registry(state, host) {
+        return Some(Privilege::new("push", format!("{host}/{repository}")));
+    }
+    let is_for_admins = repository.split_once('/').is_some_and(|(first, _)| is_reserved(first));
+    (!is_for_admins).then(|| Privilege::new("push", repository))
+}
+
 /// Returns whether a pull may replace an image at the cluster's Docker endpoint, although the caller may not
 /// write its name.
 ///

@@ -145,6 +145,17 @@ impl<'a> Subject<'a> {
         stack: &str,
         purpose: &str,
     ) -> Result<(), Refusal> {
+        let has_role_for_object = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
+        if has_role_for_object
+            && self.list_privileges(state).iter().all(|privilege| is_permitted(state, stack, privilege))
+        {
+            return Ok(());
+        }
+        check_privileges(state, stack, purpose, &[self.to_privilege()])
+    }
+
+    /// Returns the privileges of the object's own settings.
+    pub(super) fn list_privileges(self, state: &State) -> Vec<Privilege> {
         let privileges = match self {
             Subject::Volume(name) => state.volume(name).map(|volume| list_volume_privileges(&volume.spec)),
             Subject::Network(name) => state
@@ -152,13 +163,7 @@ impl<'a> Subject<'a> {
                 .map(|network| list_network_privileges(name, &network.spec, state.subnet_pool())),
             Subject::File(..) => None,
         };
-        let has_role_for_object = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
-        if has_role_for_object
-            && privileges.iter().flatten().all(|privilege| is_permitted(state, stack, privilege))
-        {
-            return Ok(());
-        }
-        check_privileges(state, stack, purpose, &[self.to_privilege()])
+        privileges.unwrap_or_default()
     }
 
     fn explain(self, reason: &str) -> Refusal {
@@ -291,13 +296,18 @@ pub fn check_backup_policy(
     stack: &str,
     policy: &BackupPolicy,
 ) -> Result<(), Refusal> {
-    // Users could fill the cluster's repository, so it needs a permit like any other.
-    let repository = if policy.uses_cluster_repository() { "cluster" } else { policy.repository.as_str() };
-    check_privileges(state, stack, "the backup", &[Privilege::new("backup", repository)])?;
+    check_privileges(state, stack, "the backup", &[to_backup_privilege(policy)])?;
     policy
         .secrets
         .values()
         .try_for_each(|name| Subject::File(FileKind::Secret, name).check_use(state, rights, stack))
+}
+
+/// Returns the privilege to use the repository of a policy.
+pub(super) fn to_backup_privilege(policy: &BackupPolicy) -> Privilege {
+    // Users could fill the cluster's repository, so it needs a permit like any other.
+    let repository = if policy.uses_cluster_repository() { "cluster" } else { policy.repository.as_str() };
+    Privilege::new("backup", repository)
 }
 
 /// Checks a network that a user creates or declares in a stack.

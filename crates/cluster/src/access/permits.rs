@@ -54,9 +54,14 @@ pub(super) fn check_privileges(
         return Ok(());
     }
     Err(Refusal(format!(
-        "{purpose} needs {}, which stack {stack} may not use; an admin can allow it: wharf permit add {} {}",
+        "{purpose} needs {}, which stack {stack} may not use{}{}",
         missing.join(", "),
-        quote(stack),
+        format_advice(stack),
         missing.join(" ")
     )))
+}
+
+/// Returns the end of a refusal, which the missing permits follow.
+pub(super) fn format_advice(stack: &str) -> String {
+    format!("; an admin can allow it: wharf permit add {} ", quote(stack))
 }

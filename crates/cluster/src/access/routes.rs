@@ -84,8 +84,17 @@ pub(super) fn check_routes(
     stack: &str,
     specs: &[(&str, &ServiceSpec)],
 ) -> Result<(), Refusal> {
-    let settings = state.proxy_settings();
     legacy::check_rollback(specs)?;
+    check_privileges(state, stack, "a route or published port", &list_route_privileges(state, stack, specs))
+}
+
+/// Returns the privileges that `check_routes` checks.
+pub(super) fn list_route_privileges(
+    state: &State,
+    stack: &str,
+    specs: &[(&str, &ServiceSpec)],
+) -> Vec<Privilege> {
+    let settings = state.proxy_settings();
     let declarations: Vec<Declarations> =
         specs.iter().filter_map(|(name, spec)| read_route_labels(state, name, spec)).collect();
     let routers = declarations.iter().flat_map(|found| &found.routers);
@@ -98,7 +107,7 @@ pub(super) fn check_routes(
     let taken =
         ports.filter(|port| specs.iter().any(|(_, spec)| may_publish(&spec.template.container, *port)));
     needed.extend(taken.map(|port| Privilege::new("port", port.to_string())));
-    check_privileges(state, stack, "a route or published port", &needed)
+    needed
 }
 
 /// Returns the routers and middlewares that the labels of a spec declare.

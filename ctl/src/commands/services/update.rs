@@ -131,7 +131,7 @@ async fn stack_version(client: &Client, stack: &str) -> Result<u64> {
 }
 
 async fn request_update_plan(client: &Client, changed: &StackSpec) -> Result<PlanStackResponse> {
-    let request = &PlanStackRequest { spec: None, changes: Some(changed.clone()) };
+    let request = &PlanStackRequest { changes: Some(changed.clone()), ..PlanStackRequest::default() };
     client.call(|mut api| async move { api.plan_stack(request.clone()).await }).await
 }
 

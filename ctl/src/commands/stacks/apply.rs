@@ -9,7 +9,7 @@
 use super::{
     builds, directories,
     follow::{self, Scope},
-    image_names, pin, plan, published,
+    image_names, permits, pin, plan, published,
 };
 use crate::commands::confirm;
 use crate::{cli::Apply, client::Client, failure::Result, output::print_line, registries::Registries};
@@ -47,6 +47,7 @@ pub(crate) async fn apply<'a>(
         image_names::confirm_moves(&moves, args.yes).await?;
     }
     if args.build {
+        permits::check_before_builds(client, &registries, &spec, &project).await?;
         builds::build_images(client, &registries, &mut spec, &project).await?;
     }
     let pin::UnpinnedImages { missing, mut notes } =

@@ -198,3 +198,30 @@ fn volumes_and_networks_that_reach_the_node_need_permits() {
         assert!(refuse(&world, &apply(stack)).ends_with(needed), "{needed}");
     }
 }
+
+#[test]
+fn one_refusal_names_all_permits_that_a_stack_lacks() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["port:22"]);
+    let mut web = create_service(|container| {
+        container.mounts = vec![bind("/etc/hostname", true), volume_mount("shop_data")];
+        container.ports.push(host_port(22));
+    });
+    web.labels.insert("wharf.route".to_owned(), "shop.test:80".to_owned());
+    web.template.placement.priority = 5;
+    let mut stack = create_stack("shop", web);
+    stack.services.insert("db".to_owned(), create_service(|container| container.isolation.privileged = true));
+    let backup = BackupPolicy { repository: "/backups".to_owned(), ..BackupPolicy::default() };
+    let volume = VolumeSpec { backup: Some(Arc::new(backup)), ..create_volume(&[("type", "nfs")]) };
+    stack.volumes.insert("shop_data".to_owned(), volume);
+    let command = apply(stack);
+
+    let refusal = refuse(&world, &command);
+    let mut named = Vec::from_iter(refusal.rsplit("wharf permit add shop ").next().unwrap().split(' '));
+    named.sort_unstable();
+    let expected =
+        "backup:/backups bind-ro:/etc/hostname high-priority:5 host:shop.test privileged volume-type:nfs";
+    assert_eq!(named.join(" "), expected, "{refusal}");
+    permit(&mut world, "sh*", &named);
+    assert_eq!(refuse(&world, &command), "");
+}
