@@ -54,11 +54,13 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
     found
 }
 
-/// Returns `from` with what the leader has recorded about the writer of `to`: the author, and the mark of
-/// routes that need permits. These are in nobody's file, so users are not shown them as differences.
+/// Returns `from` with what the leader has recorded about the writing of `to`: the author, the hints for
+/// rollbacks, and the mark of routes that need permits. These are in nobody's file, so they are no
+/// differences for users.
 #[must_use]
 pub fn copy_authorship(from: &ServiceSpec, to: &ServiceSpec) -> ServiceSpec {
-    let mut copy = ServiceSpec { author: to.author.clone(), ..from.clone() };
+    let mut copy =
+        ServiceSpec { author: to.author.clone(), rollback_hints: to.rollback_hints, ..from.clone() };
     copy.labels.remove(LIMITED_LABEL);
     if let Some(mark) = to.labels.get(LIMITED_LABEL) {
         copy.labels.insert(LIMITED_LABEL.to_owned(), mark.clone());

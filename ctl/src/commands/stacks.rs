@@ -1,6 +1,6 @@
 //! Commands that apply and remove stacks, and the steps of `wharf apply`: `project` loads the files,
-//! `builds`, `image_names` and `pin` prepare the images, `plan` shows the changes, and `follow` and
-//! `published` show the result.
+//! `permits`, `builds`, `image_names` and `pin` prepare the images, `plan` shows the changes, and `follow`
+//! and `published` show the result.
 
 pub(super) mod apply;
 pub(super) mod builds;

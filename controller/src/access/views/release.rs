@@ -20,11 +20,7 @@ pub(crate) fn convert_releases(
         let after = if with_differences { state.find_released_spec(stack, number, name) } else { None };
         let differences = match (&change.before, &after) {
             (Some(before), Some(after)) => {
-                // Neither the author nor the hints are settings.
-                let before = model::ServiceSpec {
-                    rollback_hints: after.rollback_hints,
-                    ..copy_authorship(before, after)
-                };
+                let before = copy_authorship(before, after);
                 diff_specs(&stack.name, &before, after).iter().map(ToString::to_string).collect()
             }
             _ => Vec::new(),
