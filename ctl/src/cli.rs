@@ -33,8 +33,8 @@ pub use access::{
 };
 pub use audit::{Audit, AuditCommand, AuditFormat, AuditServer, CertificateCommand, RevocableRole};
 pub use auth::{
-    AccessTokenCommand, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand, ProviderSettings,
-    RuleCommand,
+    AccessTokenCommand, Admission, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand,
+    ProviderSettings, RuleCommand,
 };
 pub use backup::{Backup, InspectFormat, Restore, RestoreOnMachine};
 pub use balance::{Rebalance, Switch};

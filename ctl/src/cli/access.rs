@@ -1,13 +1,16 @@
 //! Arguments of `wharf user`, `wharf group`, `wharf permit`, `wharf quota` and `wharf auth`.
 
-use super::{AccessTokenCommand, AuthLogin, Format, GivenRoles, Invitation, ProviderCommand, RuleCommand};
+use super::{
+    AccessTokenCommand, Admission, AuthLogin, Format, GivenRoles, Invitation, ProviderCommand, RuleCommand,
+    auth::parse_addresses,
+};
 use clap::{
     Args, Subcommand,
     builder::{PossibleValue, PossibleValuesParser},
 };
 use wharf_cluster::{
     access::{Action, PRIVILEGE_KINDS},
-    model::{Grant, StackPattern},
+    model::{AddressRange, Grant, StackPattern},
 };
 
 #[derive(Debug, Args)]
@@ -32,12 +35,14 @@ pub enum UserCommand {
     /// Create a user, and print a one-time code for wharf auth login
     #[command(after_help = "\
 Example:
-  wharf user add ann --role deploy:shop")]
+  wharf user add ann --role deploy:shop --allow 203.0.113.50")]
     Add {
         #[command(flatten)]
         invitation: Invitation,
         #[command(flatten)]
         roles: GivenRoles,
+        #[command(flatten)]
+        admission: Admission,
     },
     /// End all certificates of a user, and print a new one-time code
     ///
@@ -49,7 +54,7 @@ Example:
     Reset(Invitation),
     /// List users, including those who have logged in through a provider
     Ls(ListAccess),
-    /// Change the roles or groups of a user
+    /// Change the roles, groups or addresses of a user
     #[command(after_help = "\
 Example:
   wharf user set ann --add-role 'view:*' --add-group team-a")]
@@ -64,6 +69,9 @@ Example:
         /// Group to leave; can be repeated
         #[arg(long, value_name = "GROUP")]
         remove_group: Vec<String>,
+        /// Admit this address, range or everybody instead of the former ones; can be repeated
+        #[arg(long, value_parser = parse_addresses, value_name = "ADDRESS")]
+        allow: Vec<AddressRange>,
     },
     /// Remove users
     ///

@@ -4,7 +4,10 @@ use super::access::ListAccess;
 use anyhow::Context;
 use clap::{ArgGroup, Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
-use wharf_cluster::model::Grant;
+use wharf_cluster::{
+    error::InvalidValue,
+    model::{AddressRange, Grant},
+};
 
 #[derive(Debug, Args)]
 pub struct GivenRoles {
@@ -14,6 +17,24 @@ pub struct GivenRoles {
     /// Group whose roles apply, too; can be repeated
     #[arg(long = "group", value_name = "GROUP")]
     pub groups: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct Admission {
+    /// Admit this address, range or everybody at the controllers; can be repeated
+    #[arg(long, value_parser = parse_addresses, value_name = "ADDRESS")]
+    pub allow: Vec<AddressRange>,
+    /// Give its stacks the permits that they already use, without a question
+    #[arg(long)]
+    pub add_permits: bool,
+}
+
+/// Parses an address, a range, or `everybody`. One range stands for everybody, because a firewall gets one
+/// rule for both IPv4 and IPv6.
+pub(super) fn parse_addresses(text: &str) -> Result<AddressRange, InvalidValue> {
+    let everybody = AddressRange::EVERYBODY[0];
+    let range: AddressRange = if text == "everybody" { everybody } else { text.parse()? };
+    Ok(if range.prefix_length() == 0 { everybody } else { range })
 }
 
 #[derive(Debug, Args)]
@@ -66,7 +87,7 @@ pub enum AccessTokenCommand {
     /// Create a token and print it; it cannot be shown again
     #[command(after_help = "\
 Example:
-  wharf auth token add ci --role deploy:shop --expires 30d")]
+  wharf auth token add ci --role deploy:shop --allow everybody --expires 30d")]
     Add {
         /// Name of the token
         name: String,
@@ -75,6 +96,8 @@ Example:
         /// Time after which the token ends, or never
         #[arg(long, default_value = "90d", value_parser = parse_expiry, value_name = "DURATION")]
         expires: Expiry,
+        #[command(flatten)]
+        admission: Admission,
     },
     /// Give a token a new text and print it, as after a rotation of the authority; the old text ends at once
     ///
@@ -89,6 +112,9 @@ Example:
         /// Time after which the token ends, or never [default: unchanged]
         #[arg(long, value_parser = parse_expiry, value_name = "DURATION")]
         expires: Option<Expiry>,
+        /// Admit this address, range or everybody instead of the former ones; can be repeated
+        #[arg(long, value_parser = parse_addresses, value_name = "ADDRESS")]
+        allow: Vec<AddressRange>,
     },
     /// List tokens, without their secrets
     Ls(ListAccess),

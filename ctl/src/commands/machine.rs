@@ -4,6 +4,7 @@
 //! the machine's state (module `facts`), and derives its steps from that. It keeps no record of its own, so
 //! running it again continues after an interruption.
 
+pub(super) mod account_rules;
 mod add;
 mod checks;
 pub(super) mod doctor;

@@ -131,6 +131,7 @@ fn convert_account(name: &str, account: &v1::Account) -> Result<Account, Invalid
             issued: None,
         }),
         provider: account.provider.clone(),
+        addresses: parse_list("addresses", &account.addresses, str::parse)?,
     })
 }
 
@@ -172,6 +173,7 @@ impl From<&AccessRecord> for v1::AccessRecord {
                 }),
                 provider: account.provider.clone(),
                 locked_out: false,
+                addresses: format_all(&account.addresses),
             }),
             AccessValue::Group(group) => Value::Group(v1::Group { roles: format_all(&group.grants) }),
             AccessValue::Permit(permit) => Value::Permit(v1::Permit { allowed: format_all(&permit.allowed) }),

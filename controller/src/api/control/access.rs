@@ -1,6 +1,8 @@
 //! Lists and changes *access records* (accounts, groups, permits, quotas and identity providers), and tells
 //! clients their roles.
 
+use std::collections::BTreeMap;
+
 use tonic::Status;
 
 use crate::{
@@ -8,7 +10,9 @@ use crate::{
     features::login::try_provider,
 };
 use wharf_cluster::{
-    access::{Action, Rights, Usage, find_service_owner, list_missing_limits, measure_usage},
+    access::{
+        Action, Rights, Usage, find_service_owner, list_missing_limits, list_missing_permits, measure_usage,
+    },
     command::Command,
     model::{AccessKind, AccessRecord, AccessValue, Quota, StackPattern},
     state::State,
@@ -102,6 +106,16 @@ pub(super) async fn store(call: &Call, request: StoreAccessRequest) -> Result<Wr
         account.secret =
             call.published.state().account(&account.id).and_then(|(_, known)| known.secret.clone());
     }
+    // Clients that do not know the addresses of an account must not drop them.
+    if let AccessValue::Account(account) = &mut value
+        && account.addresses.is_empty()
+    {
+        let state = call.published.state();
+        let stored = state.access_record(AccessKind::Account, &record.name);
+        if let Some(AccessValue::Account(known)) = stored.map(|stored| &stored.value) {
+            account.addresses.clone_from(&known.addresses);
+        }
+    }
     // Only admins may make the leader contact a server. For other clients, `write` below fails anyway.
     if let AccessValue::Provider(provider) = &value
         && request.try_provider
@@ -152,11 +166,35 @@ pub(super) async fn get_rights(call: &Call, request: &GetRightsRequest) -> Resul
         Some(info) => info.first_authority.clone(),
         None => crate::core::authority::load_authority(&state)?.hashes()[0].to_string(),
     };
+    // A container can have fewer permissions than its account, and must not learn about other stacks.
+    let missing_permits = if request.list_missing_permits {
+        call.rights().check_anywhere(Action::Manage).map_err(refuse)?;
+        collect_missing_permits(&state, &rights)
+    } else {
+        BTreeMap::new()
+    };
     Ok(GetRightsResponse {
+        missing_permits,
         first_authority,
         name: name.to_owned(),
         roles: rights.grants().iter().map(ToString::to_string).chain(admin).collect(),
         groups: account.iter().flat_map(|account| account.groups.iter().cloned()).collect(),
         expires: account.and_then(|account| account.expires).map(|time| time.0),
     })
+}
+
+/// Returns the permits that somebody with these rights lacks to apply their stacks as they run now.
+fn collect_missing_permits(state: &State, rights: &Rights) -> BTreeMap<String, v1::Permit> {
+    let mut missing = BTreeMap::new();
+    for stack in
+        state.stacks().filter(|stack| !rights.is_admin() && rights.allows(Action::Deploy, &stack.name))
+    {
+        let spec = state.complete_spec(stack, state.list_declared_specs(&stack.name));
+        let allowed: Vec<String> =
+            list_missing_permits(state, rights, &spec).iter().map(ToString::to_string).collect();
+        if !allowed.is_empty() {
+            missing.insert(stack.name.clone(), v1::Permit { allowed });
+        }
+    }
+    missing
 }

@@ -288,6 +288,7 @@ pub(super) mod tests {
             expires: Some(Timestamp(100)),
             secret: Some(AccountSecret { hash: applicant.subject, expires: None, issued: None }),
             provider: "corp".to_owned(),
+            addresses: Vec::new(),
         };
         store(state, &name, AccessValue::Account(account));
         name

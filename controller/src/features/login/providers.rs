@@ -234,6 +234,7 @@ async fn store_account(
             issued: (!provider.is_for_jobs && state.level() >= Level::LOGIN_ISSUE_TIMES).then_some(issued),
         }),
         provider: provider_name.to_owned(),
+        addresses: Vec::new(),
     };
     if existing.is_some_and(|(_, existing)| *existing == account) {
         return Ok(id);

@@ -146,6 +146,7 @@ mod tests {
                 expires,
                 secret,
                 provider: String::new(),
+                addresses: Vec::new(),
             };
             let mut state = State::default();
             store(&mut state, "ci", AccessValue::Account(account));

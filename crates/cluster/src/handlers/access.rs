@@ -19,6 +19,7 @@ use std::sync::Arc;
 pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version: u64) -> Handler<'a> {
     // Controllers below feature level 6 do not know the field `issued` of a secret.
     let level = match value {
+        AccessValue::Account(account) if !account.addresses.is_empty() => Level::ACCOUNT_ADDRESSES,
         AccessValue::Account(account)
             if account.secret.as_ref().is_some_and(|secret| secret.issued.is_some()) =>
         {
@@ -183,6 +184,7 @@ fn describe_access(value: &AccessValue) -> String {
             let mut parts = vec![account.kind.to_string()];
             parts.extend(roles(&account.grants));
             parts.extend(groups);
+            parts.extend(account.addresses.iter().map(|range| format!("from {range}")));
             if account.secret.is_some() {
                 parts.push("with a secret".to_owned());
             }

@@ -259,6 +259,12 @@ impl Level {
     pub const PRE_START: Level = Level::EIGHTH;
 }
 
+/// Features of level 8 for accounts.
+impl Level {
+    /// An account has the addresses that the firewalls of the controllers admit for it.
+    pub const ACCOUNT_ADDRESSES: Level = Level::EIGHTH;
+}
+
 /// Features of level 8 for routes.
 impl Level {
     /// A version of a service's template keeps the route labels that the service had with it.

@@ -4,7 +4,7 @@
 //! An account is a user with a certificate, a token, or a *login*: a person or CI job that presents a signed
 //! identity token of an external provider.
 
-use super::{Provider, is_default};
+use super::{AddressRange, Provider, is_default};
 use crate::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -126,6 +126,10 @@ pub struct Account {
     /// Name of the provider of a login; empty for other kinds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub provider: String,
+    /// Addresses of its holder, which `wharf` admits in the firewalls of the controllers. The cluster only
+    /// stores them. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub addresses: Vec<AddressRange>,
 }
 
 /// Way in which the holder of an account proves its identity.

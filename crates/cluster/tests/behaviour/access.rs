@@ -53,6 +53,7 @@ fn add_user(world: &mut World, name: &str, roles: &str, groups: &[&str]) {
         expires: None,
         secret: None,
         provider: String::new(),
+        addresses: Vec::new(),
     };
     store(world, name, AccessValue::Account(account));
 }

@@ -96,6 +96,7 @@ fn the_reset_of_a_token_ends_its_logins() {
             expires: None,
             secret: Some(AccountSecret { hash: hash.to_owned(), expires: None, issued: None }),
             provider: String::new(),
+            addresses: Vec::new(),
         };
         let expected_version =
             world.state.access_record(AccessKind::Account, "ci").map_or(0, |record| record.version);

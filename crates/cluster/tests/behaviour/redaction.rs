@@ -19,6 +19,7 @@ fn secrets_of_accounts_rotations_and_the_audit_server_are_removed() {
         expires: None,
         secret: Some(AccountSecret { hash: secret(), expires: None, issued: None }),
         provider: String::new(),
+        addresses: Vec::new(),
     };
     let commands = [
         Command::InitCluster {

@@ -84,6 +84,7 @@ impl Leader {
             expires: None,
             secret: None,
             provider: String::new(),
+            addresses: Vec::new(),
         }));
         let expected_version =
             self.state.access_record(value.kind(), name).map_or(0, |record| record.version);

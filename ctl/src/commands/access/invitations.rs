@@ -4,9 +4,13 @@
 //! This program generates the secret, and the cluster stores only its hash. With `--context-file`, this
 //! program also redeems the code itself, and writes a ready context for the user.
 
-use super::{records, users::find_user};
+use super::{
+    admission::{admit, replace_addresses},
+    records,
+    users::find_user,
+};
 use crate::{
-    cli::{Expiry, GivenRoles, Invitation},
+    cli::{Admission, Expiry, GivenRoles, Invitation},
     client::{Client, into_controllers, into_stacks, list_request},
     failure::{Failure, Result, format_error},
     output::{print_line, time::format_timestamp},
@@ -22,10 +26,19 @@ use wharf_proto::v1::{
     AccessRecord, Account, AccountSecret, Kind, access_record::Value, authenticate_request::Proof,
 };
 
-pub(super) async fn add_user(client: &Client, invitation: Invitation, roles: GivenRoles) -> Result<()> {
-    let record = AccessRecord { name: invitation.name.clone(), ..AccessRecord::default() };
-    let warnings = check_roles(client, &invitation.name, &roles).await?;
-    invite(client, record, create_account(AccountKind::User, roles), invitation).await?;
+pub(super) async fn add_user(
+    client: &Client,
+    invitation: Invitation,
+    roles: GivenRoles,
+    admission: &Admission,
+) -> Result<()> {
+    let name = invitation.name.clone();
+    let record = AccessRecord { name: name.clone(), ..AccessRecord::default() };
+    let warnings = check_roles(client, &name, &roles).await?;
+    let mut user = create_account(AccountKind::User, roles);
+    replace_addresses(&mut user, &admission.allow);
+    invite(client, record, user, invitation).await?;
+    admit(client, &name, admission, "wharf user set").await;
     for warning in warnings {
         eprintln!("warning: {warning}");
     }

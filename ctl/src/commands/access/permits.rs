@@ -19,14 +19,7 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
             })
         }
         PermitCommand::Add { stacks, allowed } => {
-            for entry in &allowed {
-                Privilege::check_entry(entry).map_err(Failure::usage)?;
-            }
-            // Each pattern of stacks has one record, which is named after the pattern.
-            let name = stacks.to_string();
-            let record = records::find(client, AccessKind::Permit, &name).await?;
-            change(client, record.unwrap_or(AccessRecord { name, ..AccessRecord::default() }), &allowed, &[])
-                .await
+            print_line(&add(client, stacks.to_string(), &allowed).await?)
         }
         PermitCommand::Rm { stacks, allowed } => {
             let record = records::find(client, AccessKind::Permit, &stacks.to_string()).await?;
@@ -35,23 +28,40 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
             })?;
             // Without arguments, everything is removed.
             let removed = if allowed.is_empty() { get_allowed(&record).to_vec() } else { allowed };
-            change(client, record, &[], &removed).await
+            print_line(&change(client, record, &[], &removed).await?)
         }
     }
 }
 
-/// Changes what a permit allows, and prints the result. A permit that allows nothing any more is removed.
-async fn change(client: &Client, record: AccessRecord, added: &[String], removed: &[String]) -> Result<()> {
+/// Adds entries to the permit for a pattern of stacks, and returns a line with the result.
+pub(super) async fn add(client: &Client, stacks: String, allowed: &[String]) -> Result<String> {
+    for entry in allowed {
+        Privilege::check_entry(entry).map_err(Failure::usage)?;
+    }
+    // Each pattern of stacks has one record, which is named after the pattern.
+    let record = records::find(client, AccessKind::Permit, &stacks).await?;
+    change(client, record.unwrap_or(AccessRecord { name: stacks, ..AccessRecord::default() }), allowed, &[])
+        .await
+}
+
+/// Changes what a permit allows, and returns a line with the result. A permit that allows nothing any more is
+/// removed.
+async fn change(
+    client: &Client,
+    record: AccessRecord,
+    added: &[String],
+    removed: &[String],
+) -> Result<String> {
     let stacks = record.name.clone();
     let mut allowed = get_allowed(&record).to_vec();
     records::change_list(&mut allowed, "permit", added, removed)?;
     if allowed.is_empty() {
         records::remove(client, AccessKind::Permit, &stacks).await?;
-        return print_line(&format!("permits for {stacks} removed"));
+        return Ok(format!("permits for {stacks} removed"));
     }
     let list = allowed.join(", ");
     records::store(client, AccessRecord { value: Some(Value::Permit(Permit { allowed })), ..record }).await?;
-    print_line(&format!("{stacks} may use: {list}"))
+    Ok(format!("{stacks} may use: {list}"))
 }
 
 fn get_allowed(record: &AccessRecord) -> &[String] {

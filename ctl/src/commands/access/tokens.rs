@@ -3,6 +3,7 @@
 //! of the secret.
 
 use super::{
+    admission::{admit, replace_addresses, update_firewalls},
     invitations::{create_account, find_url, store_with_secret, time_after},
     records,
 };
@@ -13,13 +14,13 @@ use crate::{
     output::{print_line, time::format_timestamp},
 };
 use std::time::Duration;
-use wharf_cluster::model::{AccessKind, AccountKind};
+use wharf_cluster::model::{AccessKind, AccountKind, AddressRange};
 use wharf_identity::AccessToken;
 use wharf_proto::v1::{AccessRecord, Account, AccountSecret, access_record::Value};
 
 pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<()> {
     match command {
-        AccessTokenCommand::Add { name, roles, expires } => {
+        AccessTokenCommand::Add { name, roles, expires, admission } => {
             if roles.roles.is_empty() && roles.groups.is_empty() {
                 return Err(Failure::usage("a token needs --role or --group, such as --role deploy:shop"));
             }
@@ -28,20 +29,25 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
                     "token {name} exists already; to give it a new text: wharf auth token reset {name}"
                 )));
             }
-            let account =
+            let mut account =
                 Account { expires: expires.0.map(time_after), ..create_account(AccountKind::Token, roles) };
+            replace_addresses(&mut account, &admission.allow);
             let end = describe_end(&account);
             // The account expires, so its secret needs no expiry of its own.
             let token = store_with_secret(
                 client,
-                AccessRecord { name, ..AccessRecord::default() },
+                AccessRecord { name: name.clone(), ..AccessRecord::default() },
                 account,
                 /* expires */ None,
             )
             .await?;
-            print_token(&token, &end)
+            print_token(&token, &end)?;
+            admit(client, &name, &admission, "wharf auth token reset").await;
+            Ok(())
         }
-        AccessTokenCommand::Reset { name, expires } => reset_token(client, &name, expires).await,
+        AccessTokenCommand::Reset { name, expires, allow } => {
+            reset_token(client, &name, expires, &allow).await
+        }
         AccessTokenCommand::Ls(args) => {
             let mut tokens = records::list(client, AccessKind::Account).await?;
             tokens.retain(|record| get_token(record).is_some());
@@ -59,8 +65,9 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
         AccessTokenCommand::Rm { names } => {
             for name in names {
                 // Users are accounts too, and this command must not remove one.
-                find_token(client, &name).await?.ok_or_else(|| describe_missing(&name))?;
+                let (_, token) = find_token(client, &name).await?.ok_or_else(|| describe_missing(&name))?;
                 records::remove(client, AccessKind::Account, &name).await?;
+                update_firewalls(client, &[], &token.addresses).await;
                 print_line(&format!("token {name} removed"))?;
             }
             Ok(())
@@ -70,7 +77,12 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
 
 /// Replaces the secret of a token. The account's id stays, because a container that this token has given
 /// Docker's socket has its rights through that id.
-async fn reset_token(client: &Client, name: &str, expires: Option<Expiry>) -> Result<()> {
+async fn reset_token(
+    client: &Client,
+    name: &str,
+    expires: Option<Expiry>,
+    allow: &[AddressRange],
+) -> Result<()> {
     let (record, mut account) = find_token(client, name).await?.ok_or_else(|| describe_missing(name))?;
     match expires {
         Some(Expiry(duration)) => account.expires = duration.map(time_after),
@@ -83,10 +95,13 @@ async fn reset_token(client: &Client, name: &str, expires: Option<Expiry>) -> Re
         AccessToken::generate(find_url(client).await?).map_err(|error| Failure::failed(error.to_string()))?;
     let token = AccessToken { account: account.id.clone(), ..generated };
     account.secret = Some(AccountSecret { hash: token.hash_secret(), expires: None });
+    let former = replace_addresses(&mut account, allow);
     let end = describe_end(&account);
     records::store(client, AccessRecord { value: Some(Value::Account(account)), ..record }).await?;
     eprintln!("The old text and its certificates no longer work.");
-    print_token(&token, &end)
+    print_token(&token, &end)?;
+    update_firewalls(client, allow, &former).await;
+    Ok(())
 }
 
 fn print_token(token: &AccessToken, end: &str) -> Result<()> {

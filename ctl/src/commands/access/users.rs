@@ -1,6 +1,9 @@
 //! `wharf user`: lists, changes and removes the accounts of people.
 
-use super::{invitations, records};
+use super::{
+    admission::{replace_addresses, update_firewalls},
+    invitations, records,
+};
 use crate::{
     cli::UserCommand,
     client::Client,
@@ -16,7 +19,9 @@ use wharf_proto::v1::{AccessRecord, Account, access_record::Value};
 
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
     match command {
-        UserCommand::Add { invitation, roles } => invitations::add_user(client, invitation, roles).await,
+        UserCommand::Add { invitation, roles, admission } => {
+            invitations::add_user(client, invitation, roles, &admission).await
+        }
         UserCommand::Reset(invitation) => invitations::reset_user(client, invitation).await,
         UserCommand::Ls(args) => {
             let mut users = records::list(client, AccessKind::Account).await?;
@@ -27,7 +32,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
                 })
             })
         }
-        UserCommand::Set { name, roles, add_group, remove_group } => {
+        UserCommand::Set { name, roles, add_group, remove_group, allow } => {
             let (record, mut user) = find_user(client, &name).await?;
             if !user.provider.is_empty() {
                 return Err(Failure::failed(format!(
@@ -37,13 +42,16 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
             }
             records::change_roles(&mut user.roles, &roles)?;
             records::change_list(&mut user.groups, "group", &add_group, &remove_group)?;
+            let former = replace_addresses(&mut user, &allow);
             records::store(client, AccessRecord { value: Some(Value::Account(user)), ..record }).await?;
+            update_firewalls(client, &allow, &former).await;
             print_line(&format!("user {name} updated"))
         }
         UserCommand::Rm { names } => {
             for name in names {
                 let (_, user) = find_user(client, &name).await?;
                 records::remove(client, AccessKind::Account, &name).await?;
+                update_firewalls(client, &[], &user.addresses).await;
                 print_line(&format!("user {name} removed"))?;
                 if !user.provider.is_empty() {
                     eprintln!(

@@ -142,6 +142,7 @@ pub(super) async fn add<'a>(
             additions.into_iter().map(|addition| addition.machine).collect(),
         )
         .await?;
+        super::account_rules::admit_accounts(client).await?;
         registries::add_standbys(client, &destinations).await?;
         match &restore {
             Some(restore) => Box::pin(restore.finish(client, &nodes, wait_timeout)).await,

@@ -7,6 +7,7 @@
 //! be refused are the firewall's `Gaps`. They can be described in a plan, reported as a warning, or closed by
 //! adding rules.
 
+pub(super) mod account_removal;
 mod firewalld;
 mod iptables;
 pub(super) mod needs;
@@ -134,16 +135,17 @@ impl<'a> Gaps<'a> {
         let mut gaps = Gaps { name, facts, address, needs: BTreeSet::new() };
         let rules4 = Rules::parse(facts.list("rule4"));
         let rules6 = Rules::parse(facts.list("rule6"));
+        let accepts = |need: &Need, packet: Packet<'_>| match facts.get("firewall") {
+            "firewalld" if need.source == Source::Containers && !Zones(facts).confines_containers() => false,
+            "firewalld" => Zones(facts).accepts(&packet),
+            _ if packet.source.is_ipv4() => rules4.accepts(&packet),
+            _ => rules6.accepts(&packet),
+        };
+        // A rule may cover only a part of a range, so both of its ends are tried.
         let is_met = |need: &Need| {
-            let packet = gaps.create_packet(need);
-            match facts.get("firewall") {
-                "firewalld" if need.source == Source::Containers && !Zones(facts).confines_containers() => {
-                    false
-                }
-                "firewalld" => Zones(facts).accepts(&packet),
-                _ if packet.source.is_ipv4() => rules4.accepts(&packet),
-                _ => rules6.accepts(&packet),
-            }
+            let last = find_last_address(&need.source);
+            accepts(need, gaps.create_packet(need))
+                && last.is_none_or(|source| accepts(need, Packet { source, ..gaps.create_packet(need) }))
         };
         gaps.needs = needs.into_iter().filter(|need| !is_met(need)).collect();
         gaps
@@ -223,6 +225,7 @@ impl<'a> Gaps<'a> {
             let sender = match source {
                 Source::Machine(address, name) => format!("{address} ({name})"),
                 Source::Client(address) => format!("{address} (this computer)"),
+                Source::Account(range) => format!("{range} (a user or token)"),
                 Source::Everybody => "everybody".to_owned(),
                 Source::Containers if Zones(self.facts).confines_containers() => "containers".to_owned(),
                 Source::Containers => {
@@ -267,6 +270,10 @@ impl<'a> Gaps<'a> {
             }
             Source::Machine(address, _) => (address.into(), default_link),
             Source::Client(address) => (address, default_link),
+            Source::Account(range) => match range.first() {
+                IpAddr::V4(first) if is_private(first) => (first.into(), cluster_link),
+                first => (first, default_link),
+            },
             Source::Everybody => (VISITOR.into(), default_link),
             Source::Containers => (VISITOR.into(), CONTAINER_LINKS[0]),
         };
@@ -317,8 +324,11 @@ impl<'a> Gaps<'a> {
     fn list_iptables_commands(&self, source: &Source, packet: &Packet, ports: &[Port]) -> Vec<Vec<String>> {
         let (program, family) =
             if packet.source.is_ipv4() { ("iptables", "rule4") } else { ("ip6tables", "rule6") };
-        let sender =
-            if *source == Source::Everybody { String::new() } else { format!("-s {} ", packet.source) };
+        let sender = if *source == Source::Everybody {
+            String::new()
+        } else {
+            format!("-s {} ", source.format_sender(packet.source))
+        };
         let protocol = packet.port.protocol;
         let numbers = join_numbers(ports);
         let rule = format!(
@@ -336,8 +346,15 @@ impl<'a> Gaps<'a> {
     }
 }
 
+/// Returns the last address of a sender that is a range.
+fn find_last_address(source: &Source) -> Option<IpAddr> {
+    let Source::Account(range) = source else { return None };
+    Some(IpNet::new(range.first(), range.prefix_length()).ok()?.broadcast())
+}
+
 fn create_ufw_command(source: &Source, packet: &Packet, ports: &[Port]) -> Vec<String> {
-    let sender = if *source == Source::Everybody { "any".to_owned() } else { packet.source.to_string() };
+    let sender =
+        if *source == Source::Everybody { "any".to_owned() } else { source.format_sender(packet.source) };
     let protocol = packet.port.protocol;
     let numbers = join_numbers(ports);
     split_words(&format!("ufw allow from {sender} to any port {numbers} proto {protocol} comment wharf"))
@@ -371,7 +388,7 @@ fn list_zone_options(source: &Source, address: IpAddr, ports: &[Port]) -> Vec<St
     let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
     let sender = match source {
         Source::Everybody | Source::Containers => String::new(),
-        _ => format!("family={family} source address={address} "),
+        _ => format!("family={family} source address={} ", source.format_sender(address)),
     };
     let create = |Port { protocol, number }: &Port| {
         format!("--add-rich-rule=rule {sender}port port={number} protocol={protocol} accept")

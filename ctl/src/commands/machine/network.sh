@@ -69,6 +69,7 @@ print_firewall() {
     has_program iptables || return
     if grep -q '^ENABLED=yes' /etc/ufw/ufw.conf; then echo firewall=ufw; else echo firewall=iptables; fi
     [ ! -r /etc/ufw/user.rules ] || sed -n 's/^### tuple ### /ufw_rule=/p' /etc/ufw/user.rules
+    [ ! -r /etc/ufw/user6.rules ] || sed -n 's/^### tuple ### /ufw_rule6=/p' /etc/ufw/user6.rules
     iptables -w -S | sed 's/^/rule4=/'
     ip6tables -w -S | sed 's/^/rule6=/'
     for file in /etc/iptables/rules.v4 /etc/sysconfig/iptables; do [ ! -s "$file" ] || echo "rule4_file=$file"; done

@@ -13,7 +13,7 @@ use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
 };
-use wharf_cluster::peer_paths::SITE_LABEL;
+use wharf_cluster::{model::AddressRange, peer_paths::SITE_LABEL};
 use wharf_proto::v1::Node;
 
 pub const CONTROLLER_PORT: Port = Port::tcp(7400);
@@ -55,7 +55,23 @@ pub enum Source {
     Client(IpAddr),
     /// Links of containers and tunnels. In iptables, the agent opens them itself.
     Containers,
+    /// Addresses of a user or token.
+    Account(AddressRange),
     Everybody,
+}
+
+impl Source {
+    pub fn of_account(range: AddressRange) -> Self {
+        if range.prefix_length() == 0 { Source::Everybody } else { Source::Account(range) }
+    }
+
+    /// Returns the sender as a rule names it. `address` is the source of one of its packets.
+    pub fn format_sender(&self, address: IpAddr) -> String {
+        match self {
+            Source::Account(range) => range.to_string(),
+            _ => address.to_string(),
+        }
+    }
 }
 
 /// Port that a firewall must open for a sender.
