@@ -107,6 +107,7 @@ mod state_backups;
 mod status;
 mod stores;
 mod task_moves;
+mod team;
 mod traces;
 mod tutorials;
 mod untrusted_layers;
