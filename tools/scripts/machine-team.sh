@@ -57,7 +57,7 @@ test_team() {
     expect_firewall wharf doctor
     kill "$colleague"
     # mc now lacks the rule, as a new controller does.
-    succeed run_on mc ufw delete allow from 203.0.113.0/24 to any port 7400 proto tcp
+    succeed run_on mc ufw delete allow from 203.0.113.0/24 to any port 7400 proto tcp comment wharf
 }
 
 # After a wharf machine add that follows test_team, while mc still has a controller.

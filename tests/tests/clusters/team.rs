@@ -67,7 +67,7 @@ fn check_offer(cluster: &Cluster, stack: &str) {
     let messages = read_messages(cluster, "auth token rm ci");
     assert!(messages.contains("remove the rules for 192.0.2.0/24"), "{messages}");
 
-    let file = cluster.write_file("shop.yaml", stack);
+    let file = cluster.write_file("stack.yaml", stack);
     for line in [format!("--context ann apply --yes -f {file}"), format!("plan -f {file}")] {
         let plan = cluster.run_line(&line);
         assert!(plan.contains("Nothing changes"), "wharf {line}: {plan}");

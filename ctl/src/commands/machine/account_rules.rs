@@ -1,6 +1,6 @@
-//! Keeps the addresses of users and tokens admitted in the firewalls of all controllers, through SSH. Accounts
-//! store their addresses, so that later controllers admit them too. The controller's port is all that they
-//! need, because it also leads to the registry.
+//! Keeps the addresses of users and tokens admitted in the firewalls of all controllers, through SSH.
+//! Accounts store their addresses, so that later controllers admit them too. The controller's port is all
+//! that they need, because it also leads to the registry.
 
 use super::{
     checks::Finding,
