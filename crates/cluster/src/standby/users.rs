@@ -26,7 +26,14 @@ pub fn find_lasting_user<'a>(state: &'a State, volume: &'a Volume) -> Option<&'a
 /// Returns whether tasks may use a volume outside of a unit, instead of waiting for one.
 #[must_use]
 pub fn stays_plain(state: &State, volume: &Volume) -> bool {
-    let Some(writer) = state.find_standby_writer(volume) else { return true };
+    // A copied volume whose key was removed becomes plain only when it has left its unit. It does not leave
+    // while the writer lacks the data, and a task would then start on an empty directory.
+    let Some(writer) = state.find_standby_writer(volume) else {
+        return volume
+            .standby
+            .as_ref()
+            .is_none_or(|record| !record.was_copied || record.joining.contains(&volume.name));
+    };
     // After a recovery, the data may still be in its unit, which then continues without stopping a task.
     let ended = volume.standby_history.ended_order.as_deref();
     let live = volume.find_reported_copy(writer, CopyRole::Live);

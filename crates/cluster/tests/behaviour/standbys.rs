@@ -18,7 +18,7 @@ use wharf_cluster::{
         FENCE_TIME, LEASE, Leftover, Member, Observations, Planner, Report, find_abandoned_writes,
         find_former_epoch, find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name,
         format_standby_snapshot_name, is_home, is_writer_outdated, judge_leftover, list_safe_ancestors,
-        may_be_last_copy, name_round,
+        may_be_last_copy, name_round, stays_plain,
     },
     state::RecoveryController,
 };
@@ -378,6 +378,10 @@ fn a_volume_stays_in_its_unit_while_only_the_standby_has_the_data() {
     world.request(Command::ApplyStack { spec: create_stack(&[]), expected_version: None }).unwrap();
     lead_without_standby(&mut world, Report { lacks_data: true, ..Report::default() });
     assert!(read_record(&world).has_copy);
+    let is_plain = |world: &World| stays_plain(&world.state, world.state.volume(DATA).unwrap());
+    assert!(!is_plain(&world), "a task would start empty");
+    lead_without_standby(&mut world, Report::default());
+    assert!(is_plain(&world));
 }
 
 #[test]
