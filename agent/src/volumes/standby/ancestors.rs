@@ -147,13 +147,20 @@ impl Unit {
     }
 
     /// Fails if the copy that the standby has `offered` in `epoch` has writes that this node lacks.
-    pub(super) async fn check_offer(self: &Arc<Self>, epoch: u64, offered: &str) -> Result<()> {
+    pub(super) async fn check_offer(
+        self: &Arc<Self>,
+        epoch: u64,
+        offered: &str,
+        is_of_epoch: bool,
+    ) -> Result<()> {
         let unit = self.clone();
         let own = run_blocking(move || unit.store.list_rounds()).await?;
         let is_behind = is_writer_outdated(&own, offered);
-        // A copy from an earlier epoch may be another writer's. The standby keeps it by itself.
+        // A copy from an earlier epoch may be another writer's. The standby keeps it by itself. The record
+        // alone does not tell: it is reverted with the disk, and gets no order after a recovery.
         let is_outdated = self.change(|record| {
-            let is_outdated = is_behind && record.standby_has_copy && record.member.order().epoch == epoch;
+            let is_own_copy = is_of_epoch || record.standby_has_copy;
+            let is_outdated = is_behind && is_own_copy && record.member.order().epoch == epoch;
             record.outdated_epoch = is_outdated.then_some(epoch);
             is_outdated
         });

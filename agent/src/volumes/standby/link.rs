@@ -50,26 +50,48 @@ async fn limit_time<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, L
     result.map_err(|error| LinkError(error.to_string()))
 }
 
+/// The standby's answer to the start of a round.
+pub(super) struct Offer {
+    /// Snapshot that the standby has; empty if it has none.
+    pub(super) snapshot: String,
+    /// True if it has got the snapshot in the present epoch. Older agents do not tell.
+    pub(super) is_of_epoch: bool,
+    /// Highest version of `btrfs send` that it reads; 0 from older agents.
+    pub(super) stream_version: u32,
+}
+
+async fn send_message(link: &mut NodeLink, message: StandbyFrame) -> Result<()> {
+    Ok(limit_time(link.sink.send(Bytes::from(message.encode_to_vec()))).await?)
+}
+
 pub(super) async fn send(link: &mut NodeLink, frame: Frame) -> Result<()> {
-    let stream_version = if matches!(frame, Frame::Offer(_)) { find_stream_version() } else { 0 };
-    let bytes = Bytes::from(StandbyFrame { frame: Some(frame), stream_version }.encode_to_vec());
-    Ok(limit_time(link.sink.send(bytes)).await?)
+    send_message(link, StandbyFrame { frame: Some(frame), ..StandbyFrame::default() }).await
+}
+
+pub(super) async fn send_offer(link: &mut NodeLink, snapshot: String, is_of_epoch: bool) -> Result<()> {
+    let frame = Some(Frame::Offer(snapshot));
+    send_message(link, StandbyFrame { frame, stream_version: find_stream_version(), is_of_epoch }).await
 }
 
 /// Returns the next frame. An `Error` frame of the standby becomes an error.
 pub(super) async fn receive(link: &mut NodeLink) -> Result<Frame> {
-    Ok(receive_with_version(link).await?.0)
+    receive_message(link).await?.frame.context("the other node has sent an unknown message")
 }
 
-/// Like `receive`, but also returns the `stream_version` that comes with an offer.
-pub(super) async fn receive_with_version(link: &mut NodeLink) -> Result<(Frame, u32)> {
+pub(super) async fn receive_offer(link: &mut NodeLink) -> Result<Offer> {
+    let StandbyFrame { frame, stream_version, is_of_epoch } = receive_message(link).await?;
+    let Some(Frame::Offer(snapshot)) = frame else { bail!("the standby has sent an unexpected message") };
+    Ok(Offer { snapshot, is_of_epoch, stream_version })
+}
+
+async fn receive_message(link: &mut NodeLink) -> Result<StandbyFrame> {
     let bytes =
         limit_time(link.stream.try_next()).await?.ok_or_else(|| LinkError("it was closed".to_owned()))?;
     let message = StandbyFrame::decode(bytes)?;
-    match message.frame {
-        Some(Frame::Error(reason)) => bail!("the standby refuses: {reason}"),
-        frame => Ok((frame.context("the other node has sent an unknown message")?, message.stream_version)),
+    if let Some(Frame::Error(reason)) = &message.frame {
+        bail!("the standby refuses: {reason}");
     }
+    Ok(message)
 }
 
 /// Waits for the standby's acknowledgement.

@@ -35,7 +35,7 @@ use wharf_cluster::ids::NodeId;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
-use super::link::{LinkError, receive, send};
+use super::link::{LinkError, receive, send, send_offer};
 use super::release::Release;
 use super::run_blocking;
 use super::store::is_snapshot_name;
@@ -148,7 +148,8 @@ async fn store_round(
     // the offer.
     let offered_on_boot_clock = read_clock();
     let offered_at = now();
-    send(link, Frame::Offer(base.clone().unwrap_or_default())).await?;
+    let is_of_epoch = unit.read().member.has_current_copy();
+    send_offer(link, base.clone().unwrap_or_default(), is_of_epoch).await?;
     let name = match unit.run_in_epoch(epoch, receive(link)).await? {
         Frame::Unchanged(_) => base.context("there is no copy yet")?,
         Frame::Begin(name) if is_snapshot_name(&name) && base.as_ref() != Some(&name) => {

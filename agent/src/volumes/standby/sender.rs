@@ -24,7 +24,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
@@ -33,7 +33,7 @@ use wharf_runtime::lease::read_clock;
 
 use super::comparison::Comparisons;
 use super::fallback::StreamFailures;
-use super::link::{WriterLink, receive, receive_done, receive_with_version, send};
+use super::link::{Offer, WriterLink, receive, receive_done, receive_offer, send};
 use super::store::Store;
 use super::unit::{Record, Unit};
 use super::{Services, run_blocking};
@@ -223,14 +223,12 @@ async fn send_round(
 ) -> Result<SentSnapshot> {
     let start = async {
         send(link, Frame::Start(epoch)).await?;
-        receive_with_version(link).await
+        receive_offer(link).await
     };
     // The standby counts the age of its copy from its offer, so the snapshot must be made after the offer has
     // arrived.
-    let (Frame::Offer(offer), stream_version) = unit.run_in_epoch(epoch, start).await? else {
-        bail!("the standby has sent an unexpected message")
-    };
-    unit.check_offer(epoch, &offer).await?;
+    let Offer { snapshot: offer, is_of_epoch, stream_version } = unit.run_in_epoch(epoch, start).await?;
+    unit.check_offer(epoch, &offer, is_of_epoch).await?;
     let last = last.filter(|last| last.name == offer);
     let blocking_unit = unit.clone();
     let transaction = last.as_ref().map(|last| last.transaction);

@@ -212,7 +212,8 @@ impl Store {
         }
         let own = self.list_rounds();
         let offered = other.list_rounds().pop().unwrap_or_default();
-        self.outdated_epoch = (self.standby_has_copy && is_writer_outdated(&own, &offered)).then_some(epoch);
+        let is_own_copy = other.member.has_current_copy() || self.standby_has_copy;
+        self.outdated_epoch = (is_own_copy && is_writer_outdated(&own, &offered)).then_some(epoch);
         if self.is_outdated() {
             return false;
         }

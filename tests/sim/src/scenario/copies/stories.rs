@@ -12,9 +12,6 @@ use wharf_cluster::{
 
 /// Number of the stories of a run.
 const STORIES: usize = 2;
-/// Stories in which the product can still start a task on older or empty data, although it keeps the later
-/// copy. From these on, only the first rule is checked. `docs/tested.md` names them.
-const STORIES_WITH_WRONG_STARTS: [u64; 3] = [14, 15, 17];
 /// Number of the steps after the stories.
 const RANDOM_STEPS: usize = 10;
 /// Number of ticks for which a person waits before each attempt to help. It suffices for a takeover.
@@ -153,7 +150,6 @@ impl Cluster {
             let name = self.rng.pick(VOLUMES);
             let Some((writer, standby)) = self.find_home(name).zip(self.find_standby(name)) else { break };
             self.note(&format!("== story {kind} about {name}, writer m{writer}, standby m{standby}"));
-            self.checks_starts &= !STORIES_WITH_WRONG_STARTS.contains(&kind);
             for step in create_story(kind, name, writer, standby, &mut self.rng) {
                 self.take(step);
             }
