@@ -1,7 +1,7 @@
 //! The course of a run. A *story* is a trouble of a healthy cluster, after which a person gets the volumes
-//! going again. Both rules of `ledger` hold during the stories. Any commands and faults follow, without
-//! repairs. Only the first rule holds then: a node that loses its data together with its standby, for
-//! example, cannot know of a better copy.
+//! going again. Any commands and faults follow, without repairs. Both rules of `ledger` hold until one of
+//! these steps destroys a disk or the state. Only the first rule holds then: a node that loses its data
+//! together with its standby, for example, cannot know of a better copy.
 
 use super::{Cluster, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
 use crate::{checks::Check, rng::Rng};
@@ -160,7 +160,7 @@ impl Cluster {
             kind = self.rng.range(0..=STORY_KINDS - 1);
         }
         self.note("== any steps");
-        self.checks_starts = false;
+        self.checks_starts = self.is_healthy();
         self.take(Step::SaveDisks);
         // A restore repeats the deletions that were pending at the time of its backup.
         if self.is_healthy() {
@@ -168,6 +168,7 @@ impl Cluster {
         }
         for _ in 0..RANDOM_STEPS {
             let step = self.choose_step();
+            self.checks_starts &= !step.is_destructive();
             self.take(step);
             let ticks = self.rng.pick([1, 1, 2, 3, 10]);
             self.take(Step::Wait(ticks));
