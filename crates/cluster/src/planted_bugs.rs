@@ -73,11 +73,13 @@ pub enum Bug {
     RegistryLineageKept,
     /// A leader takes a commit that is applied already for one that it has to prepare.
     DeploymentRepeated,
+    /// A task may run on another node than its volume.
+    VolumeNodeIgnored,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 34] = [
+    pub const ALL: [Bug; 35] = [
         Bug::SentBeforeDurable,
         Bug::VoteForgotten,
         Bug::RequestsForgotten,
@@ -112,6 +114,7 @@ impl Bug {
         Bug::MissedFailoverIgnored,
         Bug::RegistryLineageKept,
         Bug::DeploymentRepeated,
+        Bug::VolumeNodeIgnored,
     ];
 }
 

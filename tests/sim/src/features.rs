@@ -8,10 +8,11 @@
 //! * [`stacks`], [`release`]: generated stacks and their images; `projects`, `users`, `visitors`: the world
 //!   around the cluster
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
-//! * `observer`, `troubles`, `plans`, `needs`: the checks; `report`: their results
+//! * `observer`, `data`, `troubles`, `plans`, `needs`: the checks; `report`: their results
 //! * `compose`: a last part of a run, for the behaviour of Docker Compose
 
 mod compose;
+mod data;
 mod loops;
 mod needs;
 mod observer;
@@ -33,6 +34,7 @@ use crate::{
     time::{Micros, SECOND, count_seconds},
     trace::TraceMode,
 };
+use data::Ledger;
 use loops::Loops;
 use observer::Observer;
 use platform::{FullCluster, Platform, QuickCluster};
@@ -110,6 +112,7 @@ struct Scenario {
     /// Loops by the number of their leadership.
     leaders: BTreeMap<u64, Loops>,
     observer: Observer,
+    ledger: Ledger,
     findings: Findings,
 }
 
@@ -139,6 +142,7 @@ pub fn run_features(seed: u64, variant: Variant, trace: TraceMode) -> Findings {
         visitors: Visitors::default(),
         leaders: BTreeMap::new(),
         observer: Observer::default(),
+        ledger: Ledger::default(),
         findings: Findings::default(),
     };
     let checked = scenario.set_up().and_then(|()| match variant {
@@ -254,6 +258,7 @@ impl Scenario {
         checked?;
         if std::mem::replace(&mut self.commands, commands) != commands {
             self.observer.observe(&*self.platform, &state, &self.projects, &mut self.findings);
+            self.ledger.observe(&*self.platform, &state, &mut self.findings);
         }
         self.visitors.send_requests(&*self.platform, &state, self.time, self.platform.now() - before);
         let views = self.platform.list_leaders();

@@ -6,6 +6,7 @@
 use wharf_cluster::planted_bugs::{Bug, activate};
 use wharf_sim::{
     checks::{Check, Violation},
+    features::{Variant, run_features},
     options::Options,
     run::{choose_options, run_seed_with_options},
     scenario::{
@@ -56,7 +57,7 @@ fn suitable_checks(bug: Bug) -> &'static [Check] {
         }
         Bug::DeploymentRepeated => &[Check::DeploymentRepeated],
         Bug::StandbyKeepsConfirming => &[Check::TwoWriters],
-        Bug::RegistryLineageKept => &[Check::DataLost],
+        Bug::RegistryLineageKept | Bug::VolumeNodeIgnored => &[Check::DataLost],
         Bug::SuccessorUnchecked
         | Bug::OlderDiskUnnoticed
         | Bug::MergedWithoutData
@@ -135,7 +136,7 @@ macro_rules! test_bugs {
             tested.push(Bug::StandbyKeepsConfirming);
             tested.extend([Bug::SuccessorUnchecked, Bug::OlderDiskUnnoticed, Bug::MergedWithoutData]);
             tested.extend([Bug::FormerCopyIgnored, Bug::FormerCopyDiscarded, Bug::MissedFailoverIgnored]);
-            tested.push(Bug::RegistryLineageKept);
+            tested.extend([Bug::RegistryLineageKept, Bug::VolumeNodeIgnored]);
             tested.sort();
             assert_eq!(tested, Bug::ALL);
         }
@@ -247,6 +248,15 @@ fn a_deleted_last_copy_is_found() {
 #[test]
 fn old_data_after_a_restored_cluster_is_found() {
     assert_loses_data(Bug::MissedFailoverIgnored, 8, "runs without the writes");
+}
+
+#[test]
+fn a_task_without_its_data_is_found_among_all_features() {
+    assert_provoked(Bug::VolumeNodeIgnored, || {
+        let mut found =
+            (1..=18).flat_map(|seed| run_features(seed, Variant::Quick, TraceMode::Off).violations);
+        found.find(|violation| violation.detail.contains("without the write of task"))
+    });
 }
 
 #[test]

@@ -173,6 +173,9 @@ impl<'a> Locations<'a> {
 
     /// Checks that `node` has, or may get, a volume that can be on only one node.
     fn check_node_of_volume(&self, volume: &Volume, node: &Node) -> Result<(), Reason> {
+        if planted_bugs::is_active(Bug::VolumeNodeIgnored) {
+            return Ok(());
+        }
         let name = &*volume.name;
         let added = self.added_nodes.get(name);
         if volume.nodes.contains_key(&node.id) && node.volumes.awaits_report {

@@ -39,6 +39,7 @@ fn features_work_together() {
         "one-offs",
         "steps of pre_start",
         "unhealthy starts",
+        "writes to volumes",
         "written volumes of images",
     ];
     let missing = Vec::from_iter(kinds.into_iter().filter(|kind| !counts.contains_key(kind)));
