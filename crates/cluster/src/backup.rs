@@ -23,8 +23,10 @@ pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
 };
-pub use node_paths::{check_path_permit, check_scheduled_path, has_other_writer};
-pub use origin::{StoredBackup, list_cluster_names, list_inherited_names};
+pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_path, has_other_writer};
+pub use origin::{
+    StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
+};
 pub use repository::Repository;
 pub use retention::find_expired;
 

@@ -20,7 +20,7 @@ use super::{
 };
 use wharf_cluster::{
     access::Subject,
-    backup::{DueBackup, describe_pause, find_due_backups, list_cluster_names},
+    backup::{DueBackup, describe_pause, find_due_backups, format_backup_owner, list_cluster_names},
     command::Command,
     ids::Timestamp,
     level::Level,
@@ -186,7 +186,10 @@ async fn upload(
         // The first name is the current one. A restored cluster has had others.
         cluster: list_cluster_names(&state).into_iter().next().unwrap_or_default(),
         at: at.0,
-        stack: Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default().to_owned(),
+        stack: format_backup_owner(
+            Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default(),
+            state.volume(&volume.name).and_then(|known| known.spec.find_node_path()),
+        ),
         // Only a job that a user has started has rights.
         by_hand: job.rights.is_some(),
         // The result of each backup is in the log, so the next backup has a higher index.

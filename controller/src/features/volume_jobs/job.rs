@@ -163,7 +163,10 @@ impl Job {
         self.send(Ok(VolumeJobProgress { note, ..Default::default() }));
     }
 
-    pub(super) fn send_copies(&self, copies: Vec<SavedCopy>) {
+    pub(super) fn send_copies(&self, mut copies: Vec<SavedCopy>) {
+        for copy in &mut copies {
+            copy.stack = wharf_cluster::backup::parse_backup_owner(&copy.stack).0;
+        }
         self.send(Ok(VolumeJobProgress { copies, ..Default::default() }));
     }
 

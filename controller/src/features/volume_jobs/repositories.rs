@@ -6,7 +6,10 @@ use anyhow::{Context, Error, Result, anyhow, bail};
 use super::{Job, JobVolume, agent_job::AgentJob, restore::format_time};
 use wharf_cluster::{
     access::Action,
-    backup::{StoredBackup, find_expired, is_repository_known, list_cluster_names, list_inherited_names},
+    backup::{
+        StoredBackup, check_backup_permit, find_expired, is_repository_known, list_cluster_names,
+        list_inherited_names, parse_backup_owner,
+    },
     command::Command,
     ids::Timestamp,
     level::Level,
@@ -71,13 +74,24 @@ pub(super) async fn read_list(
     if let Some(rights) = &job.rights {
         let state = job.core.published.state();
         copies.retain(|copy| convert(copy).is_allowed(&state, rights, action, &volume.source));
+        if action == Action::Deploy && !rights.is_admin() {
+            let check = |copy: &SavedCopy| check_backup_permit(&state, &convert(copy), &volume.source);
+            if let Some(refusal) = copies.iter().find_map(|copy| check(copy).err()) {
+                copies.retain(|copy| check(copy).is_ok());
+                if copies.is_empty() {
+                    return Err(anyhow!(refusal.0));
+                }
+                job.send_note(format!("leaving out some backups: {}", refusal.0));
+            }
+        }
     }
     Ok(copies)
 }
 
 pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
     let SavedCopy { volume: _, id, created, cluster, stack, by_hand, number: _ } = copy.clone();
-    StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand }
+    let (stack, node_path) = parse_backup_owner(&stack);
+    StoredBackup { id, at: Timestamp(created), cluster, stack, by_hand, node_path }
 }
 
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {

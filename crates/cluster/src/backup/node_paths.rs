@@ -1,6 +1,7 @@
 //! Decides who may copy and restore a volume that mounts a directory of its node. The agent does that as
 //! root, so it needs the permit with which a container could read and write the directory.
 
+use super::StoredBackup;
 use crate::{
     access::{Privilege, Refusal, check_privilege, find_volume_owner},
     ids::NodeId,
@@ -17,6 +18,22 @@ pub fn check_path_permit(state: &State, volume: &Volume) -> Result<(), Refusal> 
     let Some(path) = volume.spec.find_node_path() else { return Ok(()) };
     let purpose = format!("a copy of volume {}", volume.name);
     check_privilege(state, find_volume_owner(volume), &purpose, &Privilege::new("bind", path))
+}
+
+/// Checks that non-admin users may restore or delete a backup of the volume `name`. That volume may be gone,
+/// or be another one by now, so the backup tells whether it has a directory of a node.
+///
+/// # Errors
+/// Like [`check_path_permit`].
+pub fn check_backup_permit(state: &State, backup: &StoredBackup, name: &str) -> Result<(), Refusal> {
+    let path = backup.node_path.as_str();
+    if path.is_empty() {
+        return Ok(());
+    }
+    // Another stack may have adopted the volume since.
+    let present = state.volume(name).filter(|volume| volume.spec.find_node_path() == Some(path));
+    let stack = present.map_or(backup.stack.as_str(), |volume| find_volume_owner(volume));
+    check_privilege(state, stack, &format!("a backup of volume {name}"), &Privilege::new("bind", path))
 }
 
 /// Checks that the cluster may back up a volume without a caller. The permit may be gone since the stack was

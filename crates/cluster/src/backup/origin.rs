@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Time after a restore of the cluster for which the backups of the original stay in any case.
 const INHERITANCE_DELAY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Separates the stack of a backup from the path of a node's directory. It is stored in repositories.
+const PATH_MARK: &str = ".bind.";
 
 /// Backup in a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +28,29 @@ pub struct StoredBackup {
     pub stack: String,
     /// True if a user has started it.
     pub by_hand: bool,
+    /// Directory of a node that its volume has mounted; empty for other volumes.
+    pub node_path: String,
+}
+
+/// Returns the text with which a backup names its stack. The path of a node's directory follows in
+/// hexadecimal, because agents store only plain characters. So even an older agent passes the path on.
+#[must_use]
+pub fn format_backup_owner(stack: &str, node_path: Option<&str>) -> String {
+    let Some(path) = node_path else { return stack.to_owned() };
+    let digits = Vec::from_iter(path.bytes().map(|byte| format!("{byte:02x}"))).concat();
+    format!("{stack}{PATH_MARK}{digits}")
+}
+
+/// Reads the result of [`format_backup_owner`]. Returns the stack, and the path or an empty text.
+#[must_use]
+pub fn parse_backup_owner(owner: &str) -> (String, String) {
+    let parse = |(stack, digits): (&str, &str)| {
+        let read_byte = |start: usize| u8::from_str_radix(digits.get(start..start + 2)?, 16).ok();
+        let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(read_byte).collect::<Option<_>>()?;
+        let path = String::from_utf8(bytes).ok().filter(|path| path.starts_with('/'))?;
+        Some((stack.to_owned(), path))
+    };
+    owner.rsplit_once(PATH_MARK).and_then(parse).unwrap_or_else(|| (owner.to_owned(), String::new()))
 }
 
 /// Returns the names under which a cluster has made backups, the present one first. The first name was the

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use wharf_cluster::{
     access::Rights,
     backup::{
-        check_path_permit, check_scheduled_path, describe_data_without_backup, find_due_backups,
-        has_other_writer,
+        StoredBackup, check_backup_permit, check_path_permit, check_scheduled_path,
+        describe_data_without_backup, find_due_backups, format_backup_owner, has_other_writer,
+        parse_backup_owner,
     },
     command::Command,
     model::{BackupPolicy, FileSpec, Mount, MountKind, Schedule, StackSpec, VolumeSpec},
@@ -84,6 +85,22 @@ fn without_a_permit_only_the_schedule_of_an_admin_copies_a_directory_of_a_node()
     apply(&mut world, 1, mount_volume("shop_other"), Some(("shop_db", volume.spec.clone())));
     world.run_for(60_000);
     assert!(check_scheduled_path(&world.state, &volume).is_err(), "no service of an admin uses it");
+}
+
+#[test]
+fn the_backup_of_a_removed_directory_of_a_node_still_needs_the_permit() {
+    let world = create_world();
+    let check = |path: Option<&str>| {
+        let owner = format_backup_owner("shop", path);
+        assert!(owner.chars().all(|c| c.is_ascii_alphanumeric() || c == '.'), "agents would drop {owner}");
+        let (stack, node_path) = parse_backup_owner(&owner);
+        assert_eq!((stack.as_str(), node_path.as_str()), ("shop", path.unwrap_or_default()));
+        let backup = StoredBackup { stack, node_path, ..StoredBackup::default() };
+        check_backup_permit(&world.state, &backup, "shop_gone").map_err(|refusal| refusal.0)
+    };
+    assert_eq!(check(None), Ok(()));
+    assert!(check(Some("/srv/a,b")).unwrap_err().contains("bind:/srv/a,b"));
+    assert_eq!(parse_backup_owner("my.bind.stack"), ("my.bind.stack".to_owned(), String::new()));
 }
 
 #[test]
