@@ -23,9 +23,11 @@
 //! * `sender`: the writer's side of rounds; `receiver`: the standby's side; `link`: their connection;
 //!   `stream`: validates what a writer sends; `fallback`: replaces a failing stream with a full one
 //! * `release`: frees the writer from its lease while the standby's machine reboots
+//! * `arbiter`: renews the lease at a third node
 //! * `comparison`: verifies the standby's copy; `digest`: reads a snapshot for that
 
 mod ancestors;
+mod arbiter;
 mod comparison;
 mod digest;
 mod duties;
@@ -82,6 +84,7 @@ pub(crate) struct Standbys {
     /// Directory of the leases, which a reboot empties.
     leases: PathBuf,
     units: Mutex<BTreeMap<String, Arc<Unit>>>,
+    arbitrations: arbiter::Arbitrations,
     access: Mutex<Access>,
     /// Serializes the removal of a volume with changes that rely on its marker, the file that names its unit
     /// (`placement`).
@@ -168,6 +171,7 @@ impl Standbys {
             volumes: volumes.to_owned(),
             leases,
             units: Mutex::new(units),
+            arbitrations: arbiter::Arbitrations::default(),
             access: Mutex::default(),
             markers: Mutex::default(),
             leader: Mutex::default(),
@@ -177,8 +181,8 @@ impl Standbys {
         })
     }
 
-    /// Renews the leases of the stored units at their standbys, until the result is dropped. Changes nothing
-    /// else.
+    /// Renews the leases of the stored units at their standbys and arbiters, until the result is dropped.
+    /// Changes nothing else.
     pub(crate) fn renew_leases(
         self: Arc<Self>,
         node: NodeId,
@@ -192,7 +196,12 @@ impl Standbys {
             let services = services.clone();
             // These units are read a second time for the agent's work, so their records must not change.
             let may_change = false;
-            renewals.spawn(async move { sender::ask_standby(&services, &unit, may_change).await });
+            renewals.spawn(async move {
+                tokio::select! {
+                    never = Box::pin(sender::ask_standby(&services, &unit, may_change)) => never,
+                    never = Box::pin(arbiter::ask_arbiter(&services, &unit)) => never,
+                }
+            });
         }
         renewals
     }
@@ -205,10 +214,13 @@ impl Standbys {
         list_users: ListUsers,
     ) {
         let standbys = self.clone();
-        // Writers connect to this node as their standby. `answer_writer` checks that the caller is the unit's
-        // writer.
+        // Writers connect to this node as their standby or arbiter. `answer_writer` checks that the caller is
+        // the unit's writer. An arbiter can still have the unit's store from a former role.
         neighbours.accept_links(Box::new(move |caller, unit, link| {
-            if let (Ok(caller), Some(unit)) = (caller.parse(), standbys.find(unit)) {
+            let Ok(caller) = caller.parse::<NodeId>() else { return };
+            if standbys.arbitrations.contains(unit) {
+                tokio::spawn(arbiter::answer_writer(standbys.clone(), unit.to_owned(), caller, link));
+            } else if let Some(unit) = standbys.find(unit) {
                 tokio::spawn(receiver::answer_writer(unit, caller, link));
             }
         }));

@@ -96,7 +96,11 @@ impl NodeStandbys {
             .iter()
             .filter_map(|volume| Some((volume.name.to_string(), volume.spec.size_limit()?)));
         let existing = unit.volumes.iter().filter(|volume| state.expects_data_on(volume, order.writer));
+        let arbiter = unit.find_active_arbiter();
+        let arbiter_address = arbiter.and_then(|arbiter| self.find_address(state, arbiter));
         v1::StandbyOrder {
+            arbiter: arbiter.map(|arbiter| arbiter.0),
+            arbiter_address: arbiter_address.map(|address| address.to_string()).unwrap_or_default(),
             existing_volumes: existing.map(|volume| volume.name.to_string()).collect(),
             volumes: unit.volumes.iter().map(|volume| volume.name.to_string()).collect(),
             size_limits: limits.collect(),
@@ -127,6 +131,8 @@ pub(crate) async fn sync(
     }
     let standbys = sessions.extension::<NodeStandbys>();
     standbys.ports.lock().insert(node, u16::try_from(request.port).unwrap_or(0));
+    // An arbiter is of use only if writers reach it without the leader.
+    standbys.planner.lock().note_able_arbiter(node, request.can_arbitrate && request.port != 0);
     let records_copies = state.level() >= Level::VOLUME_COPIES;
     let mut response = SyncStandbysResponse { records_copies, ..SyncStandbysResponse::default() };
     if let Some(copies) = request.copies.filter(|_| records_copies) {
@@ -139,6 +145,8 @@ pub(crate) async fn sync(
     for unit in state.list_standby_units() {
         if unit.record.order.writer == node || unit.record.order.standby == Some(node) {
             response.orders.push(standbys.convert_order(&state, &unit, node));
+        } else if unit.find_arbiter(&state) == Some(node) {
+            response.arbiter_orders.push(v1::StandbyOrder::from(&unit.record.order));
         }
     }
     for report in &request.reports {
@@ -154,6 +162,12 @@ pub(crate) async fn sync(
                 && may_be_last_copy(&state, node, report.epoch, &report.volumes);
             let leftover = if must_save { Leftover::Save } else { leftover };
             response.leftovers.insert(report.unit.clone(), v1::StandbyLeftover::from(leftover).into());
+        }
+    }
+    // These come last, because they replace the report about a former role in the same unit.
+    for report in &request.arbiter_reports {
+        if response.arbiter_orders.iter().any(|order| order.unit == report.unit) {
+            standbys.planner.lock().receive(&state, node, &report.unit, report.into(), arrived);
         }
     }
     // The node asks about volumes of which it has data. `own_volumes` are the volumes that no other node has.
@@ -264,9 +278,11 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
 /// Returns the connected nodes that have not recently reported that they follow their current order.
 fn list_silent_nodes(sessions: &Sessions, units: &[Unit<'_>], now: Timestamp) -> BTreeSet<NodeId> {
     let mut silent = BTreeSet::new();
-    for order in units.iter().map(|unit| &unit.record.order) {
+    for unit in units {
+        let order = &unit.record.order;
         let planner = sessions.extension::<NodeStandbys>().planner.lock();
-        let nodes = order.standby.into_iter().chain([order.writer]);
+        let arbiter = unit.record.arbiter.map(|arbiter| arbiter.node);
+        let nodes = order.standby.into_iter().chain([order.writer]).chain(arbiter);
         silent.extend(nodes.filter(|node| !planner.is_followed(order, *node, now)));
     }
     silent.retain(|node| sessions.is_responding(*node));

@@ -4,6 +4,7 @@
 //! node. Volumes that are copied at one moment and fail over together form a *unit*.
 //!
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
+//! * `arbiter`: a third node that renews the lease in a cluster with few controllers
 //! * `planner`: rules of the leader; `grouping`: finds the volumes that form a unit
 //! * `failover`: conditions of an automatic failover; `users`: tasks that have to stop, or must not
 //! * `limits`: what a standby does not protect, for plans and problems
@@ -23,6 +24,7 @@
 //! A handover is planned, and loses nothing. A takeover is the failover from a lost writer. It loses the
 //! writes since the last copy, so it needs a user's consent if they exceed `max_loss`.
 
+mod arbiter;
 mod failover;
 mod grouping;
 mod leftovers;
@@ -33,6 +35,7 @@ mod planner;
 mod users;
 
 pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
+pub use arbiter::Arbitration;
 pub use failover::{find_failover_obstacle, is_loss_allowed};
 pub use leftovers::{Leftover, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy};
 pub use limits::{list_limits, list_uncopied_writes, loses_quorum, must_release_writer};

@@ -35,6 +35,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
 use wharf_cluster::standby::{find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name};
 
+use super::arbiter::ask_arbiter;
 use super::former::FormerCopy;
 use super::placement::{Placement, TreeCopy, find_unit};
 use super::sender::{Rounds, ask_standby};
@@ -74,7 +75,7 @@ struct Duties {
 }
 
 /// Runs the loop for a unit, until the unit has been deleted from this node. Beside it, the writer's lease is
-/// renewed at the standby, and the store is enlarged.
+/// renewed at the standby and the arbiter, and the store is enlarged.
 pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     let duties = Duties {
         services: services.clone(),
@@ -89,6 +90,7 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
     tokio::select! {
         () = Box::pin(duties.run()) => {}
         never = Box::pin(ask_standby(&services, &unit, /* may_change */ true)) => match never {},
+        never = Box::pin(ask_arbiter(&services, &unit)) => match never {},
         never = keep_growing(&unit) => match never {},
         never = Box::pin(services.standbys.save_former_copies(&unit)) => match never {},
     }

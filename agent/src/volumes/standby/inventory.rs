@@ -91,6 +91,7 @@ async fn report(services: &Services, mut copies: Vec<CopyReport>) -> Result<bool
     let request = SyncStandbysRequest {
         copies: Some(CopyReports { copies }),
         port: services.neighbours.port().into(),
+        can_arbitrate: true,
         ..SyncStandbysRequest::default()
     };
     let mut client = NeighbourApiClient::new(channel);

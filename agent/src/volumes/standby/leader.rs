@@ -11,7 +11,7 @@
 //! * the volumes that belong to this node alone (`own_volumes`), and that need no unit (`plain_volumes`).
 //!
 //! This module stores orders and verdicts in the unit's `Record`, and `duties` carries them out. A node
-//! without units calls the leader only when `Standbys::sync_requested` is notified.
+//! without units and arbitrations calls the leader only when `Standbys::sync_requested` is notified.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +41,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(services: Arc<Services>) {
     let standbys = &services.standbys;
     loop {
-        let pause = if standbys.list_units().is_empty() { Duration::MAX } else { INTERVAL };
+        let is_idle = standbys.list_units().is_empty() && standbys.arbitrations.is_empty();
+        let pause = if is_idle { Duration::MAX } else { INTERVAL };
         // The next call follows a notification or the timeout, whichever comes first.
         let _ = timeout(pause, standbys.sync_requested.notified()).await;
         if let Err(error) = sync(&services).await {
@@ -69,9 +70,12 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
         port: services.neighbours.port().into(),
         keeps_copies: true,
         copies: None,
+        can_arbitrate: true,
+        arbiter_reports: standbys.arbitrations.create_reports(),
     };
     let mut client = NeighbourApiClient::new(channel);
     let response = timeout(TIMEOUT, client.sync_standbys(request)).await??.into_inner();
+    standbys.arbitrations.follow(&response.arbiter_orders);
     update_plain_volumes(services, &volumes, &response);
     let own: BTreeSet<&String> = response.own_volumes.iter().collect();
     // Renew all leases first, so that a slow or failing write of one record does not delay the leases of
@@ -185,6 +189,11 @@ fn store_order(
         record.written_epoch = order.epoch;
     }
     record.releases_writer = message.releases_writer;
+    let arbiter = message.arbiter.map(NodeId);
+    if record.arbiter != arbiter || !message.arbiter_address.is_empty() {
+        record.arbiter = arbiter;
+        record.arbiter_address.clone_from(&message.arbiter_address);
+    }
     record.was_copied = message.was_copied;
     record.joining.clone_from(&message.joining);
     record.existing_volumes.clone_from(&message.existing_volumes);

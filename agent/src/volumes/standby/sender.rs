@@ -41,8 +41,8 @@ use crate::error::format_error;
 use crate::images::NodeLink;
 
 /// Time between two requests for the lease, and the longest time for one.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest number of bytes of a stream in one message.
 const CHUNK_SIZE: usize = 64 << 10;
 /// Longest time without a message while `btrfs send` prints nothing.

@@ -25,7 +25,7 @@ use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use wharf_cluster::ids::{TaskId, Timestamp};
+use wharf_cluster::ids::{NodeId, TaskId, Timestamp};
 use wharf_cluster::model::StandbyPhase;
 use wharf_cluster::standby::{LEASE, Leftover, Member, Observations, Report};
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
@@ -105,6 +105,9 @@ pub(super) struct Record {
     pub(super) outdated_epoch: Option<u64>,
     /// True if this standby has to release the writer from the lease when its machine shuts down.
     pub(super) releases_writer: bool,
+    /// Further node that renews the lease, and its address, which is empty if it is unknown.
+    pub(super) arbiter: Option<NodeId>,
+    pub(super) arbiter_address: String,
 }
 
 impl Record {

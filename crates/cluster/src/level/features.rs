@@ -292,4 +292,6 @@ impl Level {
     /// The state has the copies of each volume. They keep it from starting on empty or older data, a move
     /// leaves snapshots behind, and a unit with a standby continues after a recovery.
     pub const VOLUME_COPIES: Level = Level::EIGHTH;
+    /// A third node can renew the lease of a volume's writer.
+    pub const LEASE_ARBITERS: Level = Level::EIGHTH;
 }

@@ -78,6 +78,18 @@ pub struct Standby {
     /// Present while the copy is too old. The age of a healthy copy is not replicated, because it changes
     /// with each round.
     pub delay: Option<StandbyDelay>,
+    /// Further node that renews the writer's lease. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub arbiter: Option<StandbyArbiter>,
+}
+
+/// Node without the data of a unit that renews the writer's lease, and for which a takeover waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyArbiter {
+    /// The node.
+    pub node: NodeId,
+    /// True if the writer is not to ask it any more, but may not know that yet.
+    pub is_dismissed: bool,
 }
 
 /// Facts about a copy that is too old.
@@ -180,6 +192,12 @@ pub enum StandbyStep {
     /// Makes the standby the writer. The fields are the same as in [`Failover`], and have no meaning in a
     /// handover.
     Promote { copied: Timestamp, loss: Millis },
+    /// Makes this node the arbiter. (The steps about arbiters exist since feature level 8.)
+    ChooseArbiter(NodeId),
+    /// Tells the writer not to ask the arbiter any more.
+    DismissArbiter,
+    /// Records that the writer has stored the dismissal.
+    ForgetArbiter,
 }
 
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.

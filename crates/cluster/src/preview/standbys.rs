@@ -73,10 +73,12 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
         let standby = state.node_name(standby_id);
         let loses_writer = nodes.contains(&order.writer);
         let loses_standby = nodes.contains(&standby_id);
+        let keeps_lease = unit.find_active_arbiter().is_some_and(|id| !nodes.contains(&id));
+        let lost_arbiter = unit.find_arbiter(state).filter(|id| nodes.contains(id));
         let obstacle = || unit.check_promotable(state).err().or_else(|| find_failover_obstacle(state, &unit));
         let effect = match (loses_writer, loses_standby) {
             (false, false) => continue,
-            (false, true) if has_no_leader => format!(
+            (false, true) if has_no_leader && !keeps_lease => format!(
                 "would lose its standby {standby} and the controllers, so its tasks would be killed after {} s",
                 LEASE.as_secs()
             ),
@@ -85,6 +87,10 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
             (true, false) if has_no_leader => {
                 "could not fail over: the controllers would be lost, too".to_owned()
             }
+            (true, false) if lost_arbiter.is_some() => format!(
+                "could not fail over: {}, which renews its lease, would be lost, too",
+                lost_arbiter.map(|id| state.node_name(id)).unwrap_or_default()
+            ),
             (true, false) => match (obstacle(), &unit.record.delay) {
                 (Some(obstacle), _) => format!("could not fail over: {obstacle}"),
                 (None, Some(delay)) => {

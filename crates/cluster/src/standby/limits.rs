@@ -2,7 +2,7 @@
 //! and the list of problems show the same texts.
 
 use super::{
-    LEASE,
+    LEASE, Unit,
     failover::{MIN_AUTOMATIC_LOSS, find_failover_obstacle},
 };
 use crate::{
@@ -48,7 +48,9 @@ pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
     if volume.removing || volume.nodes.is_empty() || state.explain_missing_standby(volume).is_some() {
         return Vec::new();
     }
-    let mut limits = Vec::from_iter(explain_few_controllers(state));
+    let unit = volume.standby.as_ref().and_then(|record| state.find_standby_unit(&record.order.unit));
+    let arbiter = unit.as_ref().and_then(Unit::find_active_arbiter);
+    let mut limits = Vec::from_iter(explain_few_controllers(state, arbiter));
     if policy.max_loss < MIN_AUTOMATIC_LOSS {
         limits.push(format!(
             "a failover waits for your consent, because max_loss includes the lease of {} s; set it to at least {}s",
@@ -56,16 +58,22 @@ pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
             MIN_AUTOMATIC_LOSS.0 / 1000
         ));
     }
-    let unit = volume.standby.as_ref().and_then(|record| state.find_standby_unit(&record.order.unit));
     if let Some(obstacle) = unit.and_then(|unit| find_failover_obstacle(state, &unit)) {
         limits.push(format!("it would not fail over by itself, because {obstacle}"));
     }
     limits
 }
 
-fn explain_few_controllers(state: &State) -> Option<String> {
+fn explain_few_controllers(state: &State, arbiter: Option<NodeId>) -> Option<String> {
     let voters = state.controllers().filter(|controller| controller.votes).count();
     (1..MIN_VOTERS).contains(&voters).then(|| {
+        if let Some(arbiter) = arbiter {
+            return format!(
+                "the cluster has fewer than {MIN_VOTERS} controllers. While one is away, nothing fails over, and a \
+                 failover also needs {}, which renews the lease; add controllers, or remove x-wharf-standby",
+                state.node_name(arbiter)
+            );
+        }
         format!(
             "the cluster has fewer than {MIN_VOTERS} controllers. While one is away, nothing fails over, and if the \
              standby is lost too, as in a crash of a machine with both, the tasks are killed after {} s; add \

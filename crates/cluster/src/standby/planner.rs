@@ -8,17 +8,18 @@
 //! Both nodes of each unit report regularly. `decide` takes at most one step for each unit:
 //!
 //! * `Steady`: confirm the first copy; begin a takeover if the writer or its data is lost, and `failover`
-//!   allows it; begin a handover if the writer is drained; replace an unusable standby; record that the copy
-//!   is too old (a *delay*).
+//!   allows it; begin a handover if the writer is drained; replace an unusable standby or arbiter; record
+//!   that the copy is too old (a *delay*).
 //! * `Handover`: promote the standby when the writer has sent its last round; give up after errors or a
 //!   timeout.
-//! * `Takeover`: promote the standby when it has waited for the end of the writer's lease; give up if the
-//!   writer is back.
+//! * `Takeover`: promote the standby when it and the arbiter have waited for the end of the writer's lease;
+//!   give up if the writer is back.
 //!
 //! All times are in the cluster's time.
 
 use super::{
     LEASE, Report, Unit,
+    arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::regroup,
     limits::loses_quorum,
@@ -65,6 +66,8 @@ pub struct Planner {
     /// Tasks that nodes have asked to stop since the last decision.
     blocking_tasks: BTreeSet<TaskId>,
     lost_stores: LostStores,
+    /// Answers of the agents to the question whether they can be an arbiter.
+    able_arbiters: BTreeMap<NodeId, bool>,
 }
 
 /// Writes that a takeover would lose.
@@ -97,7 +100,13 @@ impl Planner {
             reports: BTreeMap::new(),
             blocking_tasks: BTreeSet::new(),
             lost_stores: LostStores::default(),
+            able_arbiters: BTreeMap::new(),
         }
+    }
+
+    /// Records whether the agent of a node can be an arbiter.
+    pub fn note_able_arbiter(&mut self, node: NodeId, is_able: bool) {
+        self.able_arbiters.insert(node, is_able);
     }
 
     /// Records the report of a node. A node can have only its own tasks stopped.
@@ -217,9 +226,13 @@ impl Planner {
     fn estimate_loss(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<LossEstimate> {
         let order = &unit.record.order;
         let copied = self.find_copy_time(order)?;
-        // The writer may have reached only the standby, or only a leader, so the later contact counts.
-        let (time, report) = self.find_latest(order, order.standby)?;
-        let seen_by_standby = report.silence.map(|silence| subtract(*time, silence)).unwrap_or_default();
+        // The writer may have reached only one source of its lease, so the latest contact counts.
+        let find_contact = |node: Option<NodeId>| {
+            let (time, report) = self.find_latest(order, node)?;
+            Some(subtract(*time, report.silence?))
+        };
+        let seen_by_nodes =
+            find_contact(order.standby).max(find_contact(unit.find_arbiter(state))).unwrap_or_default();
         let seen_by_leader = match self.find_latest(order, Some(order.writer)) {
             Some((time, _)) => *time,
             // An earlier leader may have heard the writer until this term began, or until the writer was
@@ -230,7 +243,7 @@ impl Planner {
             }
         };
         // A writer without its data still answers, but writes nothing.
-        let last_seen = self.lost_stores.find(unit, now).unwrap_or(seen_by_leader.max(seen_by_standby));
+        let last_seen = self.lost_stores.find(unit, now).unwrap_or(seen_by_leader.max(seen_by_nodes));
         Some(LossEstimate { copied, loss: last_seen.duration_since(copied).saturating_add(LEASE).into() })
     }
 
@@ -324,7 +337,9 @@ impl Planner {
         {
             return Some(StandbyStep::Choose(node));
         }
-        self.update_delay(state, unit, now)
+        let is_able = |node: NodeId| self.able_arbiters.get(&node).copied();
+        choose_arbiter_step(state, unit, is_able, self.is_followed(order, order.writer, now))
+            .or_else(|| self.update_delay(state, unit, now))
     }
 
     fn choose_handover_step(&self, state: &State, unit: &Unit<'_>, now: Timestamp) -> Option<StandbyStep> {
@@ -355,9 +370,11 @@ impl Planner {
         if (is_back && !must_go_on) || self.has_released(order, now) {
             return Some(StandbyStep::Resume);
         }
-        // The standby reports `has_fenced` when the writer's lease has certainly ended.
-        if !self.find_fresh(order, order.standby, now)?.has_fenced {
-            return None;
+        // A node reports `has_fenced` when the leases that it has granted have certainly ended.
+        for node in [order.standby?].into_iter().chain(unit.find_arbiter(state)) {
+            if !self.find_fresh(order, Some(node), now)?.has_fenced {
+                return None;
+            }
         }
         let estimate = self.estimate_loss(state, unit, now)?;
         let step = StandbyStep::Promote { copied: estimate.copied, loss: estimate.loss };

@@ -86,6 +86,7 @@ mod single_services;
 mod single_writer;
 mod sleeping;
 mod sources;
+mod standby_arbiters;
 mod standby_limits;
 mod standbys;
 mod state_invariants;

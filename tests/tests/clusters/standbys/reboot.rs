@@ -1,4 +1,4 @@
-//! The machine with the only controller and the standby reboots.
+//! The machine with the only controller and the standby reboots or crashes.
 
 use super::{COUNTER, TIMEOUT, Trial, find_index};
 use nix::sys::signal::Signal;
@@ -29,4 +29,19 @@ fn a_writer_outlives_the_reboot_of_its_standby_and_the_only_controller() {
     wait_until("the leader answers", TIMEOUT, list, |list| list.status.success());
     assert_eq!(trial.wait_for_copy(), (writer, standby));
     assert_eq!(trial.find_task().pid, task.pid, "the task was replaced");
+}
+
+#[test]
+fn a_third_node_lets_a_writer_outlive_the_crash_of_its_standby_and_the_only_controller() {
+    let mut trial = Trial::start(3, &[]);
+    trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
+    let read = || trial.wait_for_problem("standby-limited");
+    wait_until("the volume has an arbiter", TIMEOUT, read, |status| status.contains("renews"));
+    let (writer, standby) = trial.wait_for_copy();
+    trial.wait_for_writes(|node| node == writer);
+    let task = trial.find_task();
+
+    trial.cluster.kill_controller(0);
+    trial.cluster.cut_power(find_index(&standby));
+    trial.expect_no_stop(&task, "without the controller and the standby");
 }

@@ -29,8 +29,8 @@ use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
-        CopyRole, DesiredState, Failover, KEPT_PREFIX, NodeState, Standby, StandbyChange, StandbyOrder,
-        StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
+        CopyRole, DesiredState, Failover, KEPT_PREFIX, NodeState, Standby, StandbyArbiter, StandbyChange,
+        StandbyOrder, StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
     },
     state::{Rejection, State, volumes::standby_units::Unit},
 };
@@ -133,6 +133,12 @@ fn begin_phase(state: &State, record: &Standby, phase: StandbyPhase) -> Standby 
     Standby { order, since: state.now(), is_forced: false, ..record.clone() }
 }
 
+/// Returns the record with another arbiter. Its new version lets the leader see when the writer knows that.
+fn announce_arbiter(state: &State, record: &Standby, arbiter: StandbyArbiter) -> Standby {
+    let order = StandbyOrder { version: state.next_id(), ..record.order.clone() };
+    Standby { order, arbiter: Some(arbiter), ..record.clone() }
+}
+
 /// Returns the events that give all `volumes` the same record.
 fn record_all(volumes: &[&Volume], record: Standby) -> Vec<Event> {
     let standby = Some(Arc::new(record));
@@ -173,6 +179,21 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
         }
         (StandbyStep::Promote { copied, loss }, StandbyPhase::Handover | StandbyPhase::Takeover) => {
             return promote(state, unit, *copied, *loss);
+        }
+        (StandbyStep::ChooseArbiter(node), StandbyPhase::Steady)
+            if state.level() >= Level::LEASE_ARBITERS && record.arbiter.is_none() =>
+        {
+            let node = find_node(state, *node)?.id;
+            announce_arbiter(state, record, StandbyArbiter { node, is_dismissed: false })
+        }
+        (StandbyStep::DismissArbiter, StandbyPhase::Steady) => {
+            let arbiter = record.arbiter.ok_or_else(create_conflict)?;
+            announce_arbiter(state, record, StandbyArbiter { is_dismissed: true, ..arbiter })
+        }
+        (StandbyStep::ForgetArbiter, StandbyPhase::Steady)
+            if record.arbiter.is_some_and(|arbiter| arbiter.is_dismissed) =>
+        {
+            Standby { arbiter: None, ..record.clone() }
         }
         _ => return Err(create_conflict()),
     };
@@ -252,7 +273,7 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
-    if let Err(obstacle) = unit.check_promotable(state) {
+    if let Err(obstacle) = unit.check_promotable(state).and_then(|_| unit.check_arbiter(state)) {
         return Some(Err(refuse(&unit, &obstacle)));
     }
     let record = match unit.record.order.phase {

@@ -1,0 +1,85 @@
+//! The third node that renews the lease of a writer in a cluster with few controllers.
+
+use crate::{
+    standbys::{DATA, lead, read_record, start},
+    world::World,
+};
+use std::time::Duration;
+use wharf_cluster::{
+    command::Command,
+    ids::NodeId,
+    model::{StandbyOrder, StandbyPhase},
+    standby::{Arbitration, FENCE_TIME, Planner, Report},
+};
+
+/// Lets a new leader decide once, after these nodes have reported that they have done their part.
+fn decide(world: &mut World, able: Option<NodeId>, reporting: &[NodeId]) {
+    let order = read_record(world).order;
+    let mut planner = Planner::new(world.now);
+    if let Some(node) = able {
+        planner.note_able_arbiter(node, true);
+    }
+    for node in reporting {
+        let report = Report {
+            version: order.version,
+            epoch: order.epoch,
+            has_fenced: order.phase == StandbyPhase::Takeover,
+            copy_age: Some(Duration::ZERO),
+            ..Report::default()
+        };
+        planner.receive(&world.state, *node, &order.unit, report, world.now);
+    }
+    for command in planner.decide(&world.state, world.now) {
+        world.propose(command).expect("the state accepts the step");
+    }
+}
+
+/// Returns a world with its writer, its standby and its arbiter.
+fn start_with_arbiter() -> (World, [NodeId; 3]) {
+    let (mut world, writer, standby) = start();
+    let third = world.state.nodes().map(|node| node.id).find(|id| ![writer, standby].contains(id));
+    let third = third.expect("there are three nodes");
+    assert_eq!(read_record(&world).arbiter, None, "an older agent cannot be the arbiter");
+    decide(&mut world, Some(third), &[writer, standby]);
+    let record = read_record(&world);
+    assert!(record.has_copy && record.arbiter.is_some_and(|arbiter| arbiter.node == third), "{record:?}");
+    (world, [writer, standby, third])
+}
+
+#[test]
+fn a_takeover_waits_for_the_arbiter() {
+    let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
+    world.lose_node(writer);
+    (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+    assert_eq!(read_record(&world).order.phase, StandbyPhase::Takeover);
+    decide(&mut world, None, &[standby, arbiter]);
+    let record = read_record(&world);
+    assert_eq!((record.order.writer, record.arbiter), (standby, None));
+}
+
+#[test]
+fn a_lost_arbiter_counts_until_the_writer_knows_of_its_dismissal() {
+    let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
+    world.lose_node(arbiter);
+    (0..2).for_each(|_| decide(&mut world, None, &[standby]));
+    assert!(read_record(&world).arbiter.is_some_and(|arbiter| arbiter.is_dismissed));
+    let refusal = world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap_err();
+    assert!(refusal.to_string().contains("may still renew the lease"), "{refusal}");
+    decide(&mut world, None, &[writer, standby]);
+    let record = read_record(&world);
+    assert!(record.arbiter.is_none() && record.has_copy, "{record:?}");
+}
+
+#[test]
+fn an_arbiter_grants_nothing_during_a_takeover() {
+    let writer = NodeId(1);
+    let steady = StandbyOrder { version: 1, writer, ..StandbyOrder::default() };
+    let mut arbitration = Arbitration::new(steady.clone(), Duration::ZERO);
+    assert!(arbitration.grant(writer, FENCE_TIME) && !arbitration.grant(NodeId(2), FENCE_TIME));
+    let takeover = StandbyOrder { version: 2, phase: StandbyPhase::Takeover, ..steady.clone() };
+    arbitration.follow(&takeover, FENCE_TIME * 2);
+    arbitration.follow(&steady, FENCE_TIME * 2);
+    assert!(!arbitration.grant(writer, FENCE_TIME * 2) && !arbitration.report(FENCE_TIME * 2).has_fenced);
+    let report = arbitration.report(FENCE_TIME * 3);
+    assert_eq!((report.has_fenced, report.silence), (true, Some(FENCE_TIME * 2)));
+}
