@@ -1,8 +1,8 @@
 //! Follows the data of the volumes that are on one node. Each container writes when it starts, and a node
 //! deletes its copy when the state asks for that.
 //!
-//! 1. Each write is in some copy, unless a user has deleted it. The only such deletion in a run is that of a
-//!    preview's branch, and no loss is reported, because no volume has a standby.
+//! 1. Each write is in some copy, unless a user has removed its node or its preview's branch. No loss is
+//!    reported, because no volume has a standby.
 //! 2. A container finds all earlier writes.
 //!
 //! [`crate::scenario::copies`] checks the same rules with standbys, recoveries and faults of disks.
@@ -72,7 +72,7 @@ impl Ledger {
             }
         }
         for task in state.tasks() {
-            let Some(node) = task.node else { continue };
+            let Some(node) = task.node.filter(|id| state.node(*id).is_some()) else { continue };
             if self.started.contains(&task.id) || !platform.is_running(task.id) {
                 continue;
             }
@@ -100,8 +100,13 @@ impl Ledger {
             let exists = state
                 .volume(name)
                 .is_some_and(|volume| !volume.removing && volume.created == account.created);
-            account.copies.retain(|id, _| {
-                exists && state.node(*id).is_some_and(|node| !node.volumes.to_delete.contains_key(name))
+            account.copies.retain(|id, writes| match state.node(*id) {
+                _ if !exists => false,
+                Some(node) => !node.volumes.to_delete.contains_key(name),
+                None => {
+                    account.confirmed.retain(|write| !writes.contains(write));
+                    false
+                }
             });
             exists || !name.contains(PREVIEW_MARK)
         });
