@@ -218,6 +218,15 @@ services:
     let content = cluster.run_ok(&["exec", "self/derived", "cat", "/text", "/words"]);
     assert_eq!(content, "hello\nshared words\nshared words\n");
 
+    // Without --build, only the service with `pull_policy: build` is built.
+    let policy = "args: {TEXT: again}, labels: {who: we}}\n    pull_policy: build";
+    cluster.write_file("stack.yaml", &yaml.replace("args: {TEXT: hello}, labels: {who: we}}", policy));
+    let applied = cluster.run(&["apply", "--yes", "-f", &file]);
+    let log = String::from_utf8_lossy(&applied.stderr);
+    assert!(applied.status.success() && log.contains(" for self/web"), "{log}");
+    assert!(!log.contains(" for self/plain") && !log.contains(" for self/derived"), "{log}");
+    assert_eq!(cluster.run_ok(&["exec", "self/web", "cat", "/text"]), "again\n");
+
     // The error names a file that changes while it is sent. Here one changes all the time, until a build has
     // noticed it.
     let directory = PathBuf::from(cluster.path("changing"));

@@ -29,6 +29,8 @@ pub struct Service {
     pub container: ContainerSpec,
     /// Settings for building the image with `wharf apply --build`.
     pub build: Option<Build>,
+    /// True for `pull_policy: build` with a `build`: each apply builds the image, also without `--build`.
+    pub always_builds: bool,
     /// Configs that are mounted as files.
     pub configs: Vec<FileUse>,
     /// Name under which Docker's API shows the container.

@@ -103,10 +103,13 @@ pub(super) fn parse_service(
         get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));
     let image_policy = get_field("x-wharf-update")
         .and_then(|field| image_policy::parse_image_policy(&field, &container.image, report));
+    let (pull_policy, always_builds) = object
+        .parse("pull_policy", report, |field, report| parse_pull_policy(field, build.is_some(), report));
     Some(Service {
         name: name.to_owned(),
         container,
         build,
+        always_builds,
         configs,
         // `container_names` sets it, when all services are known.
         container_name: None,
@@ -120,7 +123,7 @@ pub(super) fn parse_service(
         platform: object.parse("platform", report, parse_platform),
         ports,
         allowed_sources,
-        pull_policy: object.parse("pull_policy", report, parse_pull_policy),
+        pull_policy,
         seccomp_path,
         secrets,
         stop_grace_period: object.parse("stop_grace_period", report, Field::parse_duration),
@@ -267,13 +270,17 @@ fn parse_platform(field: &Field<'_>, report: &mut Report) -> Option<String> {
     Some(format!("linux/{architecture}"))
 }
 
-fn parse_pull_policy(field: &Field<'_>, report: &mut Report) -> Option<PullPolicy> {
-    let text = field.parse_text(report)?;
+/// Returns the policy for nodes, and whether each apply builds the image.
+fn parse_pull_policy(field: &Field<'_>, has_build: bool, report: &mut Report) -> (Option<PullPolicy>, bool) {
+    let Some(text) = field.parse_text(report) else { return (None, false) };
+    if text == "build" && has_build {
+        return (None, true);
+    }
     if matches!(text.as_str(), "build" | "refresh" | "daily" | "weekly") || text.starts_with("every_") {
         let hint =
             "write always to check the registry for each task, and use wharf apply --build to build images";
         field.warn(report, "is read as missing", hint);
-        return Some(PullPolicy::Missing);
+        return (Some(PullPolicy::Missing), false);
     }
     let policies = [
         ("always", PullPolicy::Always),
@@ -281,7 +288,7 @@ fn parse_pull_policy(field: &Field<'_>, report: &mut Report) -> Option<PullPolic
         ("if_not_present", PullPolicy::Missing),
         ("never", PullPolicy::Never),
     ];
-    field.parse_choice(report, &policies)
+    (field.parse_choice(report, &policies), false)
 }
 
 pub(super) fn parse_user(field: &Field<'_>, report: &mut Report) -> Option<String> {

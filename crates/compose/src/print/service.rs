@@ -17,6 +17,11 @@ use crate::parse::kernel_settings::print_kernel_settings;
 impl Print for Service {
     fn print(&self) -> Value {
         let container = &self.container;
+        let pull_policy = if self.always_builds {
+            Some("build".to_owned())
+        } else {
+            self.pull_policy.map(|policy| policy.to_string())
+        };
         Mapping::default()
             .with_set("annotations", &container.annotations)
             .with_all(print_kernel_settings(container))
@@ -44,7 +49,7 @@ impl Print for Service {
             .with_set("post_start", &container.hooks.post_start)
             .with_set("pre_start", &container.hooks.pre_start)
             .with_set("pre_stop", &container.hooks.pre_stop)
-            .with_text("pull_policy", self.pull_policy)
+            .with("pull_policy", &pull_policy)
             .with_set("read_only", &container.read_only)
             .with("runtime", &container.runtime)
             .with_set("secrets", &self.secrets)

@@ -102,3 +102,12 @@ fn a_device_rate_that_is_a_list_is_an_error() {
     let errors = load_all(&files, &["compose.yaml"]).expect_err("the limit is not dropped");
     assert!(errors.contains("rate"), "{errors}");
 }
+
+#[test]
+fn the_pull_policy_build_needs_a_build_section_and_is_printed() {
+    let built = crate::common::load_project("services: {web: {image: a, build: ., pull_policy: build}}");
+    assert!(built.services["web"].always_builds);
+    let printed = wharf_compose::to_yaml(&built).unwrap();
+    assert!(printed.contains("pull_policy: build"), "{printed}");
+    assert!(!load_merged("pull_policy: build", "init: true").always_builds);
+}

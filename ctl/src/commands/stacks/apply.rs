@@ -36,9 +36,14 @@ pub(crate) async fn apply<'a>(
     // A move means that an image name without a registry now leads to another registry than before.
     let mut moves =
         image_names::resolve_image_names(client, &registries, &mut spec, &project, args.build).await?;
-    // That needs no confirmation if this command builds and pushes the image itself.
+    // A build pushes its image, so a mere plan only builds on request.
+    let to_build = if args.plan && !args.build { None } else { builds::select_builds(&project, args.build) };
+    // A move needs no confirmation if this command builds and pushes the image itself.
     let is_built_now = |name: &String| {
-        args.build && project.services.get(name).is_some_and(|service| service.build.is_some())
+        to_build
+            .as_ref()
+            .and_then(|built| built.services.get(name))
+            .is_some_and(|service| service.build.is_some())
     };
     moves.retain(|moved| !is_built_now(&moved.service));
     if args.plan {
@@ -46,9 +51,9 @@ pub(crate) async fn apply<'a>(
     } else {
         image_names::confirm_moves(&moves, args.yes).await?;
     }
-    if args.build {
-        permits::check_before_builds(client, &registries, &spec, &project).await?;
-        builds::build_images(client, &registries, &mut spec, &project).await?;
+    if let Some(to_build) = &to_build {
+        permits::check_before_builds(client, &registries, &spec, to_build).await?;
+        builds::build_images(client, &registries, &mut spec, to_build).await?;
     }
     let pin::UnpinnedImages { missing, mut notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;

@@ -27,6 +27,16 @@ use wharf_compose::{Build, BuildContext, BuildNetwork, Project, convert};
 use wharf_image::{ImageName, Platform};
 use wharf_proto::v1::StackSpec;
 
+/// Returns the project with only the build sections that an apply runs: all of them, or those with
+/// `pull_policy: build`. Returns `None` if there is nothing to build.
+pub(super) fn select_builds(project: &Project, builds_all: bool) -> Option<Project> {
+    let mut selected = project.clone();
+    for service in selected.services.values_mut().filter(|service| !builds_all && !service.always_builds) {
+        service.build = None;
+    }
+    selected.services.values().any(|service| service.build.is_some()).then_some(selected)
+}
+
 /// Builds and pushes the images of a stack, one after another. Images that other builds depend on come first.
 /// Services whose image was built get its digest, so that no registry has to be asked for it.
 ///

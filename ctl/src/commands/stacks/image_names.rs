@@ -32,7 +32,8 @@ use wharf_proto::v1::StackSpec;
 /// * that registry has the image.
 ///
 /// Otherwise, the name refers to the cluster's default registry. An image with a Git repository as its
-/// context is often published, too, so it only counts as built if the command `builds_now`.
+/// context is often published, too, so it only counts as built if the command `builds_now`, or with
+/// `pull_policy: build`.
 ///
 /// # Errors
 /// If an image name is invalid, or a request fails.
@@ -48,10 +49,9 @@ pub(crate) async fn resolve_image_names(
     // because services without a build section may use them too.
     let mut built = BTreeSet::new();
     for Image { service, container } in list_images(spec) {
-        let Some(build) = project.services.get(service).and_then(|service| service.build.as_ref()) else {
-            continue;
-        };
-        if build.repository.is_none() || builds_now {
+        let Some(service) = project.services.get(service) else { continue };
+        let Some(build) = &service.build else { continue };
+        if build.repository.is_none() || builds_now || service.always_builds {
             built.extend(registries.qualify_with_context_registry(client, &container.image));
         }
         // With a repository, the name has to be the same with and without a build.
