@@ -18,3 +18,4 @@ pub(super) mod project;
 pub(super) mod published;
 pub(super) mod releases;
 pub(super) mod rm;
+mod standby_restarts;

@@ -90,7 +90,9 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     let image = import_busybox(&trial.cluster, "1");
     trial.apply(COUNTER, &image, "{}");
     trial.wait_for_writes(|_| true);
+    let first_task = trial.find_task();
     let plan = trial.apply(COUNTER, &image, "{x-wharf-standby: {}}");
+    assert!(!is_running(first_task.pid.unwrap()), "the apply has ended before the restart: {plan}");
     assert!(plan.contains("volume shop_data gets a standby"), "{plan}");
     assert!(plan.contains("the standby of a volume changes"), "{plan}");
     let (writer, standby) = trial.wait_for_copy();

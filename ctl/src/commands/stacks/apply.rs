@@ -9,7 +9,7 @@
 use super::{
     builds, directories,
     follow::{self, Scope},
-    image_names, permits, pin, plan, published,
+    image_names, permits, pin, plan, published, standby_restarts,
 };
 use crate::commands::confirm;
 use crate::{cli::Apply, client::Client, failure::Result, output::print_line, registries::Registries};
@@ -79,6 +79,7 @@ pub(crate) async fn apply<'a>(
     let scope = Scope::for_stack(&spec);
     // Record the state before the change, so that the wait ignores earlier failures.
     let before = follow::record_state(client, &[&stack]).await?;
+    let restarting = standby_restarts::list_affected_tasks(client, &stack, &planned).await?;
     client.apply_stack(spec, planned.version).await?;
     if args.detach {
         return print_line(&format!(
@@ -86,6 +87,7 @@ pub(crate) async fn apply<'a>(
         ));
     }
     follow::wait_until_running(client, &scope, &before, wait_timeout).await?;
+    standby_restarts::wait_for_restarts(client, &stack, &scope, &restarting, wait_timeout).await?;
     if has_directories {
         directories::print_conflicts(client, &stack).await;
     }
