@@ -194,6 +194,23 @@ fn replicas_that_write_when_they_start_have_one_copy() {
 }
 
 #[test]
+fn replicas_that_write_late_on_two_nodes_keep_both_copies_and_stop_diverging() {
+    let mut shop = Shop::new(3);
+    shop.apply([("web", declare_writer(3, &["./a"]))].into());
+    let writers = shop.list_tasks("web");
+    assert_ne!(writers[0].node, writers[1].node);
+    shop.write(&writers[0], "./a");
+    shop.write(&writers[1], "./a");
+    shop.settle();
+    assert!(shop.list_nodes("web").len() <= 1, "{:?}", shop.list_tasks("web"));
+    // The problem `data-split` counts the same nodes.
+    let state = &shop.world.state;
+    let volume = state.volume("shop_dir.a").unwrap();
+    assert_eq!(volume.nodes.len() + state.nodes_with_copies(volume).count(), 2, "{volume:?}");
+    assert_eq!(state.nodes_with_volume_data("shop_dir.a").count(), 2);
+}
+
+#[test]
 fn services_that_share_directories_begin_on_one_node() {
     let mut shop = Shop::new(4);
     let reader = Declared { mounts: [("./a/in", false)].into(), ..declare_writer(2, &[]) };
