@@ -1,5 +1,5 @@
-//! The machine that the agent runs on: its addresses, disk, directories, mounts, devices, user ids, processes
-//! and shutdown.
+//! The machine that the agent runs on: its addresses, disk, directories, devices, user ids, processes and
+//! shutdown.
 
 pub mod cdi;
 pub mod cloud;
@@ -8,6 +8,5 @@ pub(crate) mod directories;
 pub(crate) mod disk;
 pub mod local_address;
 pub(crate) mod machine;
-pub(crate) mod mount_table;
 pub(crate) mod subprocess;
 pub mod users;

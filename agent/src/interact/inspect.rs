@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use wharf_cluster::ids::TaskId;
+use wharf_files::mount_table::{MountEntry, read_mounts};
 use wharf_image::{ImageConfig, ImageName};
 use wharf_proto::v1::server_frame::Frame;
 use wharf_proto::v1::{ContainerPaths, Ended, Live, LiveMount, UpdateContainer};
@@ -15,7 +16,6 @@ use wharf_runtime::logs::JSON_FILE;
 
 use super::frames::FrameSender;
 use super::{InteractionResult, TaskHandle};
-use crate::host::mount_table::{MountEntry, read_mounts};
 use crate::spec::{self, MountSource};
 use crate::tasks::lifecycle::SettingsChange;
 use crate::tasks::task::to_timestamp;
@@ -147,7 +147,7 @@ pub(super) fn list_mount_points(pid: i32) -> BTreeSet<PathBuf> {
 fn list_mounts(pid: i32) -> Vec<LiveMount> {
     let convert = |mount: MountEntry| LiveMount {
         root: mount.root,
-        target: mount.mount_point,
+        target: mount.mount_point.to_string_lossy().into_owned(),
         options: mount.options,
         kind: mount.fs_type,
         source: mount.source,

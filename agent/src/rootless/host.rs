@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use nix::unistd::{AccessFlags, User, access, getuid};
+use wharf_files::mount_table::parse_mounts;
 
-use crate::host::mount_table::parse_mounts;
 use crate::host::users::{SubIdRange, find_range};
 
 /// Properties of the machine and the user.
@@ -128,9 +128,10 @@ pub(super) fn find_cgroup(process: &str) -> Result<Option<PathBuf>> {
 /// Joins the mount point of the v2 hierarchy and the process's cgroup in it. `process_cgroups` is the content
 /// of `/proc/PID/cgroup`, in which the line for v2 looks like `0::/user.slice/user-1000.slice`.
 fn find_cgroup_directory(mounts: &str, process_cgroups: &str) -> Option<PathBuf> {
-    let hierarchy = parse_mounts(mounts).find(|mount| mount.fs_type == "cgroup2" && mount.root == "/")?;
+    let hierarchy =
+        parse_mounts(mounts.as_bytes()).find(|mount| mount.fs_type == "cgroup2" && mount.root == "/")?;
     let cgroup = process_cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    Some(Path::new(&hierarchy.mount_point).join(cgroup))
+    Some(hierarchy.mount_point.join(cgroup))
 }
 
 #[cfg(test)]

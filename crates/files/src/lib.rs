@@ -1,11 +1,13 @@
 //! Atomic writes of small files: a reader sees either the previous content or the new content, never a part
-//! of it. [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts, and
-//! [`if_exists`] accepts a missing file.
+//! of it. [`descriptors`] sends open files to other processes, [`set_mount_attributes`] changes mounts,
+//! [`mount_table`] lists them, and [`if_exists`] accepts a missing file.
 
 #[cfg(target_os = "linux")]
 pub mod descriptors;
 #[cfg(target_os = "linux")]
 mod mount_attributes;
+#[cfg(target_os = "linux")]
+pub mod mount_table;
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
+use wharf_files::mount_table::parse_mounts;
 
 pub(crate) use programs::find_program;
 pub use programs::{allow_programs, unmount_programs};
@@ -90,7 +91,7 @@ impl HostFacts {
     /// If `/proc` cannot be read.
     pub fn detect() -> std::io::Result<Self> {
         let user_namespace = UserNamespace::detect()?;
-        let mut mounts = parse_cgroup_mounts(&fs::read_to_string("/proc/self/mountinfo")?);
+        let mut mounts = parse_cgroup_mounts(fs::read("/proc/self/mountinfo")?);
         if user_namespace.is_some() {
             // A rootless agent can create cgroups only in hierarchies that it may write to.
             mounts.retain(|mount| access(&mount.path, AccessFlags::W_OK).is_ok());
@@ -202,19 +203,14 @@ fn detect_cgroup_mode(mounts: &[CgroupMount]) -> CgroupMode {
 }
 
 /// Returns the cgroup hierarchies in a `mountinfo` file: for each hierarchy, the first mount that shows its
-/// root. Lines have the form `ID PARENT DEVICE ROOT PATH OPTIONS... - TYPE SOURCE OPTIONS`.
-fn parse_cgroup_mounts(mountinfo: &str) -> Vec<CgroupMount> {
+/// root.
+fn parse_cgroup_mounts(mountinfo: impl AsRef<[u8]>) -> Vec<CgroupMount> {
     let mut mounts: Vec<CgroupMount> = Vec::new();
-    for line in mountinfo.lines() {
-        let Some((before, after)) = line.split_once(" - ") else { continue };
-        let mut before = before.split(' ').skip(3);
-        let (Some(root), Some(path)) = (before.next(), before.next()) else { continue };
-        let mut after = after.split(' ');
-        let (Some(kind), Some(options)) = (after.next(), after.nth(1)) else { continue };
-        let path = PathBuf::from(path);
-        let mount = match kind {
+    for entry in parse_mounts(mountinfo.as_ref()) {
+        let path = entry.mount_point;
+        let mount = match entry.fs_type.as_str() {
             "cgroup2" => CgroupMount { controllers: read_v2_controllers(&path), path, v2: true },
-            "cgroup" => CgroupMount { controllers: parse_v1_controllers(options), path, v2: false },
+            "cgroup" => CgroupMount { controllers: parse_v1_controllers(&entry.fs_options), path, v2: false },
             _ => continue,
         };
         // Named v1 hierarchies have no controllers by which they could be compared, so all of them are kept.
@@ -222,7 +218,7 @@ fn parse_cgroup_mounts(mountinfo: &str) -> Vec<CgroupMount> {
         let is_same_hierarchy =
             |other: &CgroupMount| other.v2 == mount.v2 && other.controllers == mount.controllers;
         let is_known = !is_named_v1 && mounts.iter().any(is_same_hierarchy);
-        if root == "/" && !is_known {
+        if entry.root == "/" && !is_known {
             mounts.push(mount);
         }
     }

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
-
-use crate::host::mount_table::read_mounts;
+use wharf_files::mount_table::read_mounts;
 
 /// Subdirectory of the volumes' directory with one for each driver. Plugins remember these paths, so they
 /// stay the same in all versions.
@@ -39,7 +38,7 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
 
 /// Returns the mount points at and below a canonical path, the latest first.
 fn list_mounts(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mount_points = read_mounts("self")?.into_iter().rev().map(|mount| PathBuf::from(mount.mount_point));
+    let mount_points = read_mounts("self")?.into_iter().rev().map(|mount| mount.mount_point);
     Ok(mount_points.filter(|mount_point| mount_point.starts_with(directory)).collect())
 }
 

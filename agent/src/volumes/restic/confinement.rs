@@ -23,10 +23,9 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use tokio::process::Command;
 use wharf_cluster::backup::Repository;
 use wharf_files::if_exists;
+use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::mounts::make_mounts_read_only;
 use wharf_runtime::namespace_thread::run_on_new_thread;
-
-use crate::host::mount_table::read_mounts;
 
 /// Programs, libraries, devices, and the settings for host names and TLS. Each system has only some of them.
 #[rustfmt::skip]
@@ -190,7 +189,7 @@ fn copy_without_links(directory: &Path) -> io::Result<OwnedFd> {
     let no_links = MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW);
     let limits = no_links | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     for entry in read_mounts("thread-self")? {
-        let mount_point = Path::new(&entry.mount_point);
+        let mount_point = entry.mount_point.as_path();
         if mount_point.starts_with(&directory) {
             let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | limits;
             // A remount replaces all flags, so a read-only mount would otherwise become writable.

@@ -22,12 +22,12 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, IFlags, StatVfsMountFlags, fallocate, ioctl_setflags, statvfs};
 use wharf_files::if_exists;
+use wharf_files::mount_table::read_mounts;
 
 use super::Claim;
 use super::digest::{Reading, Scan, Scope};
 use super::size_limit::SizeLimit;
 use super::space::Space;
-use crate::host::mount_table::read_mounts;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 const IMAGE_FILE: &str = "btrfs.img";
@@ -197,7 +197,7 @@ impl Store {
             create_image(&image)?;
         }
         let find_device = || -> io::Result<Option<PathBuf>> {
-            let mount = read_mounts("self")?.into_iter().rfind(|mount| Path::new(&mount.mount_point) == root);
+            let mount = read_mounts("self")?.into_iter().rfind(|mount| mount.mount_point == root);
             Ok(mount.map(|mount| mount.source.into()))
         };
         if find_device()?.is_none() {

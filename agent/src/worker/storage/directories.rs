@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::Mount;
+use wharf_files::mount_table::{MountEntry, read_mounts};
 
-use crate::host::mount_table::{MountEntry, read_mounts};
 use crate::tasks::task::TaskAssignment;
 use crate::worker::Worker;
 
@@ -114,14 +114,14 @@ fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts
 fn is_on_network(path: &Path, mounts: &[MountEntry]) -> bool {
     let above = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
     // Of several mounts at the same path, the last one is visible, which is also what `max_by_key` returns.
-    let mount = above.max_by_key(|mount| Path::new(&mount.mount_point).components().count());
+    let mount = above.max_by_key(|mount| mount.mount_point.components().count());
     mount.is_some_and(|mount| NETWORK_FILE_SYSTEMS.contains(&mount.fs_type.as_str()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::mount_table::parse_mounts;
+    use wharf_files::mount_table::parse_mounts;
 
     #[test]
     fn only_directories_on_the_own_disk_belong_to_the_node() {
@@ -136,7 +136,7 @@ mod tests {
             "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:9 / {0}/nas rw - nfs4 nas:/x rw\n3 2 8:2 / {0}/nas/disk rw - xfs /dev/b rw\n",
             root.display()
         );
-        let mounts: Vec<MountEntry> = parse_mounts(&table).collect();
+        let mounts: Vec<MountEntry> = parse_mounts(table.as_bytes()).collect();
         let shared = [root.join("www")];
         let is_local = |name: &str| is_on_own_disk(&root.join(name), &mounts, &shared, false);
         assert!(is_local("data") && is_local("nas/disk/files"));

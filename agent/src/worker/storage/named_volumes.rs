@@ -13,8 +13,8 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::mount::{MntFlags, umount2};
 use wharf_cluster::local_name::SEPARATOR;
 use wharf_files::if_exists;
+use wharf_files::mount_table::read_mounts;
 
-use crate::host::mount_table::read_mounts;
 use crate::volumes::snapshots::SNAPSHOTS_DIR;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
@@ -35,7 +35,7 @@ pub(in crate::worker) fn is_mounted(directory: &Path) -> io::Result<bool> {
 /// Returns the mount points at and below a directory, the latest first.
 pub(super) fn list_mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let Some(directory) = if_exists(directory.canonicalize())? else { return Ok(Vec::new()) };
-    let mount_points = read_mounts("self")?.into_iter().map(|mount| PathBuf::from(mount.mount_point));
+    let mount_points = read_mounts("self")?.into_iter().map(|mount| mount.mount_point);
     let mut below: Vec<PathBuf> =
         mount_points.filter(|mount_point| mount_point.starts_with(&directory)).collect();
     below.reverse();

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 #[cfg(target_os = "linux")]
 pub use crate::rootfs::mounts::copy::CopyMounter;
 #[cfg(target_os = "linux")]
-pub use crate::rootfs::mounts::kernel::{KernelMounter, try_overlay, unescape_mount_field};
+pub use crate::rootfs::mounts::kernel::{KernelMounter, try_overlay};
 pub use crate::rootfs::mounts::user_namespace::UserNamespace;
 #[cfg(target_os = "linux")]
 pub use wharf_files::make_mounts_read_only;

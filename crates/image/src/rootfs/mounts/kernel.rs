@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
@@ -12,6 +12,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, UnmountFlags, fsconfig_create,
     fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, move_mount, unmount,
 };
+use wharf_files::mount_table::read_mounts;
 
 use crate::rootfs::mounts::{Mounter, OverlayMount, UserNamespace, user_namespace};
 use crate::rootfs::overlay;
@@ -78,8 +79,8 @@ impl Mounter for KernelMounter {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let table = fs::read("/proc/self/mountinfo")?;
-        Ok(parse_mount_points(&table).into_iter().filter(|p| p.starts_with(directory)).collect())
+        let mount_points = read_mounts("self")?.into_iter().map(|entry| entry.mount_point);
+        Ok(mount_points.filter(|mount_point| mount_point.starts_with(directory)).collect())
     }
 }
 
@@ -210,36 +211,6 @@ fn escape(path: &Path, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the mount points in a mountinfo table: the fifth field of each line, with octal escapes decoded.
-fn parse_mount_points(table: &[u8]) -> Vec<PathBuf> {
-    table
-        .split(|&b| b == b'\n')
-        .filter_map(|line| line.split(|&b| b == b' ').nth(4))
-        .map(|field| PathBuf::from(std::ffi::OsString::from_vec(unescape_mount_field(field))))
-        .collect()
-}
-
-/// Decodes the octal escapes with which the kernel writes spaces and similar characters in a table of mounts.
-/// For example, `a\040b` gives `a b`.
-pub fn unescape_mount_field(field: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&b, tail)) = rest.split_first() {
-        if b == b'\\'
-            && let Some(digits) = tail.get(..3)
-            && digits.iter().all(|digit| (b'0'..=b'7').contains(digit))
-        {
-            let value = digits.iter().fold(0u32, |n, d| n * 8 + u32::from(d - b'0'));
-            out.push(value as u8);
-            rest = &tail[3..];
-        } else {
-            out.push(b);
-            rest = tail;
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,13 +233,6 @@ mod tests {
         assert_eq!(relative.lowers, [PathBuf::from("layers/2"), PathBuf::from("layers/1")]);
         let elsewhere = OverlayMount { target: "/mnt".into(), ..overlay };
         assert_eq!(elsewhere.with_relative_paths().1.target, PathBuf::from("mnt"));
-    }
-
-    #[test]
-    fn parses_mount_points() {
-        let table =
-            b"1 2 0:3 / /plain rw - ext4 x rw\n4 5 0:6 / /with\\040space\\134 rw - overlay y rw\n\nbad\n";
-        assert_eq!(parse_mount_points(table), [PathBuf::from("/plain"), PathBuf::from("/with space\\")]);
     }
 
     #[test]
