@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use wharf_units::matches_pattern;
 
 /// Maximum length of a pattern, the same as of a repository name.
 const MAX_PATTERN_LENGTH: usize = 255;
@@ -24,16 +25,7 @@ pub struct PatternError(String);
 impl Pattern {
     /// Returns whether the entire name matches.
     pub fn matches(&self, name: &str) -> bool {
-        // For `a*b*c*d`, `start` is `a`, `middle` is `b*c`, and `end` is `d`.
-        let Some((start, rest)) = self.0.split_once('*') else { return self.0 == name };
-        let Some(mut remaining) = name.strip_prefix(start) else { return false };
-        let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-        // The first occurrence of each part leaves the most characters for the next parts.
-        for part in middle.split('*') {
-            let Some(index) = remaining.find(part) else { return false };
-            remaining = &remaining[index + part.len()..];
-        }
-        remaining.ends_with(end)
+        matches_pattern(&self.0, name)
     }
 }
 
@@ -73,23 +65,6 @@ impl fmt::Display for Pattern {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_star_stands_for_any_characters() {
-        for (pattern, matching, other) in [
-            ("shop/web", &["shop/web"][..], &["shop/web2", "shop", "a/shop/web"][..]),
-            ("*", &["a", "a/b/c"], &[]),
-            ("shop/*", &["shop/web", "shop/a/b"], &["shop", "shopping/a", "my/shop/a"]),
-            ("*/web", &["shop/web", "a/b/web"], &["web", "shop/web2"]),
-            ("a*b*c", &["abc", "a-b-b-c", "abcbc"], &["ab", "acb", "abcd"]),
-            ("ab*ba", &["abba", "ab-ba"], &["aba"]),
-            ("v**", &["v1", "v"], &["1v"]),
-        ] {
-            let parsed: Pattern = pattern.parse().unwrap();
-            assert!(matching.iter().all(|name| parsed.matches(name)), "{pattern}");
-            assert!(!other.iter().any(|name| parsed.matches(name)), "{pattern}");
-        }
-    }
 
     #[test]
     fn patterns_contain_only_characters_of_names() {

@@ -13,6 +13,7 @@ use crate::{
     versions::VersionRange,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use wharf_units::matches_pattern;
 
 const BRANCHES: &str = "refs/heads/";
 const TAGS: &str = "refs/tags/";
@@ -198,19 +199,4 @@ fn find_main_commit(source: &Source, listing: &Listing) -> Result<Revision, Stri
             "the repository has no {missing}; push it, or choose one: wharf source set {name} --branch BRANCH"
         )
     })
-}
-
-/// Returns whether a name matches a pattern in which `*` stands for any text.
-fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let Some((first, later)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, last) = later.rsplit_once('*').unwrap_or(("", later));
-    // For `a*b*c*d`, the name must begin with `a`, end with `d`, and have `b` and then `c` in between.
-    let Some(mut rest) = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else {
-        return false;
-    };
-    for part in middle.split('*') {
-        let Some((_, after_part)) = rest.split_once(part) else { return false };
-        rest = after_part;
-    }
-    true
 }
