@@ -7,7 +7,7 @@ use wharf_cluster::{
     model::{Activity, Commit, DesiredState, NodeState, RUN_STACK, ServiceSpec, TaskState, TaskTemplate},
     preview::{Difference, diff_templates, list_settings},
 };
-pub use wharf_units::format_bytes;
+pub use wharf_units::{format_bytes, format_span};
 
 /// Returns the state of a task as it is shown: `paused` if its processes are paused, `stopping` if it has to
 /// end, and `waiting` if it starts after a restart delay.

@@ -115,18 +115,6 @@ impl UsageMark {
     }
 }
 
-/// Formats a number of bytes for people, with about three digits.
-#[must_use]
-pub fn format_size(bytes: u64) -> String {
-    // Each unit is 2 to the power of `bits` bytes. The largest unit that fits is used.
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) if bytes >> bits >= 100 => format!("{} {unit}", bytes >> bits),
-        Some((bits, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
 /// Formats microseconds for people.
 #[must_use]
 pub fn format_micros(micros: u64) -> String {

@@ -14,7 +14,6 @@ use std::fmt::Display;
 use jiff::Timestamp;
 use maud::{Markup, html};
 pub(crate) use wharf_problems::Tone;
-use wharf_proto::display::format_bytes;
 
 /// Shares of a resource in percent from which its bar is yellow, and red.
 const HIGH_PERCENT: u64 = 80;
@@ -114,14 +113,6 @@ pub(crate) fn render_notice(result: Result<&str, &str>) -> Markup {
 pub(crate) fn count(number: impl Display, noun: &str) -> String {
     let number = number.to_string();
     format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
-}
-
-pub(crate) fn format_size(bytes: u64) -> String {
-    match bytes {
-        0..1024 => count(bytes, "byte"),
-        1024..1_048_576 => format!("{}KiB", bytes >> 10),
-        _ => format_bytes(bytes),
-    }
 }
 
 /// Renders the share of a total. The text beside it has the numbers.

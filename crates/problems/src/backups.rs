@@ -4,11 +4,14 @@
 use std::time::Duration;
 
 use wharf_cluster::{access::quote, ids::Timestamp, model, timetable::Timetable};
-use wharf_proto::v1::{Problem, Volume};
+use wharf_proto::{
+    display::format_span,
+    v1::{Problem, Volume},
+};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, format_span},
+    problem::{advise, create_problem},
 };
 
 /// Longest time between the scheduled start of a backup and its result.

@@ -6,12 +6,12 @@
 use std::time::Duration;
 use wharf_cluster::ids::Timestamp;
 
-use wharf_proto::v1::Problem;
+use wharf_proto::{display::format_span, v1::Problem};
 
 use crate::{
     Kind, Severity,
     machines::CLUSTER,
-    problem::{advise, create_problem, format_span},
+    problem::{advise, create_problem},
 };
 
 /// Largest difference between a node's clock and the clocks of the controllers that is not reported.

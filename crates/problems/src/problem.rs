@@ -4,10 +4,8 @@
 //! commands.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use wharf_cluster::access::{Action, Rights};
-use wharf_cluster::ids::to_millis;
 use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{Kind, Severity, TypedProblem};
@@ -95,15 +93,6 @@ pub(crate) fn offer_restart(text: &str, service: &str) -> Remedy {
 #[must_use]
 pub fn find_logged_task(problem: &Problem) -> Option<&str> {
     problem.remedies.iter().map(|remedy| remedy.task.as_str()).find(|task| !task.is_empty())
-}
-
-/// Formats a duration in the largest unit of which there are at least two: 90 seconds are "90 s", and 150
-/// seconds are "2 min".
-pub(crate) fn format_span(span: Duration) -> String {
-    let millis = to_millis(span);
-    let units = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
-    let (length, unit) = units.into_iter().find(|(length, _)| millis >= 2 * length).unwrap_or((1000, "s"));
-    format!("{} {unit}", millis / length)
 }
 
 /// Returns whether a user may see a problem. An empty `stack` marks a problem of the cluster itself, and most

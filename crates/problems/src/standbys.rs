@@ -24,11 +24,11 @@ use wharf_cluster::{
     },
     state::{KnownCopy, State},
 };
-use wharf_proto::v1::Problem;
+use wharf_proto::{display::format_span, v1::Problem};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, format_span},
+    problem::{advise, create_problem},
 };
 
 /// Time for which a failover is listed.

@@ -1,5 +1,5 @@
-//! Small values in Docker's notation: sizes, durations, CPUs, signals, paths, patterns, and the registry in an
-//! image name. Compose files, Docker's API, the client and the agent read them with the same functions.
+//! Small values in Docker's notation: sizes, durations, CPUs, signals, paths, patterns, and the registry in
+//! an image name. Compose files, Docker's API, the client and the agent read them with the same functions.
 
 mod image_names;
 mod millis;
@@ -13,7 +13,7 @@ pub use millis::Millis;
 pub use paths::resolve_in_root;
 pub use patterns::matches_pattern;
 pub use quantities::{
-    UnitError, format_bytes, format_cpus, format_duration, format_exact_bytes, parse_bytes, parse_cpus,
-    parse_duration, parse_unsigned_bytes,
+    UnitError, format_bytes, format_cpus, format_duration, format_exact_bytes, format_short_span,
+    format_span, parse_bytes, parse_cpus, parse_duration, parse_unsigned_bytes,
 };
 pub use signals::{MAX_SIGNAL, SIGNAL_NAMES, UnknownSignal, parse_signal, signal_name};

@@ -94,6 +94,30 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a span of time for a sentence, in the largest unit of which it has at least two: `119 s`, `2 min`,
+/// `47 h`, `2 days`.
+pub fn format_span(span: Duration) -> String {
+    let (number, word, _) = round_span(span);
+    format!("{number} {word}")
+}
+
+/// Formats a span of time as [`format_span`] does, but as one word for a table: `119s`, `2m`, `47h`, `2d`.
+pub fn format_short_span(span: Duration) -> String {
+    let (number, _, letter) = round_span(span);
+    format!("{number}{letter}")
+}
+
+/// Rounds a span down. Returns the number, and the word and the letter for its unit.
+fn round_span(span: Duration) -> (u64, &'static str, char) {
+    let seconds = span.as_secs();
+    match seconds {
+        0..120 => (seconds, "s", 's'),
+        120..7200 => (seconds / 60, "min", 'm'),
+        7200..172_800 => (seconds / 3600, "h", 'h'),
+        _ => (seconds / 86_400, "days", 'd'),
+    }
+}
+
 /// Parses a size such as `64m`, `1.5 GiB` or a number of bytes. Units are powers of 1024 in upper or lower
 /// case, with or without `b` or `ib`. The result fits the signed 64-bit numbers of the kernel and of Docker's
 /// API.
@@ -119,11 +143,15 @@ pub fn parse_unsigned_bytes(text: &str) -> Result<u64, UnitError> {
     u64::try_from(multiply(number, scale, BYTES_FORM)?).map_err(|_overflow| UnitError::TooLarge)
 }
 
-/// Formats a size for people, rounded to MiB or to tenths of a GiB.
-#[expect(clippy::cast_precision_loss, reason = "the value is rounded for display")]
+/// Formats a size for people, with about three digits: `9B`, `2.7MiB`, `512MiB`, `4GiB`. It has no space, so
+/// it is one word in a table.
 pub fn format_bytes(bytes: u64) -> String {
-    let mib = bytes as f64 / f64::from(1 << 20);
-    if mib >= 1024.0 { format!("{:.1}GiB", mib / 1024.0) } else { format!("{mib:.0}MiB") }
+    let units: [(u128, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let bytes = u128::from(bytes);
+    let (scale, unit) = units.into_iter().find(|(scale, _)| bytes >= *scale).unwrap_or((1, "B"));
+    let steps: u128 = if bytes < 100 * scale { 10 } else { 1 };
+    let rounded = (bytes * steps + scale / 2) / scale;
+    format!("{}{unit}", format_decimal(rounded, steps))
 }
 
 /// Formats a size without rounding, with the largest unit in which it is a whole number: `2G`, `1536M`,
@@ -231,6 +259,13 @@ mod tests {
     }
 
     #[test]
+    fn spans_have_the_largest_unit_of_which_there_are_two() {
+        let spans = [119, 120, 7199, 7200, 172_799, 172_800].map(Duration::from_secs);
+        assert_eq!(spans.map(format_span), ["119 s", "2 min", "119 min", "2 h", "47 h", "2 days"]);
+        assert_eq!(spans.map(format_short_span), ["119s", "2m", "119m", "2h", "47h", "2d"]);
+    }
+
+    #[test]
     fn sizes_are_powers_of_1024() {
         let cases = [
             ("64m", 64 << 20),
@@ -258,7 +293,8 @@ mod tests {
 
     #[test]
     fn sizes_are_formatted_rounded_or_exactly() {
-        assert_eq!([0, 512 << 20, 3 << 29].map(format_bytes), ["0MiB", "512MiB", "1.5GiB"]);
+        assert_eq!([0, 1023, 1024, 2800 << 10].map(format_bytes), ["0B", "1023B", "1KiB", "2.7MiB"]);
+        assert_eq!([512 << 20, 3 << 29, u64::MAX].map(format_bytes), ["512MiB", "1.5GiB", "16777216TiB"]);
         assert_eq!([0, 1025, 2048, 3 << 29].map(format_exact_bytes), ["0", "1025", "2K", "1536M"]);
     }
 

@@ -15,6 +15,7 @@ use wharf_proto::{
     kinds::{Described, Row, Value},
     v1::{Object, object},
 };
+use wharf_units::format_bytes;
 
 /// Returns the table of a list, which fits into the terminal. All objects have the kind of the first one.
 pub fn object_table(objects: &[Object], wide: bool) -> Table {
@@ -80,7 +81,7 @@ pub fn format_value(value: Value) -> String {
         Value::Text(text) | Value::Code(text) => text,
         Value::Image(image) => format_image(&image),
         Value::Services(names) => names.join(","),
-        Value::Size(bytes) => indicatif::BinaryBytes(bytes).to_string().replace(' ', ""),
+        Value::Size(bytes) => format_bytes(bytes),
         Value::Age(millis) => format_age(millis),
         Value::Time(millis) => format_timestamp(millis),
         Value::Distance(millis) => format_distance(millis),

@@ -1,7 +1,8 @@
 //! Formats and parses times.
 
 use jiff::Timestamp;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
+use wharf_units::format_short_span;
 
 /// Returns the current time in milliseconds since the epoch.
 pub fn now_millis() -> u64 {
@@ -14,30 +15,20 @@ pub fn format_age(millis: u64) -> String {
     if millis == 0 {
         return String::new();
     }
-    format_span(now_millis().saturating_sub(millis))
+    format_short_span(Duration::from_millis(now_millis().saturating_sub(millis)))
 }
 
 /// Formats a time in the future or in the past: `in 5m`, `3h ago`.
 pub fn format_distance(millis: u64) -> String {
-    millis
-        .checked_sub(now_millis())
-        .map_or_else(|| format!("{} ago", format_age(millis)), |rest| format!("in {}", format_span(rest)))
+    match millis.checked_sub(now_millis()) {
+        Some(rest) => format!("in {}", format_short_span(Duration::from_millis(rest))),
+        None => format!("{} ago", format_age(millis)),
+    }
 }
 
 /// Formats the time at which something is due: `in 5m`, or `now`.
 pub fn format_due(millis: u64) -> String {
     if millis <= now_millis() { "now".to_owned() } else { format_distance(millis) }
-}
-
-/// Formats a duration in the largest unit of which it has at least two: `119s`, `2m`, `47h`, `2d`.
-fn format_span(millis: u64) -> String {
-    let seconds = millis / 1000;
-    match seconds {
-        0..=119 => format!("{seconds}s"),
-        120..=7199 => format!("{}m", seconds / 60),
-        7200..=172_799 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
 }
 
 /// Formats milliseconds since the epoch as RFC 3339. Returns an empty string for 0.

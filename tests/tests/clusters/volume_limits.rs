@@ -72,7 +72,7 @@ fn start_service(cluster: &Cluster, image: &str) {
     cluster.run_line("node activate a2");
     cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", "echo first >/data/kept"]);
     check_limit(cluster, "a1", 8);
-    cluster.wait_for_output("volume ls", &["/8.00MiB"]);
+    cluster.wait_for_output("volume ls", &["/8MiB"]);
 }
 
 /// Checks that the task on `node` can write more than half of its limit, but not more than the limit.

@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use maud::{Markup, html};
 use wharf_proto::{
-    history::{DEPLOYMENT, MINUTE, describe_missing_nodes, format_micros, format_size},
+    display::format_bytes,
+    history::{DEPLOYMENT, MINUTE, describe_missing_nodes, format_micros},
     v1::{Kind, UsageHistory, UsagePoint},
 };
 
@@ -40,8 +41,8 @@ impl Unit {
         match self {
             Unit::Percent if value < 10.0 => format!("{value:.1} %"),
             Unit::Percent => format!("{value:.0} %"),
-            Unit::Bytes => format_size(value as u64),
-            Unit::BytesPerSecond => format!("{}/s", format_size(value as u64)),
+            Unit::Bytes => format_bytes(value as u64),
+            Unit::BytesPerSecond => format!("{}/s", format_bytes(value as u64)),
             Unit::Count => format!("{value:.0}"),
             Unit::Micros => format_micros(value as u64),
         }

@@ -8,9 +8,12 @@ use maud::{Markup, html};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::model::{NodeState, TaskState};
-use wharf_proto::v1::{Stats, Task, Usage, interaction::What, server_frame::Frame};
+use wharf_proto::{
+    display::format_bytes,
+    v1::{Stats, Task, Usage, interaction::What, server_frame::Frame},
+};
 
-use crate::{api::Visitor, html::format_size};
+use crate::api::Visitor;
 
 /// Largest number of tasks that a page measures. Each needs a stream from its node.
 const MAX_MEASURED: usize = 30;
@@ -115,8 +118,8 @@ fn render_reading(task: &str, usage: &Usage, loads: &VecDeque<u64>) -> Markup {
             svg viewBox="0 0 62 20" aria-hidden="true" { polyline points=(points) {} }
             span { @if let Some(load) = loads.back() { (load / 10) "." (load % 10) " %" } }
             span {
-                (format_size(usage.memory))
-                @if usage.memory_limit > 0 { span .muted { " of " (format_size(usage.memory_limit)) } }
+                (format_bytes(usage.memory))
+                @if usage.memory_limit > 0 { span .muted { " of " (format_bytes(usage.memory_limit)) } }
             }
         }
     }

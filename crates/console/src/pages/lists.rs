@@ -4,7 +4,7 @@
 use futures::future::try_join_all;
 use maud::{Markup, html};
 use wharf_proto::{
-    display::strip_digest,
+    display::{format_bytes, strip_digest},
     kinds::{Cell, Described, Page, Value},
     v1::Object,
 };
@@ -13,7 +13,6 @@ use super::View;
 use crate::{
     api::{Result, Visitor, list_request},
     html::{
-        format_size,
         objects::link_services,
         render_age, render_commands, render_list_heading, render_time,
         table::{Column, Row, Table},
@@ -73,7 +72,7 @@ fn render_value(value: &Value) -> Markup {
         Value::Code(text) => html! { code .whole { (text) } },
         Value::Image(image) => html! { code { (strip_digest(image)) } },
         Value::Services(names) => link_services(names),
-        Value::Size(bytes) => html! { (format_size(*bytes)) },
+        Value::Size(bytes) => html! { (format_bytes(*bytes)) },
         Value::Age(millis) => render_age(*millis),
         Value::Time(millis) | Value::Distance(millis) | Value::Due(millis) => render_time(*millis, "full"),
         Value::Joined(values) => html! { @for value in values { (render_value(value)) } },

@@ -4,6 +4,8 @@
 //! * silences: rules that suppress the messages about some problems for a while;
 //! * the messages that were sent, and the problems that have ended.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
 use wharf_client::MAX_MESSAGE_BYTES;
 use wharf_cluster::{
@@ -12,8 +14,12 @@ use wharf_cluster::{
     model::{MAX_SENT_MESSAGES, MessageKind},
 };
 use wharf_problems::{Kind, MAX_PAST_PROBLEMS};
-use wharf_proto::v1::{
-    ListNotifyRequest, ListProblemsRequest, Problem, Silence, Target, problem_api_client::ProblemApiClient,
+use wharf_proto::{
+    display::format_span,
+    v1::{
+        ListNotifyRequest, ListProblemsRequest, Problem, Silence, Target,
+        problem_api_client::ProblemApiClient,
+    },
 };
 
 use super::View;
@@ -129,7 +135,7 @@ fn render_targets(targets: &[Target], filter: &str) -> Markup {
         };
         // A target with an interval is a heartbeat: its URL is called regularly, and it gets no messages.
         let gets = html! {
-            @if target.interval > 0 { "a call every " (format_duration(target.interval)) }
+            @if target.interval > 0 { "a call every " (format_span(Duration::from_millis(target.interval))) }
             @else if target.critical_only { "critical problems" }
             @else { "problems" }
             @if target.deployments { " and deployments" }
@@ -251,19 +257,11 @@ fn render_past(problems: &[Problem], filter: &str) -> Markup {
                 @if !problem.planned.is_empty() { " · planned work: " (problem.planned) }
             }
         };
-        let lasted = format_duration(problem.ended.saturating_sub(problem.since));
+        let lasted = format_span(Duration::from_millis(problem.ended.saturating_sub(problem.since)));
         let severity = render_state(find_tone(problem), &problem.severity);
         (
             format!("{} {}", problem.id, problem.ended),
             cells![title, severity, lasted, render_age(problem.ended)],
         )
     })
-}
-
-fn format_duration(millis: u64) -> String {
-    match millis / 1000 {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    }
 }

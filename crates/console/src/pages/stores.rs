@@ -7,7 +7,7 @@ use maud::html;
 use tokio::time::{Instant, sleep, sleep_until};
 use wharf_cluster::model::NodeState;
 use wharf_proto::{
-    display::strip_digest,
+    display::{format_bytes, strip_digest},
     kinds::{IMAGE_PAGE, VOLUME_PAGE},
     v1::{
         DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest, StandbyStatus, Volume,
@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::{NODE_TIMEOUT, Result, Visitor, list_request},
     html::{
-        Tone, count, format_size,
+        Tone, count,
         objects::{link_node, link_services},
         render_age, render_state,
         table::{
@@ -76,7 +76,7 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
             .map(|home| details_by_node.get(&home.node_id)?.volumes.get(&volume.name))
             .sum();
         let size =
-            if volume.homes.is_empty() { String::new() } else { size.map(format_size).unwrap_or_default() };
+            if volume.homes.is_empty() { String::new() } else { size.map(format_bytes).unwrap_or_default() };
         (
             volume.name.clone(),
             cells![
@@ -165,7 +165,7 @@ fn render_image_row(name: &str, image: &NodeImage, nodes: &BTreeSet<String>) -> 
     };
     let state =
         if image.in_use { render_state(Tone::Good, "in use") } else { render_state(Tone::Quiet, "unused") };
-    (format!("{name} {}", image.digest), cells![title, digest, format_size(image.size), nodes, state])
+    (format!("{name} {}", image.digest), cells![title, digest, format_bytes(image.size), nodes, state])
 }
 
 /// Adds each image without a name to a row that has a name for the same digest, if there is one.

@@ -11,16 +11,19 @@ use wharf_cluster::{
     timetable::Timetable,
 };
 use wharf_problems::{Subject, find_subject};
-use wharf_proto::v1::{
-    BackupPolicy, EndedVolumeJob, Event, Kind, NoArguments, SavedCopy, Schedule, Volume, VolumeJobProgress,
-    VolumeJobRequest, volume_job_request::What,
+use wharf_proto::{
+    display::format_bytes,
+    v1::{
+        BackupPolicy, EndedVolumeJob, Event, Kind, NoArguments, SavedCopy, Schedule, Volume,
+        VolumeJobProgress, VolumeJobRequest, volume_job_request::What,
+    },
 };
 
 use super::{View, jobs::render_schedule};
 use crate::{
     api::{Result, Visitor, list_request, read_clock},
     html::{
-        Tone, buttons, format_size,
+        Tone, buttons,
         objects::{link_node, link_services, render_events},
         problems::render_problems,
         render_age, render_bar, render_facts, render_loader, render_state, render_time,
@@ -262,7 +265,7 @@ pub(super) fn render_jobs(job_list: &VolumeJobProgress, volumes: &[Volume], righ
                                 small {
                                     (job.step)
                                     @if job.total > 0 {
-                                        " · " (format_size(job.bytes)) " of " (format_size(job.total))
+                                        " · " (format_bytes(job.bytes)) " of " (format_bytes(job.total))
                                     }
                                 }
                             }

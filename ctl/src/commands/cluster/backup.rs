@@ -4,7 +4,7 @@ use crate::{
     cli::{Backup as Args, Format, InspectFormat},
     client::Client,
     failure::{Failure, Result},
-    output::{print_line, print_value, time},
+    output::{format_bytes, print_line, print_value, time},
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -74,7 +74,7 @@ pub(in crate::commands) async fn write_file(client: &Client, path: &Path) -> Res
         path.display(),
         header.cluster,
         header.index,
-        format_size(size)
+        format_bytes(size)
     ))
 }
 
@@ -144,7 +144,7 @@ fn print_details(path: &Path, format: InspectFormat) -> Result<()> {
         ("stacks", header.stacks.to_string()),
         ("services", header.services.to_string()),
         ("tasks", header.tasks.to_string()),
-        ("size", format_size(size)),
+        ("size", format_bytes(size)),
         ("checksum", format!("{checksum} (sha256, verified)")),
     ] {
         print_line(&format!("{name:<12} {value}"))?;
@@ -162,11 +162,6 @@ pub(in crate::commands) fn open(path: &Path) -> Result<Backup<File>> {
         Err(error) => return Err(Failure::failed(format!("cannot read {}: {error}", path.display()))),
     };
     Backup::open(file).map_err(Failure::of_file("use", path))
-}
-
-/// Formats a number of bytes with a binary unit.
-pub(super) fn format_size(size: u64) -> String {
-    indicatif::BinaryBytes(size).to_string()
 }
 
 /// Progress of a long transfer, shown on a terminal.

@@ -1,6 +1,6 @@
 //! `wharf restore`: replaces the state of a new cluster by the state in a backup.
 
-use super::backup::{self, TransferProgress, format_size};
+use super::backup::{self, TransferProgress};
 use super::backup_repository::download::download_backup;
 use crate::commands::confirm;
 use crate::{
@@ -26,6 +26,7 @@ use wharf_proto::v1::{
     ActivateClusterRequest, Kind, RestoreBegin, RestoreRequest, RestoreResponse,
     control_api_client::ControlApiClient, restore_request::Part,
 };
+use wharf_units::format_bytes;
 
 /// Maximum number of bytes of the backup in one message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -77,7 +78,7 @@ pub(crate) async fn restore(client: &Client, args: Restore, timeout: Option<Dura
         })?;
     update_context(client, &credentials)?;
     wait_until_reachable(client, credentials, timeout.unwrap_or(START_TIMEOUT)).await?;
-    print_line(&format!("restored {description} ({})", format_size(size)))?;
+    print_line(&format!("restored {description} ({})", format_bytes(size)))?;
     print_line(&format!(
         "context {} now refers to the restored cluster; next, check the nodes with wharf get nodes (see docs/disaster.md)",
         client.context

@@ -9,11 +9,12 @@ use crate::{
     names::select_stack,
     output::sanitize,
 };
-use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use wharf_client::project::Upload;
 use wharf_proto::v1::{
     Kind, LocateDirectoryResponse, PlanStackResponse, PlannedNote, PlannedUpload, StackSpec,
 };
+use wharf_units::format_bytes;
 
 /// If this machine is a node, changes `spec` and its `plan` so that new volumes use the project's directories
 /// in place. The plan warns about each directory that remains a copy there.
@@ -85,7 +86,7 @@ pub(super) async fn upload_data(
         }
         let question = format!(
             "Upload {source} ({}) to {node}? Nothing may write there meanwhile.",
-            BinaryBytes(upload.bytes)
+            format_bytes(upload.bytes)
         );
         confirm(&sanitize(&question), yes).await?;
     }
@@ -103,7 +104,7 @@ pub(super) async fn upload_data(
         uploaded?;
         eprintln!(
             "{}",
-            sanitize(&format!("uploaded {source} ({}) to volume {volume} on {node}", BinaryBytes(bytes)))
+            sanitize(&format!("uploaded {source} ({}) to volume {volume} on {node}", format_bytes(bytes)))
         );
     }
     Ok(())

@@ -21,6 +21,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use wharf_proto::v1::{self, Interaction, Kind, Usage, interaction::What, server_frame::Frame};
+use wharf_units::format_bytes;
 
 /// Maximum number of tasks whose usage is shown together. Each task needs a stream.
 const MAX_TASKS: usize = 64;
@@ -188,11 +189,10 @@ fn print_document(name: &str, task: &TaskUsage, format: Format) -> Result<()> {
 fn render_table(usages: &BTreeMap<String, TaskUsage>) -> String {
     let mut table = Table::new(&["TASK", "CPU", "MEMORY", "LIMIT", "PIDS"]);
     for (name, task) in usages {
-        let bytes = |bytes| indicatif::BinaryBytes(bytes).to_string();
         let usage = &task.latest;
-        let limit = if usage.memory_limit == 0 { "-".to_owned() } else { bytes(usage.memory_limit) };
+        let limit = if usage.memory_limit == 0 { "-".to_owned() } else { format_bytes(usage.memory_limit) };
         let cpu = task.cpu_percent.map_or_else(|| "-".to_owned(), |cpu| format!("{cpu:.1}%"));
-        table.add_row(vec![name.clone(), cpu, bytes(usage.memory), limit, usage.pids.to_string()]);
+        table.add_row(vec![name.clone(), cpu, format_bytes(usage.memory), limit, usage.pids.to_string()]);
     }
     table.render()
 }

@@ -9,6 +9,7 @@ use crate::{
     output::{self, Table},
 };
 use wharf_proto::v1::{self, Interaction, interaction::What, server_frame::Frame};
+use wharf_units::format_bytes;
 
 /// Lists the processes of a task.
 ///
@@ -35,7 +36,7 @@ pub(crate) async fn print_processes(client: &Client, args: &Top) -> Result<()> {
             process.uid.to_string(),
             // The CPU time is in milliseconds.
             format!("{:.2}s", process.cpu as f64 / 1000.0),
-            indicatif::BinaryBytes(process.memory).to_string(),
+            format_bytes(process.memory),
             process.command,
         ]);
     }

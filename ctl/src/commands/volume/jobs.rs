@@ -9,6 +9,7 @@ use crate::{
 };
 use std::time::Duration;
 use wharf_proto::v1::{NoArguments, RunningVolumeJob, VolumeJobRequest, volume_job_request::What};
+use wharf_units::format_bytes;
 
 /// Longest time for which `wharf volume ls` waits for the list of jobs.
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,11 +51,10 @@ pub(super) async fn list(client: &Client, format: Format) -> Result<()> {
 }
 
 fn describe_progress(job: &RunningVolumeJob) -> String {
-    let format = |bytes| indicatif::BinaryBytes(bytes).to_string().replace(' ', "");
     match (job.bytes, job.total) {
         (0, 0) => String::new(),
-        (bytes, 0) => format(bytes),
-        (bytes, total) => format!("{}/{}", format(bytes), format(total)),
+        (bytes, 0) => format_bytes(bytes),
+        (bytes, total) => format!("{}/{}", format_bytes(bytes), format_bytes(total)),
     }
 }
 

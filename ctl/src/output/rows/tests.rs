@@ -209,7 +209,7 @@ a1    ready  active        3      10.0.0.1
 ";
     assert_eq!(render(object::Object::Node(node.clone()), false), expected);
     let wide = render(object::Object::Node(node), true);
-    assert!(wide.contains("  2     4.0GiB  linux/amd64  "), "{wide}");
+    assert!(wide.contains("  2     4GiB    linux/amd64  "), "{wide}");
     assert!(wide.contains("disk=ssd"), "{wide}");
     let with_trouble = |trouble: &str, shutting_down| {
         let description =
@@ -242,7 +242,7 @@ c1    leader  yes    yes        0       0.1.0    1 of 2  10.0.0.1:7400       its
 fn amounts_are_rounded_for_display() {
     assert_eq!(format_cpus(250_000_000), "0.25");
     assert_eq!(format_bytes(512 << 20), "512MiB");
-    assert_eq!(format_bytes(3 << 30), "3.0GiB");
+    assert_eq!(format_bytes(3 << 30), "3GiB");
 }
 
 #[test]

@@ -10,7 +10,7 @@ with sync_playwright() as playwright, Console(launch(playwright), "test") as con
     page = console.page
     console.open("service?name=shop/web")
     expect(page.get_by_role("img", name="Graph of Memory")).to_be_visible()
-    console.shows("#history-graphs", re.compile(r"Used: mean [\d.]+ [KM]iB, highest"))
+    console.shows("#history-graphs", re.compile(r"Used: mean [\d.]+[KM]iB, highest"))
     console.shows("#graph-marks", "shop/web was deployed")
     console.inspect("graphs")
     console.follow("Week", within="#history-graphs")
@@ -30,7 +30,7 @@ with sync_playwright() as playwright, Console(launch(playwright), "test") as con
     def point_at_values():
         for step in range(10):
             page.mouse.move(box["x"] + box["width"] * (60.5 - step) / 61, box["y"] + 20)
-            if re.search(r"Used: [\d.]+ [MG]iB", page.locator("#reading").text_content()):
+            if re.search(r"Used: [\d.]+[MG]iB", page.locator("#reading").text_content()):
                 return True
         return False
 

@@ -11,7 +11,8 @@ use crate::{
 };
 use wharf_client::{MAX_MESSAGE_BYTES, Transport};
 use wharf_proto::{
-    history::{MAX_SERIES, RESTART, describe_missing_nodes, format_micros, format_size},
+    display::format_bytes,
+    history::{MAX_SERIES, RESTART, describe_missing_nodes, format_micros},
     v1::{
         Kind, UsageHistory, UsageMark, UsagePoint, UsageRequest, UsageSeries,
         history_api_client::HistoryApiClient,
@@ -25,12 +26,12 @@ const MAX_ROWS: u32 = 30;
 type Column = (&'static str, fn(&UsagePoint) -> String);
 
 const CPU: Column = ("CPU", |point| format!("{:.1}%", point.cpus * 100.0));
-const MEMORY: Column = ("MEMORY", |point| format_size(point.memory));
-const READ: Column = ("READ/S", |point| format_size(point.read));
-const WRITTEN: Column = ("WRITTEN/S", |point| format_size(point.written));
-const RECEIVED: Column = ("RECEIVED/S", |point| format_size(point.received));
-const SENT: Column = ("SENT/S", |point| format_size(point.sent));
-const DISK: Column = ("DISK", |point| format_size(point.disk_used));
+const MEMORY: Column = ("MEMORY", |point| format_bytes(point.memory));
+const READ: Column = ("READ/S", |point| format_bytes(point.read));
+const WRITTEN: Column = ("WRITTEN/S", |point| format_bytes(point.written));
+const RECEIVED: Column = ("RECEIVED/S", |point| format_bytes(point.received));
+const SENT: Column = ("SENT/S", |point| format_bytes(point.sent));
+const DISK: Column = ("DISK", |point| format_bytes(point.disk_used));
 const ROUTE_COLUMNS: [Column; 4] = [
     ("REQUESTS", |point| point.requests.to_string()),
     ("ERRORS", |point| point.errors.to_string()),
@@ -195,11 +196,11 @@ mod tests {
         let last_row = |table: String| sanitize(table.lines().last().unwrap());
         assert_eq!(
             last_row(render_summary(Kind::Service, &history)),
-            "a/b 100.0% 2.0 KiB 0 B 0 B 0 B 0 B 150.0% 3.0 KiB 2"
+            "a/b 100.0% 2KiB 0B 0B 0B 0B 150.0% 3KiB 2"
         );
         assert_eq!(
             last_row(render_steps(Kind::Service, &history)),
-            "a/b 1970-01-01T00:02:00Z 150.0% 3.0 KiB 0 B 0 B 0 B 0 B a/b restarted 2 times"
+            "a/b 1970-01-01T00:02:00Z 150.0% 3KiB 0B 0B 0B 0B a/b restarted 2 times"
         );
     }
 }
