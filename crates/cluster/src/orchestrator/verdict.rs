@@ -39,7 +39,7 @@ pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationB
     if watched.is_empty() {
         return false;
     }
-    let is_pending = awaits_first_verdict(context);
+    let is_pending = context.state.awaits_verdict(context.service);
     // Only a job's task is of interest after the start, and a large server is not searched again and again.
     let is_job = is_one_shot(state, service);
     let needs_task = is_job || watched.iter().any(|(_, change)| change.progress == Progress::Waiting);
@@ -86,14 +86,6 @@ pub(super) fn fail(context: &Context<'_>, message: &str, changes: &mut Reconcili
     }
     changes.end_release(command);
     rolls_back
-}
-
-/// Returns whether a release waits for the service, and has not seen it fail.
-fn awaits_first_verdict(context: &Context<'_>) -> bool {
-    let name = &context.service.name;
-    let stack = context.state.stack(&name.stack);
-    stack
-        .is_some_and(|stack| stack.list_watched_changes(&name.service).any(|(_, change)| change.is_pending()))
 }
 
 /// Returns whether a task runs what the service's last change asks for.
@@ -219,7 +211,7 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
         return Verdict::Works;
     }
     // A service that has failed already may still come to work, and the time for that must not be missed.
-    if !awaits_first_verdict(context) {
+    if !context.state.awaits_verdict(context.service) {
         return Verdict::Pending(times.into_iter().min());
     }
     if let Some(task) = overdue {

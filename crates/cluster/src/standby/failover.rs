@@ -12,11 +12,7 @@ use crate::{
     model::{Mode, Node, Service, Slot, StandbyPolicy, TaskState, count_lost_seconds},
     state::State,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Smallest `max_loss` with which a healthy standby takes over by itself: the lease, and the age of a copy.
 pub(super) const MIN_AUTOMATIC_LOSS: Millis = Millis::from_secs(20);
@@ -39,12 +35,11 @@ pub(super) fn find_max_age(unit: &Unit<'_>) -> Duration {
     allowed.clamp(StandbyPolicy::MIN_LOSS.to_duration(), MAX_AGE)
 }
 
-/// Returns the services that follow the volumes of a unit to their standby.
+/// Returns the services that follow the volumes of a unit to their standby, each once.
 fn list_services<'a>(state: &'a State, unit: &Unit<'_>) -> Vec<&'a Service> {
-    let names: BTreeSet<_> =
-        unit.volumes.iter().flat_map(|volume| state.services_using_volume(&volume.name)).collect();
-    let services = names.iter().filter_map(|name| state.service_named(name));
-    services.filter(|service| !service.is_run()).map(|service| &**service).collect()
+    let services = unit.volumes.iter().flat_map(|volume| state.list_following_services(volume));
+    let by_name: BTreeMap<_, _> = services.map(|service| (&service.name, service)).collect();
+    by_name.into_values().collect()
 }
 
 /// Returns why the standby of a unit would not take over by itself, even with a recent copy.

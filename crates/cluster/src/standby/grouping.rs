@@ -36,8 +36,8 @@ pub(super) fn regroup(state: &State, may_change: impl Fn(&Volume) -> bool) -> Ve
         if stays_plain(state, volume) {
             continue;
         }
-        let mut services = state.services_using_volume(&volume.name);
-        services.retain(|name| state.service_named(name).is_some_and(|service| !service.is_run()));
+        let following = state.list_following_services(volume);
+        let services = following.into_iter().map(|service| service.name.clone()).collect();
         let mut group = Group {
             node,
             volumes: vec![volume],

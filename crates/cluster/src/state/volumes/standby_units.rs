@@ -187,14 +187,19 @@ impl State {
         Ok(())
     }
 
+    /// Returns the services that follow a volume to its standby, by name. Containers of `wharf run` or
+    /// `docker run` never change their node, so they are left out.
+    pub(crate) fn list_following_services(&self, volume: &Volume) -> Vec<&Service> {
+        let names = self.services_using_volume(&volume.name);
+        let services = names.iter().filter_map(|name| self.service_named(name));
+        services.filter(|service| !service.is_run()).map(|service| &**service).collect()
+    }
+
     /// Checks that `node` can be the standby of `volumes`: it supports standbys, is neither cordoned nor
     /// drained, and could run their services after a failover. The node may be down.
     pub(crate) fn check_standby_node(&self, volumes: &[&Volume], node: &Node) -> Result<(), Obstacle> {
         for volume in volumes {
-            let users = self.services_using_volume(&volume.name);
-            let services = users.iter().filter_map(|name| self.service_named(name));
-            // Containers of `wharf run` or `docker run` never change their node, so they are not checked.
-            for service in services.filter(|service| !service.is_run()) {
+            for service in self.list_following_services(volume) {
                 self.check_follows_standby(service, node)?;
             }
         }
