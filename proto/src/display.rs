@@ -225,13 +225,44 @@ pub fn find_release_of<'a>(
         .find_map(|release| Some((release, release.services.iter().find(|change| change.name == service)?)))
 }
 
-/// Says how a release was made, and by whom: `apply by ann`, `commit 1a2b3c4 by Ann`, `rollback of 7`.
-pub fn describe_origin(release: &Release) -> String {
+/// Returns the outcome that a release had before a user took it back. The progress of its services tells
+/// that, because it no longer changes.
+pub fn find_verdict(release: &Release) -> &str {
+    if release.outcome != "undone" {
+        &release.outcome
+    } else if release.services.iter().any(|change| change.progress == "failed") {
+        "failed"
+    } else if release.services.iter().all(|change| change.progress == "done") {
+        "good"
+    } else {
+        "unfinished"
+    }
+}
+
+/// Returns the outcome of a release, after its verdict if a user has taken it back: `good, undone`.
+pub fn describe_outcome(release: &Release) -> String {
+    let verdict = find_verdict(release);
+    if verdict == release.outcome { verdict.to_owned() } else { format!("{verdict}, {}", release.outcome) }
+}
+
+/// Returns the earlier release to which an undo went, if it has taken back several releases, and none since
+/// that one remains.
+fn find_return(releases: &[Release], release: &Release) -> Option<u64> {
+    let mut earlier = releases.iter().rev().map(|other| other.number).filter(|other| *other < release.number);
+    let number = earlier.find(|number| !release.undoes.contains(number))?;
+    let is_return = release.origin == "undo" && release.undoes.len() > 1;
+    (is_return && release.undoes.iter().all(|undone| *undone > number)).then_some(number)
+}
+
+/// Says how a release was made, and by whom: `apply by ann`, `commit 1a2b3c4 by Ann`, `rollback of 7`,
+/// `return to 2`. `releases` are all those of its stack, oldest first.
+pub fn describe_origin(releases: &[Release], release: &Release) -> String {
     let undone = Vec::from_iter(release.undoes.iter().map(u64::to_string));
-    let (what, author) = match &release.commit {
-        Some(commit) => (format!("commit {}", Commit::shorten(&commit.id)), &commit.author),
-        None if undone.is_empty() => (release.origin.clone(), &release.author),
-        None => (format!("{} of {}", release.origin, undone.join(", ")), &release.author),
+    let (what, author) = match (find_return(releases, release), &release.commit) {
+        (Some(number), _) => (format!("return to {number}"), &release.author),
+        (None, Some(commit)) => (format!("commit {}", Commit::shorten(&commit.id)), &commit.author),
+        (None, None) if undone.is_empty() => (release.origin.clone(), &release.author),
+        (None, None) => (format!("{} of {}", release.origin, undone.join(", ")), &release.author),
     };
     if author.is_empty() { what } else { format!("{what} by {author}") }
 }

@@ -3,10 +3,10 @@
 use maud::{Markup, html};
 use wharf_cluster::{
     access::{Action, Rights},
-    model::{Progress, ReleaseOutcome},
+    model::ReleaseOutcome,
 };
 use wharf_proto::{
-    display::{describe_kept, describe_origin, shorten_image_digest},
+    display::{describe_kept, describe_origin, describe_outcome, find_verdict, shorten_image_digest},
     v1::{Release, ReleaseService, Source, UndoPlan},
 };
 
@@ -24,11 +24,10 @@ const MAX_SERVICES: usize = 50;
 /// Renders the releases of a stack, newest first. Before them comes a commit that has not become a release.
 pub(super) fn render(stack: &str, releases: &[Release], source: Option<&Source>, rights: &Rights) -> Markup {
     let (older, newest) = releases.split_at(releases.len().saturating_sub(NEWEST));
-    let current = releases.last().map(|release| release.number);
-    let render_all = |releases: &[Release]| {
+    let render_all = |shown: &[Release]| {
         html! {
-            @for release in releases.iter().rev() {
-                (render_release(stack, release, current == Some(release.number), source.is_some(), rights))
+            @for release in shown.iter().rev() {
+                (render_release(stack, releases, release, source.is_some(), rights))
             }
         }
     };
@@ -53,12 +52,14 @@ pub(super) fn render(stack: &str, releases: &[Release], source: Option<&Source>,
 
 fn render_release(
     stack: &str,
+    releases: &[Release],
     release: &Release,
-    is_current: bool,
     has_source: bool,
     rights: &Rights,
 ) -> Markup {
     let number = release.number;
+    let is_current = releases.last().is_some_and(|last| last.number == number);
+    let has_worked = find_verdict(release) == "good";
     let may_deploy = rights.allows(Action::Deploy, stack);
     let logged = release.services.iter().filter(|change| !change.task.is_empty()).take(MAX_SERVICES);
     html! {
@@ -66,7 +67,7 @@ fn render_release(
             p {
                 (render_outcome(release)) " " strong { "Release " (number) }
                 @if is_current { " " span .tag { "current" } }
-                span .muted { " · " (describe_origin(release)) " · " (render_age(release.created)) }
+                span .muted { " · " (describe_origin(releases, release)) " · " (render_age(release.created)) }
                 @if let Some(commit) = &release.commit { small { (commit.subject) } }
             }
             @if !release.reason.is_empty() { code .excerpt { (release.reason) } }
@@ -90,7 +91,7 @@ fn render_release(
                         a .button href=(link("logs", "of", &change.task)) { "Log of " (change.name) }
                     }
                 }
-                @if may_deploy && !is_current && has_worked(release) {
+                @if may_deploy && !is_current && has_worked {
                     form method="post" action="plan-undo" {
                         input type="hidden" name="name" value=(stack);
                         input type="hidden" name="release" value=(number);
@@ -124,18 +125,7 @@ pub(super) fn render_outcome(release: &Release) -> Markup {
         Some(ReleaseOutcome::Superseded | ReleaseOutcome::Undone) => Tone::Quiet,
         Some(ReleaseOutcome::Open) | None => Tone::Busy,
     };
-    render_state(tone, &release.outcome)
-}
-
-/// Returns whether all services of a release were known to work. A user may have undone it afterwards.
-fn has_worked(release: &Release) -> bool {
-    match release.outcome() {
-        Some(ReleaseOutcome::Good) => true,
-        Some(ReleaseOutcome::Undone) => {
-            release.services.iter().all(|change| change.progress() == Some(Progress::Done))
-        }
-        _ => false,
-    }
+    render_state(tone, &describe_outcome(release))
 }
 
 /// Renders the plan for the return to a release. Its button names the stack's version, so it applies no other

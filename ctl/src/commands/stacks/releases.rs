@@ -17,7 +17,7 @@ use std::{
 };
 use tokio::time::timeout;
 use wharf_proto::{
-    display::{describe_kept, describe_origin, shorten_image_digest},
+    display::{describe_kept, describe_origin, describe_outcome, find_verdict, shorten_image_digest},
     v1::{GetRequest, Kind, PlanUndoRequest, Release, ReleaseService, Stack, UndoPlan, UndoRolloutRequest},
 };
 
@@ -45,7 +45,7 @@ pub(crate) async fn print_history(client: &Client, stack: &str, format: Format) 
             release.number.to_string(),
             format_age(release.created),
             sanitize(&describe_outcome(release)),
-            sanitize(&describe_return(&releases, release)),
+            sanitize(&describe_origin(&releases, release)),
             sanitize(&describe_release(release, limit)),
         ]
     });
@@ -64,40 +64,6 @@ async fn require_releases(client: &Client, stack: &str) -> Result<Vec<Release>> 
         )));
     }
     Ok(releases)
-}
-
-/// Returns the outcome that a release had before a user took it back. The progress of its services tells
-/// that, because it no longer changes.
-fn find_verdict(release: &Release) -> &str {
-    if release.outcome != "undone" {
-        &release.outcome
-    } else if release.services.iter().any(|change| change.progress == "failed") {
-        "failed"
-    } else if release.services.iter().all(|change| change.progress == "done") {
-        "good"
-    } else {
-        "unfinished"
-    }
-}
-
-fn describe_outcome(release: &Release) -> String {
-    let verdict = find_verdict(release);
-    if verdict == release.outcome { verdict.to_owned() } else { format!("{verdict}, {}", release.outcome) }
-}
-
-/// Says how a release was made. An undo of all releases since an earlier one names only that one.
-fn describe_return(releases: &[Release], release: &Release) -> String {
-    let mut earlier = releases.iter().rev().map(|other| other.number).filter(|other| *other < release.number);
-    let target = earlier.find(|number| !release.undoes.contains(number));
-    let is_return = release.origin == "undo" && release.undoes.len() > 1;
-    match target.filter(|target| is_return && release.undoes.iter().all(|undone| undone > target)) {
-        Some(target) => describe_origin(&Release {
-            origin: format!("return to {target}"),
-            author: release.author.clone(),
-            ..Release::default()
-        }),
-        None => describe_origin(release),
-    }
 }
 
 /// Describes why a release has its outcome, what stays, and its changes in about `limit` characters.
@@ -328,9 +294,9 @@ mod tests {
             Vec::from_iter(releases.iter().map(describe_outcome)),
             ["good", "rolled back", "good, undone", "failed, undone", "unfinished, undone", "failed"]
         );
-        assert_eq!(describe_return(&releases, &releases[5]), "return to 3");
+        assert_eq!(describe_origin(&releases, &releases[5]), "return to 3");
         let partial = Release { undoes: vec![4, 6], ..releases[5].clone() };
-        assert_eq!(describe_return(&releases, &partial), "undo of 4, 6");
+        assert_eq!(describe_origin(&releases, &partial), "undo of 4, 6");
         assert_eq!(describe_release(&releases[1], usize::MAX), "exit code 1; update web");
         assert_eq!(describe_release(&releases[1], 6), "exit code 1; update... (see -o wide)");
     }

@@ -343,7 +343,7 @@ def return_to_release(console):
     console.inspect("return")
     console.confirm("Apply this plan", within="#undo-1")
     console.shows("#services", "busybox:1")
-    console.shows("#releases [data-key='release 2']", "undone")
+    console.shows("#releases [data-key='release 2']", re.compile("(good|unfinished), undone"))
     console.shows("#releases [data-key='release 3']", "current")
     wharf("rm", "stack", "notes", "--yes")
 
