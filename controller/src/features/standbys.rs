@@ -1,9 +1,8 @@
 //! The leader's part in the failover of volumes.
 //!
-//! A *unit* is a group of volumes that are replicated together. Its *writer* is the node that uses them, and
-//! that copies their changes to a *standby* node. The replicated *order* of a unit names both nodes. In a
-//! *takeover*, the standby becomes the writer. The writer may write only while it has a lease, so that there
-//! are never two writers.
+//! The *writer* of a standby unit is the node that uses its volumes, and that copies their changes to a
+//! *standby* node. The replicated *order* of a unit names both nodes. In a *takeover*, the standby becomes
+//! the writer. The writer may write only while it has a lease, so that there are never two writers.
 //!
 //! * `sync`: nodes with such volumes call it periodically. They report their progress, and get their orders,
 //!   which can include the writer's lease.

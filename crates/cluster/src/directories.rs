@@ -1,9 +1,9 @@
 //! Turns the relative bind mounts of a Compose file, such as `./data`, into volumes.
 //!
 //! The project's directory is on the user's machine, so containers cannot write to it. Instead, each writable
-//! path becomes a volume, which is called a *directory*. The stack and the path alone identify the volume, so
-//! the data stays the same for any service, and wherever the project lies. A path within an existing volume
-//! is mounted as a subpath of that volume.
+//! path becomes a project volume (`DirectorySpec`). The stack and the path alone identify the volume, so the
+//! data stays the same for any service, and wherever the project lies. A path within an existing volume is
+//! mounted as a subpath of that volume.
 //!
 //! The *source* of a mount is its path relative to the project's directory. Many of these paths are never
 //! written. So the `Binding` of a volume says when it is tied to a node: when its first task is placed

@@ -183,7 +183,7 @@ fn wake_waiting_services(context: &Context<'_>, changes: &mut ReconciliationBuil
     }
     // Services that mount the same writable relative path, such as `./data`. That is the case after a service
     // was renamed in the Compose file.
-    if context.service.has_directories() {
+    if context.service.has_project_volumes() {
         let others = context.state.services_of(&context.service.name.stack);
         for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
             changes.reconcile_at(other.id, context.now);

@@ -1,7 +1,7 @@
 //! Asynchronous replication and failover of volumes (docs/adr/0049-a-standby-gets-snapshots-of-btrfs.md).
 //!
 //! The *writer* is the node whose tasks use a volume. In each *round*, it sends a snapshot to the *standby*
-//! node. Volumes that are copied at one moment and fail over together form a *unit*.
+//! node. Rounds and failovers concern a whole standby unit (`Unit`).
 //!
 //! * `member`: rules of a writer and of a standby, which ensure that there are never two writers
 //! * `arbiter`: a third node that renews the lease in a cluster with few controllers

@@ -7,10 +7,10 @@
 //! * The standby works, but with limits, for example because it has no room for the tasks.
 //! * A failover has happened recently, and may have lost writes.
 //!
-//! Volumes that fail over together form a *unit*, and share one replicated record. The record's `order` names
-//! the writer and the standby. Its `delay` is only present while the copy is too old, and `delay.loss` only
-//! if a failover waits for consent. `Unit::check_promotable` returns the standby's node if that could
-//! take over, and otherwise the obstacle.
+//! The volumes of a standby unit share one replicated record. The record's `order` names the writer and the
+//! standby. Its `delay` is only present while the copy is too old, and `delay.loss` only if a failover waits
+//! for consent. `Unit::check_promotable` returns the standby's node if that could take over, and otherwise
+//! the obstacle.
 
 use std::time::Duration;
 

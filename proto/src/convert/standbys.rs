@@ -1,8 +1,8 @@
 //! Converts the messages about standbys, which are copies of volumes on other nodes for a failover.
 //!
-//! A *unit* is a set of volumes that fail over together. For each unit, the leader sends an *order*, which
-//! names the node that writes to the volumes (`writer`) and the node that keeps the copy (`standby`). The
-//! nodes answer with *reports*. A *leftover* is the copy that remains on a former standby.
+//! For each standby unit, the leader sends an *order*, which names the node that writes to the volumes
+//! (`writer`) and the node that keeps the copy (`standby`). The nodes answer with *reports*. A *leftover* is
+//! the copy that remains on a former standby.
 //!
 //! The messages for orders and reports have more fields than the model's types, such as the names of the
 //! volumes. The conversions leave these empty, and the sender fills them in.

@@ -48,11 +48,11 @@ struct ConnectedSession<'a> {
     /// Volumes on this node, also empty ones. Marked as changed if the controller does not have the current
     /// list.
     volumes: watch::Receiver<BTreeSet<String>>,
-    /// Directories that tasks use through bind mounts. Marked as changed if the controller does not have the
+    /// Host paths that tasks use through bind mounts. Marked as changed if the controller does not have the
     /// current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
-    /// Files that both a project (the files uploaded with a stack) and a container have changed. Marked as
-    /// changed if the controller does not have the current list.
+    /// Files in project volumes that both the project and a container have changed. Marked as changed
+    /// if the controller does not have the current list.
     conflicts: watch::Receiver<Conflicts>,
     /// Status of the proxy. Marked as changed if the controller does not have the current one.
     proxy_status: watch::Receiver<Option<ProxyStatus>>,

@@ -1,6 +1,5 @@
-//! Reconciliation loop of one *unit*: volumes that are replicated together from a *writer* node to a
-//! *standby* node. Their data is in a btrfs of their own, the *store*, whose subvolume `live` is what tasks
-//! use. A *plain* volume is in no unit.
+//! Reconciliation loop of one standby unit. The data of its volumes is in a btrfs of their own, the *store*,
+//! whose subvolume `live` is what tasks use. A *plain* volume is in no unit.
 //!
 //! The leader assigns the roles in an *order*. The order's *epoch* rises when a role changes, and its phase
 //! `Handover` asks the two nodes to swap their roles without losing data. The unit's `Record` contains the

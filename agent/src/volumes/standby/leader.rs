@@ -1,5 +1,4 @@
-//! Synchronizes the node's replicated volumes with the leader. A *unit* is a group of volumes that is
-//! replicated from a writer node to a standby node.
+//! Synchronizes the node's standby units with the leader.
 //!
 //! Twice a second, the node sends a report for each of its units. The leader's response contains
 //!

@@ -3,7 +3,7 @@
 //!
 //! The writer connects directly to the standby's port. If that fails, the leader relays the frames through
 //! gRPC calls to both nodes. A relayed link expires after `RELAY_TIME`, so that the direct way is tried
-//! again. A *unit* is the group of volumes that a link is for.
+//! again. Each link is for one standby unit.
 
 use std::future::ready;
 use std::io;

@@ -1,5 +1,5 @@
-//! Moves the data of a volume between the node's own disk and the *store*: the btrfs of a *unit*, a group of
-//! volumes that is replicated to a standby node. All functions block.
+//! Moves the data of a volume between the node's own disk and the *store*: the btrfs of a standby unit. All
+//! functions block.
 //!
 //! ```text
 //! plain volume:       VOLUMES/NAME/_data          the data

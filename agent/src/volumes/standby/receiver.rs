@@ -1,5 +1,5 @@
-//! The standby node's side of the replication of a *unit*, a group of volumes. It answers the requests of the
-//! *writer*, the node whose tasks use the volumes:
+//! The standby node's side of the replication of a standby unit. It answers the requests of the *writer*, the
+//! node whose tasks use the volumes:
 //!
 //! * `Ask` renews the writer's lease, without which its tasks are killed.
 //! * `Compare` asks for the digest of a snapshot (`comparison`).

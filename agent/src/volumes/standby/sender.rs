@@ -1,4 +1,4 @@
-//! The writer node's side of the replication of a *unit*, a group of volumes. It has two independent jobs.
+//! The writer node's side of the replication of a standby unit. It has two independent jobs.
 //!
 //! `ask_standby` asks the standby node every second to renew the lease, without which the writer's tasks are
 //! killed.

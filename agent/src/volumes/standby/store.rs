@@ -1,5 +1,4 @@
-//! The *store* of a unit (a group of replicated volumes): a btrfs in a file, on a loop device. All functions
-//! block.
+//! The *store* of a standby unit: a btrfs in a file, on a loop device. All functions block.
 //!
 //! ```text
 //! UNIT/btrfs.img

@@ -1,5 +1,4 @@
-//! State of this node in one *unit*: a group of volumes that is replicated from a writer node to a standby
-//! node.
+//! State of this node in one standby unit.
 //!
 //! * `Record` is durable. It contains the name of the last replicated btrfs snapshot, and the leader's latest
 //!   *order*: writer, standby, *epoch* (which rises when a role changes), and the phase of a change of roles.

@@ -2,9 +2,8 @@
 //! version to use. At feature level 7, rollbacks are computed from it too. (Since feature level 7.)
 //!
 //! A *change* is one command, such as an `apply` or a new image, and can update several services of a stack.
-//! These services record the same change number. The *baseline* is the service's last settled state, to which
-//! a rollback returns. If a second change comes before the first has completed, the baseline stays, and both
-//! numbers are kept.
+//! These services record the same change number. If a second change comes before the first has completed, the
+//! [`Baseline`] stays, and both numbers are kept.
 
 use super::{Node, RolloutState, Service};
 use crate::ids::Timestamp;
@@ -44,7 +43,8 @@ impl ChangeRecord {
     }
 }
 
-/// Last state in which a service was not being changed.
+/// Last settled state of a service, before its unfinished changes: absent, running a template version, or
+/// having completed one, as a job does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Baseline {
     /// The last change was made below feature level 7.

@@ -1,4 +1,4 @@
-//! Records which node has the data of a writable bind mount.
+//! Records which node has the data of a *host path*: the source of a writable bind mount.
 //!
 //! If a task writes to `/srv/db` on one node, its successor must not start with an empty `/srv/db` on another
 //! node. So the state ties each such path of a slot to a node (`SlotDirectory`). System paths such as `/etc`

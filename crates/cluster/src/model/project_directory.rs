@@ -1,8 +1,8 @@
 //! Data types for the writable relative bind mounts of a Compose file, such as `./data`.
 //!
 //! The project, that is, the directory of the Compose file, is on the user's machine. So each such path
-//! becomes a volume, called a *directory*, which starts with a copy of the project's files.
-//! [`crate::directories`] decides which volumes a stack gets.
+//! becomes a *project volume*, which starts with a copy of the project's files. [`crate::directories`]
+//! decides which volumes a stack gets. Identifiers call such a volume a directory.
 
 use super::{ContainerSpec, MountKind, Service, Volume, is_default};
 use crate::ids::NodeId;
@@ -73,8 +73,8 @@ impl ContainerSpec {
 }
 
 impl Service {
-    /// Returns whether the service mounts a directory of its project.
-    pub(crate) fn has_directories(&self) -> bool {
+    /// Returns whether the service mounts a project volume.
+    pub(crate) fn has_project_volumes(&self) -> bool {
         self.spec.template.container.directory_mounts().next().is_some()
     }
 

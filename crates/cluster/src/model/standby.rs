@@ -28,8 +28,7 @@ impl Default for StandbyPolicy {
     }
 }
 
-/// Leader's instruction to the nodes of a unit, which tells them their roles. A unit is a set of volumes that
-/// are copied at one moment, and fail over together.
+/// Leader's instruction to the nodes of a standby unit, which tells them their roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyOrder {
     /// Id of the unit. It is never used again.

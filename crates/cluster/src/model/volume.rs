@@ -32,8 +32,8 @@ pub struct VolumeSpec {
     /// feature level 5.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub csi: Option<Arc<CsiSpec>>,
-    /// Present if the volume stands for a relative path of its stack's Compose file, such as `./data`. This
-    /// is unrelated to [`VolumeSpec::is_directory`]. (Since feature level 7.)
+    /// Present for a project volume, which stands for a relative path of its stack's Compose file, such as
+    /// `./data`. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub directory: Option<Arc<DirectorySpec>>,
     /// Settings for a copy on a second node. (Since feature level 7.)
@@ -70,8 +70,8 @@ impl VolumeSpec {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns whether the data is in a plain directory of the node's agent, and not on another file system
-    /// or in a plugin. Only `driver` and `options` decide this, not the field `directory`.
+    /// Returns whether this is a local volume: its data is in a plain directory of the node's agent, and not
+    /// on another file system or in a plugin.
     #[must_use]
     pub fn is_directory(&self) -> bool {
         super::is_directory_volume(&self.driver, &self.options)

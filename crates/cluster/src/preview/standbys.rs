@@ -1,9 +1,9 @@
 //! The part of previews that concerns volumes with a standby, that is, a replica on a second node (see
 //! [`crate::standby`]): simulates failovers, and writes the notes about them.
 //!
-//! The *writer* is the node whose tasks use a volume. Volumes that fail over together form a *unit*. The
-//! unit's record has its *order*, which names the writer, the standby and the phase. The record also has a
-//! `delay` while the standby's copy is too old.
+//! The *writer* is the node whose tasks use a volume. The record of a standby unit has its *order*, which
+//! names the writer, the standby and the phase. The record also has a `delay` while the standby's copy is too
+//! old.
 //!
 //! The writer changes in two steps:
 //!

@@ -1,7 +1,6 @@
-//! Groups replicated volumes into *units*. Such a volume is used on one node, its *writer*, and copied to
-//! another, its *standby*. The volumes of a unit are copied at one moment and fail over together. Two volumes
-//! of a node belong to one unit if a service uses both, or if they are in one unit already. A container of
-//! `wharf run` or `docker run` ties no volumes together, because it never fails over.
+//! Groups replicated volumes into standby units (`Unit`). Two volumes of a node belong to one unit if a
+//! service uses both, or if they are in one unit already. A container of `wharf run` or `docker run` ties no
+//! volumes together, because it never fails over.
 
 use super::users::{find_lasting_user, stays_plain};
 use crate::{

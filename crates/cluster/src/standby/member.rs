@@ -1,10 +1,10 @@
 //! The fencing protocol of replicated volumes, as their two nodes run it. Agents call these pure functions.
 //!
-//! A *unit* is a set of volumes. Its *writer* sends *rounds* of changes to its *standby*. The leader assigns
-//! these roles in an *order*, whose *epoch* rises when a role changes, and whose *version* rises with every
-//! change. In a *handover*, the writer stops and sends a last round, after which it is *sealed*. In a
-//! *takeover*, the standby replaces a writer that seems lost, but may only be cut off. Times are read from
-//! the node's own clock, which must count while its machine sleeps.
+//! The *writer* of a standby unit sends *rounds* of changes to its *standby*. The leader assigns these roles
+//! in an *order*, whose *epoch* rises when a role changes, and whose *version* rises with every change. In a
+//! *handover*, the writer stops and sends a last round, after which it is *sealed*. In a *takeover*, the
+//! standby replaces a writer that seems lost, but may only be cut off. Times are read from the node's own
+//! clock, which must count while its machine sleeps.
 //!
 //! There are never two writers, because:
 //!

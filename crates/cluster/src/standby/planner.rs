@@ -1,9 +1,9 @@
 //! The leader's decisions about replicated volumes: chooses standbys, and decides when they replace the
 //! writer.
 //!
-//! A *unit* is a set of volumes that fail over together. Its *writer* is the node whose tasks use them. It
-//! sends *rounds* of changes to the *standby* node. The leader's *order* names both nodes and the phase. A
-//! *handover* is a planned switch without loss, and a *takeover* is the failover from a lost writer.
+//! The *writer* of a standby unit is the node whose tasks use its volumes. It sends *rounds* of changes to
+//! the *standby* node. The leader's *order* names both nodes and the phase. A *handover* is a planned switch
+//! without loss, and a *takeover* is the failover from a lost writer.
 //!
 //! Both nodes of each unit report regularly. `decide` takes at most one step for each unit:
 //!

@@ -1,5 +1,4 @@
-//! Finds the *baseline* of a service: the last version that it has settled on. Empty slots and dependents use
-//! it while a change is unfinished.
+//! Finds the `Baseline` of a service. Empty slots and dependents use it while a change is unfinished.
 //!
 //! An update is *open* until it has completed or is rolled back. A *one-shot* runs to completion once for
 //! each version, such as a migration. A job that *has runs* is started by a schedule or on request.

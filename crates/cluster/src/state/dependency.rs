@@ -4,7 +4,7 @@
 //! answer depends on the template version of the dependent's task (`Versions`): a new version waits until
 //! the dependency's own update is complete, while a version that has worked before accepts any version of the
 //! dependency. Terms:
-//! * *baseline*: the version that a service had reached before its unfinished changes;
+//! * *baseline*: see `Baseline`;
 //! * *one-shot*: a service that runs to completion once for each version, such as a migration;
 //! * *restored*: returned by a rollback to a version that has run before;
 //! * *untried*: a version that was replaced before any of its tasks had started;

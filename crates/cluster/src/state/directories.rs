@@ -1,10 +1,10 @@
-//! Ties slots to the nodes that have their bind-mounted directories.
+//! Ties slots to the nodes that have their host paths (`SlotDirectory`).
 //!
-//! A task that writes to a bind mount leaves its data on its node. So the state records the directory for the
+//! A task that writes to a bind mount leaves its data on its node. So the state records the path for the
 //! task's slot, and later tasks of the slot must run on the same node. Only replicated services have such
-//! records: a global service uses the directories of each node, and a *run* (a container of `wharf run` or
-//! `docker run`) never changes its node. A run with the settings of a service (a *one-off*) uses the records
-//! of that service's first slot, so that both find the data that the other has written.
+//! records: a global service uses the paths of each node, and a *run* (a container of `wharf run` or `docker
+//! run`) never changes its node. A run with the settings of a service (a *one-off*) uses the records of that
+//! service's first slot, so that both find the data that the other has written.
 
 use super::{Candidate, DirectoryElsewhere, Reason, ReconcileQueue, State, domain::Domain};
 use crate::{
@@ -54,7 +54,7 @@ impl State {
         keys.filter_map(|(_, key)| self.directories.get(key))
     }
 
-    /// Returns whether a slot of the service has a directory, so that the possible nodes of a task depend on
+    /// Returns whether a slot of the service has a host path, so that the possible nodes of a task depend on
     /// its slot.
     #[must_use]
     pub fn has_directories(&self, service: &ServiceName) -> bool {

@@ -88,7 +88,7 @@ impl State {
             })
         };
         let with_same_name = self.removing_services_named(&service.name).find_map(find_writer);
-        if with_same_name.is_some() || !service.has_directories() {
+        if with_same_name.is_some() || !service.has_project_volumes() {
             return with_same_name;
         }
         self.removing_services_in(&service.name.stack)

@@ -1,7 +1,6 @@
 //! Recognizes that a user applies the previous Compose file to accept a rollback, or to make one.
 //!
-//! The *baseline* of a service is its state before its unfinished change: absent, running a template version,
-//! or having completed one, as a job does.
+//! `Baseline` defines the state to which such a service returns.
 
 use crate::{
     event::Event,

@@ -1,9 +1,8 @@
 //! Commands about the standbys of volumes. [`crate::standby::Planner`] decides on them.
 //!
-//! The *writer* is the node with a volume's data, and regularly sends snapshots to the *standby* node.
-//! Volumes that have to fail over together form a *unit*, and all have the same `Standby` record. The
-//! record's *order* tells the nodes their roles: it names the unit, the writer, the standby and one of three
-//! phases.
+//! The *writer* is the node with a volume's data, and regularly sends snapshots to the *standby* node. All
+//! volumes of a standby unit have the same `Standby` record. The record's *order* tells the nodes their
+//! roles: it names the unit, the writer, the standby and one of three phases.
 //!
 //! ```text
 //!  Steady -- HandOver --> Handover (planned, loses nothing)

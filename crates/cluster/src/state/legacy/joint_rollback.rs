@@ -1,8 +1,8 @@
 //! Rules of feature level 7: which services of a stack are rolled back together, and to which versions.
 //!
 //! A *change* is one command that updates services: an `apply`, a commit or a new image. Each service records
-//! the numbers of its unfinished changes, and its *baseline*, the last settled version (see `ChangeRecord`).
-//! If one service fails, for example the web server of a new release:
+//! the numbers of its unfinished changes, and its `Baseline` (see `ChangeRecord`). If one service fails, for
+//! example the web server of a new release:
 //!
 //! * The other services of the same change, such as the worker, return too. So do the services of changes
 //!   that overlap with theirs. These updates are *abandoned*.

@@ -2,7 +2,7 @@
 //!
 //! A *change* is one update of a stack, and its *number* is the version that the stack got by it. The record
 //! has the numbers of the changes that the service has not finished yet, its latest finished changes, and its
-//! *baseline*: what it had reached before the unfinished changes. Records exist from feature level 7 on.
+//! `Baseline`. Records exist from feature level 7 on.
 
 use crate::{
     event::NewRollout,

@@ -2,8 +2,8 @@
 //!
 //! A volume with a standby is used on one node, its *writer*, which sends copies to a second node, the
 //! *standby*. The standby becomes the writer by a planned *handover*, or by a *failover* after the writer was
-//! lost. Volumes that are copied together form a *unit*, and an *order* tells both nodes their roles. Copies
-//! are marked with the *epoch* of their order. Epochs are taken from the sequence of the state's ids.
+//! lost. The *order* of a standby unit tells both nodes their roles. Copies are marked with the *epoch* of
+//! their order. Epochs are taken from the sequence of the state's ids.
 
 use crate::{
     event::Event,

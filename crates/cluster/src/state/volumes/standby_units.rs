@@ -1,5 +1,4 @@
-//! Queries about *units*, the sets of volumes that share a standby: which nodes can be their standby, and
-//! whether it can take over.
+//! Queries about standby units ([`Unit`]): which nodes can be their standby, and whether it can take over.
 //!
 //! The *writer* is the node on which the volumes are used. It sends copies of them to the *standby* node. The
 //! standby becomes the writer by a planned *handover*, or by a *failover* after the writer was lost. The
@@ -22,7 +21,7 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Volumes that are copied at one moment, and fail over together.
+/// Standby unit: volumes that are copied at one moment, and fail over together.
 #[derive(Clone, Debug)]
 pub struct Unit<'a> {
     /// Record of the unit, which is stored in each of its volumes.
