@@ -25,8 +25,8 @@ fn no_stream_prints_one_table_with_every_task() {
     ]);
     let expected = "\
 TASK        CPU    MEMORY  LIMIT  PIDS
-shop/web.1  50.0%  0 B     -      0
-shop/web.2  50.0%  0 B     -      0
+shop/web.1  50.0%  0B      -      0
+shop/web.2  50.0%  0B      -      0
 ";
     for target in ["shop", "web"] {
         let mut usages_by_task = cluster.script.usages.lock().unwrap();

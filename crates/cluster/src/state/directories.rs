@@ -2,9 +2,9 @@
 //!
 //! A task that writes to a bind mount leaves its data on its node. So the state records the path for the
 //! task's slot, and later tasks of the slot must run on the same node. Only replicated services have such
-//! records: a global service uses the paths of each node, and a *run* (a container of `wharf run` or `docker
-//! run`) never changes its node. A run with the settings of a service (a *one-off*) uses the records of that
-//! service's first slot, so that both find the data that the other has written.
+//! records: a global service uses the paths of each node, and a *run* (a container of `wharf run` or
+//! `docker run`) never changes its node. A run with the settings of a service (a *one-off*) uses the records
+//! of that service's first slot, so that both find the data that the other has written.
 
 use super::{Candidate, DirectoryElsewhere, Reason, ReconcileQueue, State, domain::Domain};
 use crate::{

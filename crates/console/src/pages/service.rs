@@ -236,7 +236,10 @@ fn render_versions(service: &Service, releases: &[Release], rights: &Rights) -> 
         let previous = index.checked_sub(1).map(|before| &service.history[before]);
         let differences = html! {
             @if let Some((release, _)) = release {
-                p { (render_outcome(release)) " release " (release.number) ", " (describe_origin(releases, release)) }
+                p {
+                    (render_outcome(release)) " release " (release.number) ", "
+                    (describe_origin(releases, release))
+                }
             }
             @match previous.map(|previous| compare_versions(&service.stack, previous, version)) {
                 None => span .muted { "The oldest version that is kept" },

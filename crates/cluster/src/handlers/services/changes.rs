@@ -1,6 +1,6 @@
 //! Recognizes that a user applies the previous Compose file to accept a rollback, or to make one.
 //!
-//! `Baseline` defines the state to which such a service returns.
+//! A rollback returns each service to its `Baseline`.
 
 use crate::{
     event::Event,
