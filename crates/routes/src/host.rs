@@ -24,6 +24,10 @@ const INTERNAL_DOMAINS: [&str; 15] = [
     "example.org",
 ];
 
+/// End of the name of a certificate that `wharf adopt` has taken from another proxy. Nobody renews such a
+/// certificate by hand, so the cluster obtains its successor in time.
+pub const ADOPTED_SUFFIX: &str = ".adopted";
+
 /// Returns a host name, an IP address or a wildcard (`*.example.org`) in the form in which requests are
 /// compared with it.
 ///

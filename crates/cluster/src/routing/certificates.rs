@@ -20,7 +20,7 @@ use std::{
 };
 use wharf_routes::{
     control::Entrance,
-    host::{covers, is_internal, is_within},
+    host::{ADOPTED_SUFFIX, covers, is_internal, is_within},
     labels::{Router, Tls},
 };
 
@@ -41,6 +41,8 @@ pub const OWN_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_PAUSE: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A missing renewal is reported when the certificate expires within this time.
 const WARNING_TIME: Duration = Duration::from_secs(21 * 24 * 3600);
+/// The successor of an adopted certificate is requested this long before its end, as Traefik would.
+const SUCCESSION_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Time after which a due renewal counts as missing.
 const RENEWAL_TIME: Duration = Duration::from_secs(10 * 60);
 /// Longest stored reason of a failure, in characters.
@@ -56,7 +58,8 @@ pub type WantedCertificates = BTreeMap<(Issuer, String), BTreeSet<String>>;
 
 /// Returns the certificates that the routes use at a time. Each host name is served by the first of:
 ///
-/// 1. a valid certificate that an admin has uploaded, and that covers the name
+/// 1. a valid certificate that an admin has uploaded, and that covers the name. An adopted one gives way
+///    to ACME 30 days before its end
 /// 2. the wildcard of its domain, if a route asks for that wildcard and it can be obtained
 /// 3. a certificate of its own
 #[must_use]
@@ -73,9 +76,14 @@ pub fn list_wanted(state: &State, routing: &Routing, now: Timestamp) -> WantedCe
     for ((issuer, host), stacks) in &requested {
         // The wildcard of `www.example.org` is `*.example.org`.
         let wildcard = host.split_once('.').map(|(_, domain)| (*issuer, format!("*.{domain}")));
-        let key = if let Some((name, _)) =
-            valid_uploads.iter().find(|(_, issued)| issued.names.iter().any(|name| covers(name, host)))
-        {
+        let needs_successor = |name: &str, issued: &IssuedCertificate| {
+            *issuer == Issuer::Acme
+                && name.ends_with(ADOPTED_SUFFIX)
+                && issued.expires <= now.plus(SUCCESSION_TIME)
+        };
+        let key = if let Some((name, _)) = valid_uploads.iter().find(|(name, issued)| {
+            issued.names.iter().any(|name| covers(name, host)) && !needs_successor(name, issued)
+        }) {
             (Issuer::User, name.to_string())
         } else if let Some(wildcard) = wildcard
             && requested.contains_key(&wildcard)

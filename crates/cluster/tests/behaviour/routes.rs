@@ -299,6 +299,21 @@ fn names_below_a_failing_wildcard_get_certificates_only_on_its_last_day() {
 }
 
 #[test]
+fn only_an_adopted_certificate_gets_its_successor_before_it_expires() {
+    for (name, first_day) in [("shop.org", 90), ("shop.org.adopted", 60)] {
+        let mut world = World::at_newest_level(1);
+        let routing = apply(&mut world, "shop", "wharf.route=shop.org");
+        let upload =
+            SiteCertificate { issuer: Issuer::User, name: name.into(), ..create_certificate("shop.org", "") };
+        store_certificate(&mut world, upload);
+        let key = (Issuer::Acme, "shop.org".to_owned());
+        let first =
+            (0..100).find(|day| list_wanted(&world.state, &routing, Timestamp(day * DAY)).contains_key(&key));
+        assert_eq!(first, Some(first_day), "{name}");
+    }
+}
+
+#[test]
 fn a_busy_authority_gets_its_pause_and_the_same_challenge() {
     let mut world = World::at_newest_level(1);
     let now = Timestamp(DAY);
