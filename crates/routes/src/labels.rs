@@ -15,9 +15,10 @@ mod options;
 mod router;
 mod short_form;
 
-pub use entry_points::{Choices, EntryPoints};
+pub use entry_points::{Choices, EntryPoints, read_traefik_options};
 pub use file::{FILE_SECTIONS, FileDeclarations};
 pub use middleware::parse_users_file;
+pub use router::find_entrance;
 pub use short_form::{check_short_route, create_console_router};
 
 use std::{collections::BTreeMap, fmt, time::Duration};

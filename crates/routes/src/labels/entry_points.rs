@@ -65,7 +65,7 @@ impl EntryPoints {
     }
 
     /// Reads the entry points from the options of a container. Returns `None` if it is not Traefik, or sets
-    /// none. As in Traefik, environment variables are only read if there are no arguments.
+    /// none.
     #[must_use]
     pub fn read_container(image: &str, arguments: &[&str], environment: &Labels) -> Option<Self> {
         // `docker.io/library/traefik:v3@sha256:...` gives `traefik`.
@@ -73,14 +73,7 @@ impl EntryPoints {
         if repository != "traefik" {
             return None;
         }
-        let mut settings = parse_arguments(arguments);
-        if settings.is_empty() {
-            // `TRAEFIK_ENTRYPOINTS_WEB_ADDRESS` is the option `entrypoints.web.address`.
-            let variables = environment.iter().filter_map(|(name, value)| {
-                Some((name.strip_prefix("TRAEFIK_")?.replace('_', "."), value.clone()))
-            });
-            settings.extend(variables);
-        }
+        let settings = read_traefik_options(arguments, environment);
         let mut options = Options::new(settings.iter());
         let mut found = EntryPoints::read(&mut options)?;
         found.lacks_resolver = options.take_prefixed("certificatesresolvers.").is_empty();
@@ -182,6 +175,21 @@ impl EntryPoints {
         }
         inherited
     }
+}
+
+/// Returns the options of a Traefik. As in Traefik, environment variables are only read if there are no
+/// arguments.
+#[must_use]
+pub fn read_traefik_options(arguments: &[&str], environment: &Labels) -> Labels {
+    let mut settings = parse_arguments(arguments);
+    if settings.is_empty() {
+        // `TRAEFIK_ENTRYPOINTS_WEB_ADDRESS` is the option `entrypoints.web.address`.
+        let variables = environment.iter().filter_map(|(name, value)| {
+            Some((name.strip_prefix("TRAEFIK_")?.replace('_', "."), value.clone()))
+        });
+        settings.extend(variables);
+    }
+    settings
 }
 
 /// Parses `--name=value`, `--name value` and `--flag` into settings with lower-case names.

@@ -146,7 +146,8 @@ pub(super) fn read_tls_options_name(tls: &mut Options<'_>) -> Option<String> {
 }
 
 /// Returns the port of the proxy for which an entry point with this name usually stands.
-pub(super) fn find_entrance(name: &str) -> Option<Entrance> {
+#[must_use]
+pub fn find_entrance(name: &str) -> Option<Entrance> {
     match name.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
         known if HTTP_NAMES.contains(&known) => Some(Entrance::Http),
         known if HTTPS_NAMES.contains(&known) => Some(Entrance::Https),
