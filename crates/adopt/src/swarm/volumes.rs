@@ -1,0 +1,294 @@
+//! Translates the mounts of a service, and finds the data of its volumes.
+//!
+//! Swarm creates a volume on each node where a task has run, so one name can stand for different data. Wharf
+//! has one volume of a name. If several nodes have data, the user chooses, except for a global service, which
+//! keeps the data of each node.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde_json::{Value, json};
+use wharf_cluster::model::format_slot_volume_name;
+use wharf_units::{format_bytes, format_duration};
+
+use super::{Draft, Service, Task, placement::list_absent_nodes, prune, settings::keep_nonzero};
+use crate::{
+    Host, VolumeCopy,
+    docker::{is_running, items, text},
+};
+
+const SLOT: &str = "{{.Task.Slot}}";
+/// Placeholder for the name of a node in Wharf.
+const NODE: &str = "{{.Node.Hostname}}";
+/// Sources of bind mounts that each node has, and that hold no data of the service.
+const SYSTEM_PATHS: [&str; 6] =
+    ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime", "/etc/timezone", "/proc", "/sys"];
+
+/// Mounts of a service.
+#[derive(Default)]
+pub(super) struct Mounts {
+    /// Its key `volumes`.
+    pub(super) entries: Vec<Value>,
+    /// True if it uses files of its nodes.
+    pub(super) has_binds: bool,
+    /// Nodes with volumes that all its tasks need.
+    pub(super) homes: BTreeSet<String>,
+}
+
+pub(super) fn translate(draft: &mut Draft<'_>, service: &Service<'_>) -> Mounts {
+    let mut mounts = Mounts::default();
+    let declared = items(&service.container()["Mounts"]);
+    for mount in declared {
+        let (source, target) = (text(&mount["Source"]), text(&mount["Target"]));
+        let mut entry = json!({"type": mount["Type"], "target": target, "read_only": mount["ReadOnly"]});
+        match mount["Type"].as_str().unwrap_or("bind") {
+            "bind" => {
+                add_bind(draft, service, mount, &mut entry);
+                mounts.has_binds |= !SYSTEM_PATHS.contains(&source);
+            }
+            "tmpfs" => {
+                let options = &mount["TmpfsOptions"];
+                let mode =
+                    keep_nonzero(&options["Mode"]).as_u64().map(|mode| format!("0{:o}", mode & 0o7777));
+                entry["tmpfs"] = prune(json!({"size": keep_nonzero(&options["SizeBytes"]), "mode": mode}));
+            }
+            "volume" => {
+                let options = &mount["VolumeOptions"];
+                entry["volume"] = prune(json!({"nocopy": options["NoCopy"], "subpath": options["Subpath"]}));
+                entry["source"] = if source.is_empty() {
+                    take_anonymous(draft, service, target).into()
+                } else {
+                    take_named(draft, service, mount, &mut mounts).into()
+                };
+            }
+            other => draft.refuse(format!(
+                "{} has a mount of the type {other} at {target}; move it by hand",
+                service.full_name()
+            )),
+        }
+        mounts.entries.push(prune(entry));
+    }
+    // The volumes of the image are not in the spec.
+    for mount in service.tasks.first().map(|task| items(&task.container["Mounts"])).unwrap_or_default() {
+        let target = text(&mount["Destination"]);
+        if mount["Type"] == "volume" && !declared.iter().any(|other| is_at(&other["Target"], target)) {
+            let source = take_anonymous(draft, service, target);
+            mounts.entries.push(json!({"type": "volume", "source": source, "target": target}));
+        }
+    }
+    mounts
+}
+
+fn is_at(path: &Value, target: &str) -> bool {
+    text(path).trim_end_matches('/') == target.trim_end_matches('/')
+}
+
+fn add_bind(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, entry: &mut Value) {
+    let source = text(&mount["Source"]);
+    let options = &mount["BindOptions"];
+    entry["type"] = "bind".into();
+    entry["source"] = source.into();
+    entry["x-wharf-from"] = "node".into();
+    entry["bind"] = prune(json!({
+        "propagation": options["Propagation"],
+        "recursive": (options["NonRecursive"] == true).then_some("disabled"),
+    }));
+    let root = text(&draft.manager.info["DockerRootDir"]);
+    if source.ends_with("/docker.sock") {
+        draft.note(format!("{} reaches the cluster through {source}, with your permissions", service.name));
+    } else if !root.is_empty() && source.starts_with(&format!("{root}/volumes/")) {
+        draft.refuse(format!(
+            "{} mounts {source}, which would stay Docker's copy; mount the volume by its name",
+            service.full_name()
+        ));
+    } else if !SYSTEM_PATHS.contains(&source) {
+        keep_in_place(draft, source);
+    }
+}
+
+fn keep_in_place(draft: &mut Draft<'_>, place: &str) {
+    if !draft.stack.in_place.iter().any(|other| other == place) {
+        draft.stack.in_place.push(place.to_owned());
+    }
+}
+
+/// Returns the name of the volume that a task has at a path.
+fn find_mounted<'a>(task: &Task<'a>, target: &str) -> Option<&'a str> {
+    let mounts = items(&task.container["Mounts"]);
+    mounts.iter().find(|mount| is_at(&mount["Destination"], target))?["Name"].as_str()
+}
+
+fn find_volume<'a>(host: &'a Host, name: &str) -> Option<&'a Value> {
+    host.volumes.iter().find(|volume| volume["Name"] == name)
+}
+
+fn mounts_volume(container: &Value, name: &str) -> bool {
+    items(&container["Mounts"]).iter().any(|mount| mount["Name"] == name)
+}
+
+fn is_in_use(host: &Host, name: &str) -> bool {
+    host.containers.iter().any(|container| is_running(container) && mounts_volume(container, name))
+}
+
+fn count_bytes(host: &Host, name: &str) -> u64 {
+    host.volume_usage.get(name).map_or(0, |usage| usage.bytes)
+}
+
+fn copy(draft: &mut Draft<'_>, host: &Host, source: &str, name: String, is_external: bool) {
+    let bytes = count_bytes(host, source);
+    let copy = VolumeCopy { node: host.node.clone(), source: source.to_owned(), name, bytes, is_external };
+    draft.stack.used_volumes.insert(source.to_owned());
+    if !draft.stack.volumes.contains(&copy) {
+        draft.stack.volumes.push(copy);
+    }
+}
+
+/// Gives the anonymous volumes of all tasks at a path a name, and returns its key.
+fn take_anonymous(draft: &mut Draft<'_>, service: &Service<'_>, target: &str) -> String {
+    let stack = draft.stack.name.clone();
+    let name = |slot: &str| format_slot_volume_name(&stack, &service.name, target, slot);
+    let replicas = service.replicas();
+    // Swarm's slots can have gaps, but Wharf's begin with 1.
+    for (task, slot) in service.tasks.iter().zip(1_u64..) {
+        let Some(source) = find_mounted(task, target) else { continue };
+        let slot = if replicas.is_some() { slot.to_string() } else { task.host.node.clone() };
+        copy(draft, task.host, source, name(&slot), /* is_external */ false);
+    }
+    let name = name(if replicas.is_some() { SLOT } else { NODE });
+    // The name may be too long for a key.
+    let key = format!("{}_{}", service.name, target.rsplit('/').find(|part| !part.is_empty()).unwrap_or(""));
+    draft.declare("volumes", &key, json!({"name": name}))
+}
+
+/// Declares the volume of a mount, and returns its key.
+fn take_named(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, mounts: &mut Mounts) -> String {
+    let name = text(&mount["Source"]).replace("{{ ", "{{").replace(" }}", "}}");
+    let name = name.replace("{{.Service.Name}}", service.full_name());
+    if name.contains("{{") {
+        return take_of_slots(draft, service, mount, &name);
+    }
+    draft.stack.used_volumes.insert(name.clone());
+    let survey = draft.survey;
+    // Docker ignores the options of a mount if the volume exists.
+    let of_tasks = service.tasks.iter().find_map(|task| find_volume(task.host, &name));
+    let existing = of_tasks.or_else(|| survey.hosts.iter().find_map(|host| find_volume(host, &name)));
+    let config = &mount["VolumeOptions"]["DriverConfig"];
+    let (driver, options) = match existing {
+        Some(volume) => (text(&volume["Driver"]), &volume["Options"]),
+        None => (text(&config["Name"]), &config["Options"]),
+    };
+    let is_plugin = !matches!(driver, "" | "local");
+    let names_volume = |other: &Value| {
+        let mounts = items(&other["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]);
+        mounts.iter().any(|mount| mount["Source"] == name.as_str())
+    };
+    let is_shared = draft.has_other_user(names_volume, |container| mounts_volume(container, &name));
+    if is_plugin || options.get("device").is_some() {
+        let driver = driver.trim_end_matches(":latest");
+        let lacking = service.tasks.iter().find(|task| is_plugin && !task.host.plugins.contains(driver));
+        if let Some(task) = lacking {
+            draft.refuse(format!(
+                "the volume {name} needs the plugin {driver}, which the agent of {} lacks; install it there",
+                task.host.node
+            ));
+        }
+        // A directory or a disk exists only on its node, unlike a share.
+        let device = text(&options["device"]);
+        mounts.has_binds |= !is_plugin && device.starts_with('/') && !device.starts_with("//");
+        keep_in_place(draft, options["device"].as_str().unwrap_or(&name));
+        // The name is the plugin's handle. For a device it means nothing, and two stacks cannot own one name.
+        let own_name =
+            if is_shared && !is_plugin { format!("{}_{name}", draft.stack.name) } else { name.clone() };
+        let declaration =
+            json!({"name": own_name, "driver": is_plugin.then_some(driver), "driver_opts": options});
+        return draft.declare("volumes", &name, prune(declaration));
+    }
+    let holders = list_holders(draft, &name);
+    let mut users = draft.manager.services.iter().filter(|other| names_volume(other));
+    let is_per_node = !is_shared && users.all(|other| other["Spec"]["Mode"]["Global"].is_object());
+    if is_per_node && holders.len() > 1 {
+        for host in holders {
+            copy(draft, host, &name, format!("{name}-{}", host.node), /* is_external */ false);
+        }
+        return draft.declare("volumes", &name, json!({"name": format!("{name}-{NODE}")}));
+    }
+    let home = take_chosen(draft, &name, is_shared);
+    // An external volume must exist, and only a copy creates it.
+    let declaration = json!({"name": name, "external": is_shared && home.is_some()});
+    mounts.homes.extend(home.filter(|_| service.replicas().is_some()));
+    draft.declare("volumes", &name, prune(declaration))
+}
+
+/// Declares a volume whose name has a placeholder, and returns its key.
+fn take_of_slots(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, name: &str) -> String {
+    let replicas = service.replicas().unwrap_or(0);
+    let has_options = mount["VolumeOptions"]["DriverConfig"]["Options"].is_object()
+        || !matches!(text(&mount["VolumeOptions"]["DriverConfig"]["Name"]), "" | "local");
+    let has_gaps = service.tasks.iter().any(|task| task.slot.is_none_or(|slot| slot > replicas));
+    if has_options || has_gaps || name.replace(SLOT, "").contains("{{") {
+        draft.refuse(format!(
+            "the tasks of {} would not find their data in {name}; only local volumes with {SLOT} for the \
+             slots 1 to {replicas} can move",
+            service.full_name()
+        ));
+    } else {
+        // The volumes of higher slots come along too, for the time when the service grows again.
+        let (start, end) = name.split_once(SLOT).unwrap_or((name, ""));
+        let survey = draft.survey;
+        let all = survey.hosts.iter().flat_map(|host| &host.volumes).map(|volume| text(&volume["Name"]));
+        let is_of_slot = |other: &&str| {
+            let slot = other.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+            slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
+        };
+        for volume in all.filter(is_of_slot).collect::<BTreeSet<_>>() {
+            take_chosen(draft, volume, /* is_external */ false);
+        }
+    }
+    draft.declare("volumes", &name.replace(SLOT, "slot"), json!({"name": name}))
+}
+
+/// Returns the nodes on which a volume has data, or may get some at any time.
+fn list_holders<'a>(draft: &Draft<'a>, name: &str) -> Vec<&'a Host> {
+    let hosts = draft.survey.hosts.iter().filter(|host| find_volume(host, name).is_some());
+    hosts.filter(|host| count_bytes(host, name) > 0 || is_in_use(host, name)).collect()
+}
+
+/// Copies a volume from the only node with data, or from the chosen one. Returns that node.
+fn take_chosen(draft: &mut Draft<'_>, name: &str, is_external: bool) -> Option<String> {
+    let holders = list_holders(draft, name);
+    let choice = draft.choices.volumes.get(name).cloned();
+    let chosen = match (&choice, holders.as_slice()) {
+        (Some(node), _) => holders.iter().copied().find(|host| host.node == *node),
+        (None, [only]) => Some(*only),
+        (None, _) => None,
+    };
+    let newest = holders.iter().filter_map(|host| host.volume_usage.get(name)?.last_write).max();
+    let describe = |host: &&Host| {
+        let written = host.volume_usage.get(name).and_then(|usage| usage.last_write);
+        let age = match newest.zip(written).map(|(newest, written)| newest.abs_diff(written)) {
+            Some(0) => ", written last".to_owned(),
+            Some(age) => format!(", written {} earlier", format_duration(Duration::from_secs(age))),
+            None => String::new(),
+        };
+        let usage = if is_in_use(host, name) { ", in use" } else { "" };
+        format!("{} ({}{usage}{age})", host.node, format_bytes(count_bytes(host, name)))
+    };
+    let places = holders.iter().map(describe).collect::<Vec<_>>().join(" and ");
+    let absent = list_absent_nodes(draft);
+    let Some(host) = chosen else {
+        if !holders.is_empty() {
+            draft.refuse(format!("the volume {name} has data on {places}; choose with --volume {name}=NODE"));
+        } else if !absent.is_empty() {
+            let absent = absent.join(" or ");
+            draft.refuse(format!("the data of the volume {name} may be on {absent}; add these machines"));
+        }
+        return None;
+    };
+    if holders.len() > 1 {
+        draft.note(format!("the volume {name} has data on {places}; only that of {} moves", host.node));
+    }
+    if !absent.is_empty() {
+        draft.note(format!("data that the volume {name} has on {} stays there", absent.join(" or ")));
+    }
+    copy(draft, host, name, name.to_owned(), is_external);
+    Some(host.node.clone())
+}
