@@ -1,6 +1,7 @@
 //! Command line of `wharf`: commands, options and their help texts.
 
 mod access;
+mod adopt;
 mod audit;
 mod auth;
 mod backup;
@@ -31,6 +32,7 @@ mod volume;
 pub use access::{
     AuthCommand, CanI, GroupCommand, PermitCommand, QuotaCommand, RoleChanges, SetQuota, UserCommand,
 };
+pub use adopt::Adopt;
 pub use audit::{Audit, AuditCommand, AuditFormat, AuditServer, CertificateCommand, RevocableRole};
 pub use auth::{
     AccessTokenCommand, Admission, AuthLogin, Expiry, GivenRoles, Invitation, ProviderCommand,

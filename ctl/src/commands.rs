@@ -3,6 +3,7 @@
 //! have the subcommands of these words, and `confirm` asks the user.
 
 mod access;
+mod adopt;
 mod cluster;
 mod confirm;
 mod console;
@@ -128,6 +129,7 @@ async fn execute<'a>(
         Command::Update(args) => services::update::update(open_client()?, args, wait_timeout).await,
         Command::Down(args) => stacks::down::remove_stacks(open_client, args, wait_timeout).await,
         Command::Download(args) => stacks::download::download(open_client()?, &args).await,
+        Command::Adopt(args) => Box::pin(adopt::run(open_client()?, &args, given_timeout)).await,
         Command::Rollout(command) => services::rollout::run(open_client()?, command, wait_timeout).await,
         Command::Job(command) => services::job::run(open_client()?, command, given_timeout).await,
         Command::Source(command) => source::run(open_client()?, command, wait_timeout).await,

@@ -55,6 +55,13 @@ Examples:
     ///
     /// Writes its Compose files, env files, secrets and mounted files to a new directory.
     Download(super::Download),
+    /// Take over what runs in Docker on the nodes, or give it back
+    ///
+    /// Shows a plan, copies the data while Docker runs, and then replaces the containers by stacks. If these
+    /// do not work, the old containers run again. Nothing of Docker's is deleted.
+    ///
+    /// After an interruption, run the command again: it continues.
+    Adopt(super::Adopt),
     /// Remove stacks, services or nodes
     #[command(
         alias = "delete",

@@ -33,7 +33,7 @@ pub(crate) async fn run(client: &Client, command: ProxyCommand) -> Result<()> {
     }
 }
 
-pub(super) async fn fetch_proxy(client: &Client) -> Result<ProxyDescription> {
+pub(crate) async fn fetch_proxy(client: &Client) -> Result<ProxyDescription> {
     client.call_proxy(async |mut api| api.get_proxy(GetProxyRequest {}).await).await
 }
 

@@ -64,7 +64,7 @@ async fn list_certificates(client: &Client, stack: &str, args: &Get) -> Result<(
     print_list(&select(certificates, &args.names)?, args.output)
 }
 
-pub(super) async fn fetch_routes(client: &Client, stack: &str) -> Result<Routes> {
+pub(crate) async fn fetch_routes(client: &Client, stack: &str) -> Result<Routes> {
     client
         .call_proxy(async |mut api| api.list_routes(ListRoutesRequest { stack: stack.to_owned() }).await)
         .await

@@ -58,7 +58,7 @@ pub(crate) async fn check_service_ports(client: &Client, stack: &str, name: &str
 }
 
 /// Fails if a node cannot publish an ingress port, because another process on that node listens on it.
-fn reject_taken_ports(services: &[Service], nodes: &[Node]) -> Result<()> {
+pub(crate) fn reject_taken_ports(services: &[Service], nodes: &[Node]) -> Result<()> {
     let mut lines = Vec::new();
     for service in services {
         for port in published_ports(service).filter(|port| port.mode == PortMode::Ingress.keyword()) {

@@ -238,7 +238,7 @@ pub(crate) async fn remove_object(client: &Client, kind: &Description, name: &st
     print_line(&format!("{} {name} removed", kind.name))
 }
 
-async fn request_removal(client: &Client, kind: &Description, name: &str) -> Result<()> {
+pub(crate) async fn request_removal(client: &Client, kind: &Description, name: &str) -> Result<()> {
     let call = kind.remove.ok_or_else(|| Failure::usage(format!("{} cannot be removed", kind.plural)))?;
     client.write(Removal { request_id: request_id(), name: name.to_owned() }, call).await?;
     Ok(())

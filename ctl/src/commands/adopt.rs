@@ -1,0 +1,172 @@
+//! `wharf adopt`: takes projects over from Docker, and gives them back.
+//!
+//! 1. `survey` asks the nodes what Docker has, and the crate `wharf-adopt` makes a plan of it.
+//! 2. `proposal` tries that plan on the cluster, with `files` and `images`. Nothing is changed yet.
+//! 3. After one question, `preparation` writes the files, and brings images and certificates to Wharf.
+//! 4. `takeover` copies the data, stops Docker's containers, and applies the stacks.
+//! 5. `way_back` serves `--undo`, and any failure of the steps 3 and 4.
+//!
+//! The client leads, but remembers nothing: the nodes keep the `records`, from which any client continues.
+//! `steps` has the calls of the nodes.
+
+mod files;
+mod images;
+mod preparation;
+mod proposal;
+mod records;
+mod steps;
+mod survey;
+mod takeover;
+mod way_back;
+
+use super::confirm;
+use crate::{
+    cli::Adopt,
+    client::{Client, list_request},
+    failure::{Failure, Result, UNREACHABLE},
+    output::print_line,
+};
+use records::{Adoption, Stage};
+use std::time::Duration;
+use wharf_adopt::Choices;
+use wharf_cluster::model::NodeState;
+use wharf_proto::v1::{Kind, Node, adoption_request::Step};
+
+/// Time in which the stacks must work, unless `--timeout` is given. It is shorter than that of other
+/// commands, because the sites are down meanwhile.
+const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Runs the command. `given_timeout` is the value of `--timeout`.
+///
+/// # Errors
+/// If a project is refused, the user declines, or a step fails.
+pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Duration>) -> Result<()> {
+    let wait_timeout = given_timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT);
+    let nodes: Vec<Node> = client.list(&list_request(Kind::Node)).await?;
+    let node = match &args.node {
+        Some(name) => Some(find_ready_node(&nodes, name)?),
+        None => None,
+    };
+    let (known, answering) = records::list(client, &nodes, node).await?;
+    let is_selected = |adoption: &&Adoption| {
+        node.is_none_or(|node| adoption.parts.iter().any(|part| part.node == node))
+            && (args.projects.is_empty() || args.projects.iter().any(|name| adoption.has_project(name)))
+    };
+    let selected = Vec::from_iter(known.iter().filter(is_selected));
+    if args.undo {
+        return way_back::undo(client, &selected, args, wait_timeout).await;
+    }
+
+    let begun = Vec::from_iter(selected.into_iter().filter(|adoption| adoption.stage() != Stage::Copying));
+    continue_all(client, &begun, args.plan, wait_timeout).await?;
+    let mut projects = args.projects.clone();
+    projects.retain(|name| !begun.iter().any(|adoption| adoption.has_project(name)));
+    if projects.is_empty() && !args.projects.is_empty() {
+        return Ok(());
+    }
+
+    let is_surveyed =
+        |other: &&Node| answering.contains(&other.name) && node.is_none_or(|node| node == other.name);
+    let surveyed = Vec::from_iter(nodes.iter().filter(is_surveyed));
+    let survey = survey::read(client, &surveyed, nodes.len(), &known).await?;
+    let choices = Choices { projects, volumes: args.volumes.iter().cloned().collect() };
+    let proposal = proposal::create(client, &survey, &choices, &known).await?;
+    proposal.print()?;
+    if args.plan || proposal.plan.groups.is_empty() {
+        return Ok(());
+    }
+    confirm("Stop these containers in Docker, and run them on Wharf?", args.yes).await?;
+
+    let kept_files = proposal.describe_files();
+    let adoptions = preparation::prepare(client, &survey, proposal, &known).await?;
+    take_over_all(client, &adoptions, wait_timeout).await?;
+    kept_files.iter().try_for_each(|line| print_line(line))?;
+    print_line("Docker keeps its stopped containers and its data; to go back: wharf adopt --undo")
+}
+
+/// Returns the name of a node that the user has given by its name or id.
+fn find_ready_node<'a>(nodes: &'a [Node], name: &str) -> Result<&'a str> {
+    match nodes.iter().find(|node| node.name == name || node.id == name) {
+        Some(node) if node.state() == Some(NodeState::Ready) => Ok(&node.name),
+        Some(_) => Err(Failure::failed(format!("node {name} is not ready; see: wharf status"))),
+        None => Err(Failure::missing("node", name)),
+    }
+}
+
+/// Brings adoptions that have stopped Docker's containers to their end. It asks no question, because a user
+/// has agreed to them, and their sites may be down.
+async fn continue_all(
+    client: &Client,
+    adoptions: &[&Adoption],
+    only_plans: bool,
+    wait_timeout: Duration,
+) -> Result<()> {
+    let mut returned = Vec::new();
+    for adoption in adoptions {
+        let names = adoption.describe();
+        match adoption.stage() {
+            Stage::Adopted => {
+                if !only_plans {
+                    // This ends the problem about a revived container.
+                    steps::run_on_all(client, &adoption.parts, Step::Confirm).await?;
+                }
+                print_line(&format!("{names}: adopted already"))?;
+            }
+            _ if only_plans => print_line(&format!("{names}: interrupted; to continue: wharf adopt"))?,
+            Stage::Returning => {
+                eprintln!("{names}: continuing the return to Docker");
+                way_back::give_back(client, adoption, wait_timeout).await?;
+                returned.push(names);
+            }
+            Stage::Copying | Stage::Switching => {
+                eprintln!("{names}: continuing the adoption");
+                take_over_all(client, std::slice::from_ref(*adoption), wait_timeout).await?;
+            }
+        }
+    }
+    if returned.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "{}: an interrupted return to Docker is now complete; to adopt anew, run this command again",
+        returned.join(", ")
+    )))
+}
+
+/// Takes over one group after the other, so that each is down only for its own switch. After a failure, the
+/// earlier groups stay on Wharf, and the others in Docker.
+async fn take_over_all(client: &Client, adoptions: &[Adoption], wait_timeout: Duration) -> Result<()> {
+    for adoption in adoptions {
+        adoption.check_nodes()?;
+    }
+    for (position, adoption) in adoptions.iter().enumerate() {
+        if let Err(failure) = takeover::take_over(client, adoption, wait_timeout).await {
+            return Err(retreat(client, &adoptions[position..], failure, wait_timeout).await);
+        }
+        takeover::print_result(client, adoption).await?;
+    }
+    Ok(())
+}
+
+/// Gives adoptions back to Docker after a failure, and returns the failure with what has become of them.
+async fn retreat(client: &Client, adoptions: &[Adoption], cause: Failure, wait_timeout: Duration) -> Failure {
+    let advice = "to continue: wharf adopt; to go back to Docker: wharf adopt --undo";
+    // The way back needs the same controllers and nodes.
+    if cause.exit_code == UNREACHABLE {
+        return Failure {
+            message: format!("{}\nthe adoption is not complete; {advice}", cause.message),
+            ..cause
+        };
+    }
+    let mut lines = vec![cause.message];
+    for adoption in adoptions {
+        let names = adoption.describe();
+        lines.push(match way_back::give_back(client, adoption, wait_timeout).await {
+            Ok(()) => format!("{names}: not adopted, and running in Docker as before"),
+            Err(failure) => {
+                format!("{names}: the return to Docker has failed: {}; {advice}", failure.message)
+            }
+        });
+    }
+    Failure::failed(lines.join("\n"))
+}

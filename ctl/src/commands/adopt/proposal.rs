@@ -1,0 +1,340 @@
+//! Tries the plan of an adoption on the cluster, so that what it would refuse is known before anything stops.
+//! Changes nothing.
+
+use super::{
+    files::{self, NewFiles},
+    images::{Finder, Source},
+    records::{Adoption, Stage},
+};
+use crate::{
+    client::{Client, list_request},
+    commands::stacks::directories::use_in_place,
+    decryption::decrypt_stack,
+    failure::{Failure, Result, UNREACHABLE},
+    output::{print_line, sanitize},
+    registries::Registries,
+};
+use prost::Message;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
+use wharf_adopt::{Choices, ExternalNetwork, Files, Group, Plan, Survey};
+use wharf_client::apply::Stack;
+use wharf_compose::{LoadInput, MountFrom, Project};
+use wharf_proto::v1::{
+    self, Kind, Network, NetworkSpec, PlanStackResponse, StackSpec, Volume, offered_mount::Meaning,
+};
+
+/// Largest stack with its files. A record holds 2 MiB, and has more than the stack.
+const MAX_SPEC_BYTES: usize = 1_900_000;
+
+/// Plan that the user is asked about.
+pub(super) struct Proposal {
+    pub(super) plan: Plan,
+    /// Stacks by name. A project that had only a replaced proxy has none.
+    pub(super) stacks: BTreeMap<String, TriedStack>,
+    /// Networks that the cluster has already.
+    pub(super) networks: BTreeSet<String>,
+    pub(super) registries: Registries,
+}
+
+/// Stack that the cluster would accept.
+pub(super) struct TriedStack {
+    /// Its spec, with the images as the files name them.
+    pub(super) spec: StackSpec,
+    pub(super) project: Project,
+    /// Images by service.
+    pub(super) sources: BTreeMap<String, Source>,
+    /// Nodes on which its tasks would start, by the full name of the service.
+    pub(super) nodes: BTreeMap<String, BTreeSet<String>>,
+    pub(super) kept: KeptFiles,
+    /// Sentences for the plan.
+    notes: Vec<String>,
+}
+
+/// Files with which the user continues.
+pub(super) enum KeptFiles {
+    Own { node: String, input: LoadInput },
+    New { directory: PathBuf, files: NewFiles },
+}
+
+/// Facts of the cluster for the trial of stacks.
+struct Trial<'a> {
+    client: &'a Client,
+    survey: &'a Survey,
+    finder: Finder<'a>,
+    networks: &'a BTreeSet<String>,
+}
+
+/// Plans the adoption.
+pub(super) async fn create(
+    client: &Client,
+    survey: &Survey,
+    choices: &Choices,
+    adoptions: &[Adoption],
+) -> Result<Proposal> {
+    let registries = Registries::fetch(client).await?;
+    let networks: Vec<Network> = client.list(&list_request(Kind::Network)).await?;
+    let networks = BTreeSet::from_iter(networks.into_iter().map(|network| network.name));
+    let mut plan = wharf_adopt::plan(survey, choices);
+    let taken = list_taken_names(client, &plan, adoptions).await?;
+    plan.refusals.extend(taken);
+    let mut stacks = BTreeMap::new();
+    if plan.refusals.is_empty() {
+        let finder = Finder::new(client, &registries, &plan).await?;
+        let trial = Trial { client, survey, finder, networks: &networks };
+        for group in &mut plan.groups {
+            match trial.try_group(group).await {
+                Ok(tried) => stacks.extend(tried),
+                Err(failure) if failure.exit_code == UNREACHABLE => return Err(failure),
+                Err(failure) => plan.refusals.push(sanitize(&failure.message)),
+            }
+        }
+    }
+    Ok(Proposal { plan, stacks, networks, registries })
+}
+
+/// Returns a refusal for each stack and volume whose name the cluster uses already.
+async fn list_taken_names(client: &Client, plan: &Plan, adoptions: &[Adoption]) -> Result<Vec<String>> {
+    let stacks: Vec<v1::Stack> = client.list(&list_request(Kind::Stack)).await?;
+    let volumes: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
+    let mut refusals = Vec::new();
+    for stack in plan.groups.iter().flat_map(|group| &group.stacks) {
+        let name = &stack.name;
+        if adoptions.iter().any(|adoption| adoption.stage() != Stage::Copying && adoption.has_project(name)) {
+            refusals.push(format!("{name}: a project of this name is adopted already; name only the others"));
+        } else if stacks.iter().any(|known| known.name == *name) {
+            refusals.push(format!(
+                "{name}: the cluster has a stack of this name; remove it, or name only the other projects"
+            ));
+        }
+        for copy in stack.volumes.iter().filter(|copy| volumes.iter().any(|known| known.name == copy.name)) {
+            refusals.push(format!(
+                "{name}: the cluster has a volume {volume}; if its data is not needed: wharf volume rm {volume}",
+                volume = copy.name
+            ));
+        }
+    }
+    Ok(refusals)
+}
+
+impl Trial<'_> {
+    /// Tries the stacks of a group, and adds the findings to it. A stack whose own files would not do gets
+    /// new ones.
+    async fn try_group(&self, group: &mut Group) -> Result<BTreeMap<String, TriedStack>> {
+        let mut stacks = BTreeMap::new();
+        let mut earlier: Vec<StackSpec> = Vec::new();
+        for position in 0..group.stacks.len() {
+            let mut result = self.try_stack(group, &group.stacks[position], &earlier).await;
+            if let Err(failure) = &result
+                && failure.exit_code != UNREACHABLE
+                && matches!(group.stacks[position].files, Files::Own { .. })
+            {
+                let stack = &mut group.stacks[position];
+                stack.files = Files::Written(std::mem::take(&mut stack.fallback));
+                stack.file_differences.push(sanitize(&failure.message));
+                result = self.try_stack(group, &group.stacks[position], &earlier).await;
+            }
+            let stack = &mut group.stacks[position];
+            let add_name = |failure: Failure| Failure {
+                message: format!("{}: {}", stack.name, failure.message),
+                ..failure
+            };
+            if let Some(mut tried) = result.map_err(add_name)? {
+                stack.notes.append(&mut tried.notes);
+                earlier.push(tried.spec.clone());
+                stacks.insert(stack.name.clone(), tried);
+            }
+        }
+        Ok(stacks)
+    }
+
+    /// Loads a stack, and has the cluster plan it. `earlier` are the stacks of its group that precede it.
+    async fn try_stack(
+        &self,
+        group: &Group,
+        stack: &wharf_adopt::Stack,
+        earlier: &[StackSpec],
+    ) -> Result<Option<TriedStack>> {
+        let client = self.client;
+        let mut sources = BTreeMap::new();
+        for (service, image) in &stack.images {
+            sources.insert(service.clone(), self.finder.find(image).await?);
+        }
+        let Some((loaded, kept)) = self.load(stack, &sources)? else { return Ok(None) };
+        let Stack { mut spec, project, completing_services, .. } = decrypt_stack(client, loaded).await?;
+        // The name comes from a node, and is part of a path. The loader gives only valid ones.
+        if spec.name != stack.name {
+            return Err(Failure::failed(format!("its files give the stack the name {}", spec.name)));
+        }
+        client.check_stack_level(&spec).await?;
+
+        let mut tried = spec.clone();
+        self.declare_awaited(&mut tried, group, earlier);
+        let mut plan = client.plan_stack(&tried, &completing_services).await?;
+        if let KeptFiles::Own { node, .. } = &kept {
+            use_in_place(client, &mut tried, &mut plan, &completing_services).await?;
+            check_mounts(&tried, &project, node)?;
+            spec.project = tried.project;
+        }
+        check_plan(&plan)?;
+        if spec.encoded_len() > MAX_SPEC_BYTES {
+            return Err(Failure::failed("its files are too large for the record of an adoption"));
+        }
+
+        let pushed = sources.values().filter(|source| source.digest.is_none());
+        let pushed =
+            pushed.map(|source| format!("the image {} is pushed as {}", source.image.name, source.name));
+        let mut notes = Vec::from_iter(BTreeSet::from_iter(pushed));
+        if let KeptFiles::New { directory, .. } = &kept {
+            notes.push(format!("its new files go to {}", directory.display()));
+        }
+        let warnings = plan.notes.iter().filter(|note| note.is_warning);
+        notes.extend(warnings.map(|note| format!("{}: {}", note.service, note.text)));
+        let mut nodes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for placement in plan.placements {
+            nodes.entry(placement.service).or_default().insert(placement.node);
+        }
+        Ok(Some(TriedStack { spec, project, sources, nodes, kept, notes }))
+    }
+
+    /// Loads the files of a stack, if it has any.
+    fn load(
+        &self,
+        stack: &wharf_adopt::Stack,
+        sources: &BTreeMap<String, Source>,
+    ) -> Result<Option<(Stack, KeptFiles)>> {
+        let new_names = sources
+            .iter()
+            .filter_map(|(service, source)| Some((service.as_str(), source.new_name.as_deref()?)));
+        let new_names = BTreeMap::from_iter(new_names);
+        match &stack.files {
+            Files::None => Ok(None),
+            Files::Own { node, input } => {
+                if let Some((service, name)) = new_names.first_key_value() {
+                    return Err(Failure::failed(format!(
+                        "{service}: the name of its image does not lead to the one that runs, which is {name}"
+                    )));
+                }
+                let host = self.survey.hosts.iter().find(|host| host.node == *node);
+                let loaded = files::load_own(host.ok_or_else(|| Failure::missing("node", node))?, input)?;
+                Ok(Some((loaded, KeptFiles::Own { node: node.clone(), input: input.clone() })))
+            }
+            Files::Written(written) => {
+                let mut new_files = written.clone();
+                files::rename_images(&mut new_files, &new_names)?;
+                let directory = files::choose_directory(&std::env::current_dir()?, &stack.name, &new_files);
+                let loaded = files::load_new(&stack.name, &directory, &new_files)?;
+                Ok(Some((loaded, KeptFiles::New { directory, files: new_files })))
+            }
+        }
+    }
+
+    /// Lets a spec itself declare the external networks and volumes that will exist only when it is applied.
+    fn declare_awaited(&self, spec: &mut StackSpec, group: &Group, earlier: &[StackSpec]) {
+        for (name, network) in &mut spec.networks {
+            if !network.external || self.networks.contains(name) {
+                continue;
+            }
+            let created =
+                group.networks.iter().find(|created| created.name == *name).map(create_network_spec);
+            let mut declared = earlier.iter().filter_map(|other| other.networks.get(name));
+            if let Some(awaited) = created.or_else(|| declared.find(|other| !other.external).cloned()) {
+                *network = awaited;
+            }
+        }
+        for (name, volume) in &mut spec.volumes {
+            let mut copies = group.stacks.iter().flat_map(|stack| &stack.volumes);
+            let mut declared = earlier.iter().filter_map(|other| other.volumes.get(name));
+            if copies.any(|copy| copy.name == *name) || declared.any(|other| !other.external) {
+                volume.external = false;
+            }
+        }
+    }
+}
+
+pub(super) fn create_network_spec(network: &ExternalNetwork) -> NetworkSpec {
+    NetworkSpec {
+        internal: network.is_internal,
+        attachable: true,
+        subnet: network.subnet.clone().unwrap_or_default(),
+        ..NetworkSpec::default()
+    }
+}
+
+/// Fails unless each relative mount stays where it is on `node`, or only gives files to read. A copy would
+/// miss what the old containers write until they stop.
+fn check_mounts(spec: &StackSpec, project: &Project, node: &str) -> Result<()> {
+    for offer in spec.project.iter().flat_map(|files| &files.mounts) {
+        let mut mounts =
+            project.services.get(&offer.service).into_iter().flat_map(|service| &service.volumes);
+        let needs_no_place = mounts.any(|mount| {
+            mount.target == offer.target
+                && (mount.from == Some(MountFrom::Node)
+                    || (mount.read_only && offer.meaning() == Meaning::Project))
+        });
+        if offer.node != node && !needs_no_place {
+            return Err(Failure::failed(format!(
+                "{}: {} would become a copy, instead of staying where it is",
+                offer.service, offer.source
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the stack would not run as a whole, or only after an upload.
+fn check_plan(plan: &PlanStackResponse) -> Result<()> {
+    if let Some(upload) = plan.uploads.first() {
+        return Err(Failure::failed(format!("{} would have to be uploaded", upload.source)));
+    }
+    match plan.unplaced.iter().find(|failure| !failure.waits_only_for_dependency()) {
+        Some(failure) => {
+            Err(Failure::failed(format!("no node can run {}: {}", failure.service, failure.reason)))
+        }
+        None => Ok(()),
+    }
+}
+
+impl Proposal {
+    /// Prints the plan, and fails if it has refusals.
+    pub(super) fn print(&self) -> Result<()> {
+        let text = self.plan.to_string();
+        if !text.is_empty() {
+            print_line(text.trim_end())?;
+        }
+        if !self.plan.refusals.is_empty() {
+            return Err(Failure::failed(
+                "the adoption is refused for the reasons above; nothing was changed",
+            ));
+        }
+        if self.plan.groups.is_empty() {
+            print_line("There is nothing more to adopt.")?;
+        }
+        Ok(())
+    }
+
+    /// Returns a line for each stack that says how to apply it from now on.
+    pub(super) fn describe_files(&self) -> Vec<String> {
+        let describe = |(name, stack): (&String, &TriedStack)| {
+            let command = match &stack.kept {
+                KeptFiles::New { directory, .. } => format!("in {}: wharf apply", directory.display()),
+                KeptFiles::Own { node, input } => {
+                    let mut options = format!("-p {name}");
+                    let files = input.files.iter().map(|file| ("-f", file));
+                    let env_files = input.env_files.iter().flatten().map(|file| ("--env-file", file));
+                    for (option, file) in files.chain(env_files) {
+                        options += &format!(" {option} {}", file.display());
+                    }
+                    for profile in &input.profiles {
+                        options += &format!(" --profile {profile}");
+                    }
+                    format!("on {node}: wharf apply {options}")
+                }
+            };
+            sanitize(&format!("To change {name}, run {command}"))
+        };
+        self.stacks.iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,174 @@
+//! Asks the nodes what their Docker has, and reads the files that the plan needs.
+
+use super::{
+    records::{Adoption, Stage},
+    steps,
+};
+use crate::{
+    client::Client,
+    commands::cluster::proxy::fetch_proxy,
+    failure::{Failure, Result},
+    output::sanitize,
+};
+use futures::future::try_join_all;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use wharf_adopt::{ContainerFile, Content, Host, Layer, Survey, Usage};
+use wharf_proto::v1::{
+    self, AdoptionFiles, AdoptionSurvey, DockerObject, Node, NodeFile, adoption_reply::Reply,
+    adoption_request::Step,
+};
+
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Longest chain of files that name further files.
+const MAX_ROUNDS: usize = 16;
+/// Number of files in one request.
+const FILES_PER_REQUEST: usize = 64;
+
+/// Surveys `nodes`, of `cluster_nodes` in all. The result lacks what `adoptions` have stopped.
+pub(super) async fn read(
+    client: &Client,
+    nodes: &[&Node],
+    cluster_nodes: usize,
+    adoptions: &[Adoption],
+) -> Result<Survey> {
+    let hosts = try_join_all(nodes.iter().map(|node| read_host(client, node, adoptions))).await?;
+    let hosts = Vec::from_iter(hosts.into_iter().flatten());
+    if hosts.is_empty() {
+        return Err(Failure::failed(
+            "no node has found Docker; start it, or add its machine with: wharf machine add",
+        ));
+    }
+    let proxy_settings = fetch_proxy(client).await?.settings;
+    let mut survey = Survey { hosts, cluster_nodes, proxy_settings };
+    for _ in 0..MAX_ROUNDS {
+        let wanted = wharf_adopt::list_wanted_container_files(&survey);
+        for host in &mut survey.hosts {
+            let own = wanted.iter().filter(|file| file.node == host.node);
+            let own = Vec::from_iter(own.map(|file| v1::ContainerFile {
+                container: file.container.clone(),
+                path: file.path.clone(),
+            }));
+            for batch in own.chunks(FILES_PER_REQUEST) {
+                let request = AdoptionFiles { paths: Vec::new(), container_files: batch.to_vec() };
+                for file in read_files(client, &host.node, request).await? {
+                    host.container_files.insert((file.container.clone(), file.path.clone()), convert(file));
+                }
+            }
+        }
+    }
+    Ok(survey)
+}
+
+/// Returns `None` for a node without Docker.
+async fn read_host(client: &Client, node: &Node, adoptions: &[Adoption]) -> Result<Option<Host>> {
+    let mut host = Host { node: node.name.clone(), ..Host::default() };
+    if let Some(description) = &node.description {
+        let boot_id = std::fs::read_to_string(BOOT_ID_PATH);
+        host.has_client = boot_id.is_ok_and(|own| own.trim() == description.boot_id);
+        host.plugins = description.volume_plugins.keys().cloned().collect();
+    }
+    for reply in steps::run(client, &node.name, Step::Survey(AdoptionSurvey::default())).await? {
+        match reply {
+            Reply::Object(object) => add_object(&mut host, object)?,
+            Reply::Space(space) => host.free_bytes = Some(space.free_bytes),
+            _ => {}
+        }
+    }
+    if host.info.is_null() {
+        return Ok(None);
+    }
+    remove_adopted(&mut host, adoptions);
+
+    let mounts = host.containers.iter().filter_map(|container| container["Mounts"].as_array()).flatten();
+    let sources = mounts.filter(|mount| mount["Type"] == "bind").filter_map(|mount| mount["Source"].as_str());
+    let sources = BTreeSet::from_iter(sources.map(str::to_owned));
+    let found = read_paths(client, &node.name, &Vec::from_iter(sources)).await?;
+    host.directories = found.into_iter().filter(|file| file.is_directory).map(|file| file.path).collect();
+    for _ in 0..MAX_ROUNDS {
+        let wanted = wharf_adopt::list_wanted_files(&host);
+        if wanted.is_empty() {
+            break;
+        }
+        let paths = Vec::from_iter(wanted.iter().map(|path| path.to_string_lossy().into_owned()));
+        host.files.extend(wanted.into_iter().map(|path| (path, None)));
+        for file in read_paths(client, &node.name, &paths).await? {
+            let path = file.path.clone();
+            if let ContainerFile::File(content) = convert(file) {
+                host.files.insert(path.into(), Some(content));
+            }
+        }
+    }
+    Ok(Some(host))
+}
+
+fn add_object(host: &mut Host, object: DockerObject) -> Result<()> {
+    let DockerObject { kind, json, bytes, last_write, changes, .. } = object;
+    let value: Value = serde_json::from_str(&json).map_err(|error| {
+        Failure::failed(sanitize(&format!("{}: Docker has sent an invalid {kind}: {error}", host.node)))
+    })?;
+    let read = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
+    match kind.as_str() {
+        "info" => host.info = value,
+        "container" => {
+            host.layers.insert(read("Id"), Layer { bytes, paths: changes });
+            host.containers.push(value);
+        }
+        "volume" => {
+            let last_write = (last_write != 0).then_some(last_write);
+            host.volume_usage.insert(read("Name"), Usage { bytes, last_write });
+            host.volumes.push(value);
+        }
+        "image" => host.images.push(value),
+        "network" => host.networks.push(value),
+        "service" => host.services.push(value),
+        "task" => host.tasks.push(value),
+        "node" => host.swarm_nodes.push(value),
+        "config" => host.configs.push(value),
+        "secret" => host.secrets.push(value),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Removes the containers and services that an adoption has stopped, and containers that Compose has created
+/// in their place.
+fn remove_adopted(host: &mut Host, adoptions: &[Adoption]) {
+    let begun = adoptions.iter().filter(|adoption| adoption.stage() != Stage::Copying);
+    for part in begun.flat_map(|adoption| &adoption.parts) {
+        let record = &part.record;
+        let is_here = part.node == host.node;
+        host.containers.retain(|container| {
+            let is_of_project = is_here && container["Config"]["Labels"][PROJECT_LABEL] == record.name;
+            !is_of_project && !record.containers.iter().any(|adopted| container["Id"] == adopted.id)
+        });
+        host.services.retain(|service| !record.services.iter().any(|adopted| service["ID"] == adopted.id));
+    }
+}
+
+async fn read_paths(client: &Client, node: &str, paths: &[String]) -> Result<Vec<NodeFile>> {
+    let mut files = Vec::new();
+    for batch in paths.chunks(FILES_PER_REQUEST) {
+        let request = AdoptionFiles { paths: batch.to_vec(), container_files: Vec::new() };
+        files.extend(read_files(client, node, request).await?);
+    }
+    Ok(files)
+}
+
+async fn read_files(client: &Client, node: &str, request: AdoptionFiles) -> Result<Vec<NodeFile>> {
+    let replies = steps::run(client, node, Step::ReadFiles(request)).await?.into_iter();
+    Ok(replies.filter_map(|reply| if let Reply::File(file) = reply { Some(file) } else { None }).collect())
+}
+
+fn convert(file: NodeFile) -> ContainerFile {
+    if file.is_missing {
+        ContainerFile::Missing
+    } else if file.is_directory {
+        ContainerFile::Directory(file.entries)
+    } else if file.error.is_empty() {
+        ContainerFile::File(Content(file.data.to_vec()))
+    } else {
+        ContainerFile::Unreadable(file.error)
+    }
+}

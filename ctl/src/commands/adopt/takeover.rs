@@ -1,0 +1,188 @@
+//! Switches a group of projects from Docker to Wharf. Each step can be repeated, so the same sequence
+//! continues an interrupted switch.
+
+use super::{records::Adoption, steps};
+use crate::{
+    client::{Client, list_request, request_id},
+    commands::{
+        cluster::proxy::fetch_proxy,
+        queries::routes::{fetch_routes, print_stack_routes},
+        stacks::{
+            follow::{self, Scope},
+            published::{print_published_ports, reject_taken_ports},
+        },
+    },
+    failure::{Failure, Result, UNREACHABLE},
+    output::{print_line, sanitize},
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use wharf_proto::v1::{
+    AdoptionPhase, CreateNetworkRequest, CreateVolumeRequest, Kind, Network, Node, ProxyNode, Route,
+    StackSpec, Volume, adoption_request::Step,
+};
+
+/// Longest wait for the ports and routes of healthy stacks. A node may take a minute to claim a freed port.
+const ENTRANCES_TIMEOUT: Duration = Duration::from_secs(75);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs the projects on Wharf instead of Docker. Prints only to standard error, because a closed standard
+/// output would end it halfway.
+pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout: Duration) -> Result<()> {
+    let names = adoption.describe();
+    let parts = &adoption.parts;
+    if parts.iter().all(|part| part.record.phase() == AdoptionPhase::Copying) {
+        steps::run_on_all(client, parts, Step::Copy).await?;
+    }
+    // Only after the stop has ended on all nodes does any of them deliver.
+    if parts.iter().all(|part| part.record.phase() != AdoptionPhase::Delivered) {
+        eprintln!("{names}: stopping Docker's containers; after an interruption, run this command again");
+        steps::run_with_manager_last(client, parts, Step::Stop).await?;
+    }
+    steps::run_on_all(client, parts, Step::Deliver).await?;
+    create_external_objects(client, adoption).await?;
+
+    // All stacks start before any is awaited, because one may need a service of another.
+    let specs = adoption.list_specs();
+    let stacks = Vec::from_iter(specs.iter().map(|spec| spec.name.as_str()));
+    let before = follow::record_state(client, &stacks).await?;
+    for spec in &specs {
+        apply(client, spec).await?;
+    }
+    for spec in &specs {
+        follow::wait_until_running(client, &Scope::for_stack(spec), &before, wait_timeout).await?;
+    }
+    wait_for_entrances(client, adoption).await?;
+    steps::run_on_all(client, parts, Step::Confirm).await
+}
+
+/// Creates the networks and volumes that belong to no stack, unless an earlier attempt has done so.
+async fn create_external_objects(client: &Client, adoption: &Adoption) -> Result<()> {
+    let networks: Vec<Network> = client.list(&list_request(Kind::Network)).await?;
+    for network in &adoption.intent.networks {
+        if !networks.iter().any(|known| known.name == network.name) {
+            let request = CreateNetworkRequest { request_id: request_id(), ..network.clone() };
+            client.write(request, async |mut api, request| api.create_network(request).await).await?;
+        }
+    }
+    let volumes: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
+    for volume in &adoption.intent.volumes {
+        // The list also has data that was only found on a node. Such an entry has no home.
+        if !volumes.iter().any(|known| known.name == volume.name && !known.homes.is_empty()) {
+            let request = CreateVolumeRequest { request_id: request_id(), ..volume.clone() };
+            client.write(request, async |mut api, request| api.create_volume(request).await).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies a stack, unless an earlier attempt has done so: the user may have corrected it since.
+async fn apply(client: &Client, spec: &StackSpec) -> Result<()> {
+    let services = follow::list_stack_services(client, &spec.name).await?;
+    if services.iter().any(|service| !service.removing) {
+        return Ok(());
+    }
+    let plan = client.plan_stack(spec, /* completing_services */ &[]).await?;
+    Ok(client.apply_stack(spec.clone(), plan.version).await?)
+}
+
+/// Waits until visitors reach the stacks as they have reached Docker's containers.
+async fn wait_for_entrances(client: &Client, adoption: &Adoption) -> Result<()> {
+    let deadline = Instant::now() + ENTRANCES_TIMEOUT;
+    loop {
+        match check_entrances(client, adoption).await {
+            Err(failure) if failure.exit_code != UNREACHABLE && Instant::now() < deadline => {
+                sleep(POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Fails unless the group's nodes publish its ports, and serve all that the replaced proxies have served.
+async fn check_entrances(client: &Client, adoption: &Adoption) -> Result<()> {
+    let mut nodes: Vec<Node> = client.list(&list_request(Kind::Node)).await?;
+    nodes.retain(|node| adoption.parts.iter().any(|part| part.node == node.name));
+    for spec in adoption.list_specs() {
+        reject_taken_ports(&follow::list_stack_services(client, &spec.name).await?, &nodes)?;
+    }
+    let intent = &adoption.intent;
+    if intent.hosts.is_empty() {
+        return Ok(());
+    }
+    let routes = fetch_routes(client, /* stack */ "").await?.routes;
+    let proxies = fetch_proxy(client).await?.nodes;
+    match find_route_fault(&intent.hosts, &intent.proxy_nodes, &routes, &proxies) {
+        Some(fault) => Err(Failure::failed(sanitize(&fault))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a reason why one of `hosts` is not served on one of `nodes`.
+fn find_route_fault(
+    hosts: &[String],
+    nodes: &[String],
+    routes: &[Route],
+    proxies: &[ProxyNode],
+) -> Option<String> {
+    for node in nodes {
+        match proxies.iter().find(|proxy| proxy.name == *node) {
+            Some(proxy) if !proxy.problem.is_empty() => {
+                return Some(format!("the proxy of {node} does not work: {}", proxy.problem));
+            }
+            Some(proxy) if !proxy.ports.is_empty() => {}
+            _ => return Some(format!("no proxy listens on {node}; see: wharf proxy show")),
+        }
+    }
+    hosts.iter().find_map(|host| {
+        let has_host =
+            |url: &String| url.split(['/', ':']).nth(3).is_some_and(|at| at.eq_ignore_ascii_case(host));
+        let serving = Vec::from_iter(routes.iter().filter(|route| route.urls.iter().any(has_host)));
+        if serving.iter().any(|route| route.problem.is_empty()) {
+            return None;
+        }
+        Some(match serving.first() {
+            Some(route) => {
+                format!("the route {}/{} does not work: {}", route.stack, route.name, route.problem)
+            }
+            None => format!("no route of Wharf serves {host}"),
+        })
+    })
+}
+
+/// Prints that a group runs on Wharf, and where it can be reached.
+pub(super) async fn print_result(client: &Client, adoption: &Adoption) -> Result<()> {
+    print_line(&format!("{}: adopted", adoption.describe()))?;
+    for spec in adoption.list_specs() {
+        // A port that another node cannot publish must not keep the next group from moving.
+        if let Err(failure) = print_published_ports(client, &spec.name).await {
+            eprintln!("warning: {}", failure.message);
+        }
+        print_stack_routes(client, &spec.name).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_host_needs_a_working_route_and_a_listening_proxy() {
+        let hosts = ["shop.test".to_owned()];
+        let nodes = ["a1".to_owned()];
+        let route = |url: &str, problem: &str| Route {
+            urls: vec![url.to_owned()],
+            problem: problem.to_owned(),
+            ..Route::default()
+        };
+        let find = |routes: &[Route], ports: Vec<u32>| {
+            let proxy = ProxyNode { name: "a1".to_owned(), ports, ..ProxyNode::default() };
+            find_route_fault(&hosts, &nodes, routes, &[proxy]).unwrap_or_default()
+        };
+        assert_eq!(find(&[route("https://shop.test:8443/a", "")], vec![443]), "");
+        assert!(find(&[route("https://shop.test", "")], Vec::new()).starts_with("no proxy listens on a1"));
+        assert!(find(&[route("https://shop.test", "it has no task")], vec![443]).ends_with("it has no task"));
+        assert!(find(&[route("https://www.shop.test", "")], vec![443]).ends_with("serves shop.test"));
+    }
+}

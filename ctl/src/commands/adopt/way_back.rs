@@ -1,0 +1,231 @@
+//! Gives projects back to Docker, with the data that was written on Wharf. Each step can be repeated, and
+//! works at every stage of an adoption.
+
+use super::{
+    records::{Adoption, Stage},
+    steps,
+};
+use crate::{
+    cli::Adopt,
+    client::{Client, list_request, request_id},
+    commands::{
+        cluster::proxy::fetch_proxy,
+        confirm,
+        queries::routes::fetch_routes,
+        stacks::{
+            follow::{self, Scope},
+            rm::request_removal,
+        },
+    },
+    failure::{Failure, NOT_FOUND, Result},
+    output::{print_line, sanitize, service_image},
+};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
+use wharf_cluster::model::ImageParts;
+use wharf_proto::{
+    kinds::{NETWORKS, STACKS},
+    v1::{AdoptionPhase, Kind, RemoveVolumeRequest, Service, StackSpec, Volume, adoption_request::Step},
+};
+
+/// Ports that a replaced proxy needs again.
+const WEB_PORTS: [u32; 2] = [80, 443];
+/// Longest wait until the nodes have deleted Wharf's volumes. They continue without the client.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs `wharf adopt --undo`.
+pub(super) async fn undo(
+    client: &Client,
+    adoptions: &[&Adoption],
+    args: &Adopt,
+    wait_timeout: Duration,
+) -> Result<()> {
+    let is_unknown = |name: &&String| !adoptions.iter().any(|adoption| adoption.has_project(name));
+    if let Some(name) = args.projects.iter().find(is_unknown) {
+        return Err(Failure::not_found(format!(
+            "{name} is not adopted; to list the adopted projects: wharf adopt --undo --plan"
+        )));
+    }
+    if adoptions.is_empty() {
+        return print_line("No project is adopted.");
+    }
+    for adoption in adoptions {
+        adoption.check_nodes()?;
+        print_line(&describe_return(client, adoption).await?)?;
+        if adoption.stage() != Stage::Returning {
+            check_images(client, adoption).await?;
+            check_ports(client, adoption, adoptions).await?;
+        }
+    }
+    if args.plan {
+        return Ok(());
+    }
+    confirm("Remove these stacks from Wharf, and run them in Docker?", args.yes).await?;
+    for adoption in adoptions {
+        let names = adoption.describe();
+        if adoption.stage() == Stage::Adopted {
+            // Most of the data travels while the stacks still run.
+            steps::run_on_all(client, &adoption.parts, Step::CopyBack).await?;
+        }
+        give_back(client, adoption, wait_timeout).await.map_err(|failure| Failure {
+            message: format!("{}\n{names}: not back in Docker yet; run this command again", failure.message),
+            ..failure
+        })?;
+        print_line(&format!("{names}: running in Docker"))?;
+    }
+    Ok(())
+}
+
+/// Returns the part of the plan for one group.
+async fn describe_return(client: &Client, adoption: &Adoption) -> Result<String> {
+    let mut lines = vec![format!("Back to Docker, with the settings from before: {}", adoption.describe())];
+    if adoption.stage() == Stage::Copying {
+        lines.push(
+            "  The containers have never stopped, so only the unfinished copies are deleted.".to_owned(),
+        );
+        return Ok(lines.join("\n"));
+    }
+    for part in &adoption.parts {
+        for volume in &part.record.volumes {
+            let line = format!("{} on {} gets the data of {}", volume.source, part.node, volume.target);
+            lines.push(format!("  {}", sanitize(&line)));
+        }
+    }
+    if lines.len() > 1 {
+        lines.push(
+            "  Docker's former data stays beside them. Wharf's volumes go, with their snapshots.".to_owned(),
+        );
+    }
+    for spec in adoption.list_specs() {
+        for service in follow::list_stack_services(client, &spec.name).await? {
+            if find_adopted_image(spec, &service).is_none() {
+                lines.push(format!("  {} is new, so Docker will not run it.", service.name));
+            }
+        }
+    }
+    Ok(lines.join("\n"))
+}
+
+/// Returns the image with which a service was adopted.
+fn find_adopted_image<'a>(spec: &'a StackSpec, service: &Service) -> Option<&'a str> {
+    let adopted = spec.services.get(service.name.split_once('/')?.1)?;
+    Some(&adopted.template.as_ref()?.container.as_ref()?.image)
+}
+
+/// Fails if a service has got another image, which may have converted the data.
+async fn check_images(client: &Client, adoption: &Adoption) -> Result<()> {
+    for spec in adoption.list_specs() {
+        for service in follow::list_stack_services(client, &spec.name).await? {
+            let present = service_image(&service);
+            if let Some(adopted) = find_adopted_image(spec, &service)
+                && ImageParts::split(adopted).digest != ImageParts::split(&present).digest
+            {
+                return Err(Failure::failed(sanitize(&format!(
+                    "{name} has got another image, so Docker's old program would meet new data; if it can \
+                     read that, first run: wharf update {name} --image {adopted}",
+                    name = service.name
+                ))));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails if Wharf's proxy would keep the ports of a replaced one, for stacks that are not in `leaving`.
+async fn check_ports(client: &Client, adoption: &Adoption, leaving: &[&Adoption]) -> Result<()> {
+    let nodes = &adoption.intent.proxy_nodes;
+    if nodes.is_empty() || adoption.stage() == Stage::Copying {
+        return Ok(());
+    }
+    let proxies = fetch_proxy(client).await?.nodes;
+    let holder = proxies
+        .iter()
+        .find(|proxy| nodes.contains(&proxy.name) && proxy.ports.iter().any(|port| WEB_PORTS.contains(port)));
+    let routes = fetch_routes(client, /* stack */ "").await?.routes;
+    let staying = routes.iter().find(|route| !leaving.iter().any(|other| other.has_project(&route.stack)));
+    let (Some(holder), Some(route)) = (holder, staying) else { return Ok(()) };
+    Err(Failure::failed(sanitize(&format!(
+        "Docker's proxy needs the ports 80 and 443 of {}, which the route {}/{} keeps; remove that route, or \
+         first run: wharf proxy set --http-port 8080 --https-port 8443",
+        holder.name, route.stack, route.name
+    ))))
+}
+
+/// Removes the stacks, gives Docker's volumes their data, and starts the old containers.
+pub(super) async fn give_back(client: &Client, adoption: &Adoption, wait_timeout: Duration) -> Result<()> {
+    adoption.check_nodes()?;
+    let adoption = adoption.read_again(client).await?;
+    if adoption.parts.is_empty() {
+        return Ok(());
+    }
+    // Before a delivery, and once a node has been asked to give back, no stack of these names is ours.
+    let has_stacks = adoption.stage() != Stage::Returning
+        && adoption
+            .parts
+            .iter()
+            .any(|part| matches!(part.record.phase(), AdoptionPhase::Delivered | AdoptionPhase::Adopted));
+    if has_stacks {
+        check_images(client, &adoption).await?;
+        remove_stacks(client, &adoption, wait_timeout).await?;
+    }
+    steps::run_on_all(client, &adoption.parts, Step::GiveBack).await?;
+    // The next step deletes the records.
+    let adoption = adoption.read_again(client).await?;
+    steps::run_with_manager_last(client, &adoption.parts, Step::Resume).await?;
+    if let Err(failure) = remove_leftovers(client, &adoption).await {
+        eprintln!("warning: {}; to see what remains: wharf volume ls", failure.message);
+    }
+    Ok(())
+}
+
+/// Removes the stacks, and waits until no node runs their tasks.
+async fn remove_stacks(client: &Client, adoption: &Adoption, wait_timeout: Duration) -> Result<()> {
+    let mut removed = Vec::new();
+    // A stack may use the networks of an earlier one.
+    for spec in adoption.list_specs().into_iter().rev() {
+        match request_removal(client, &STACKS, &spec.name).await {
+            Err(failure) if failure.exit_code != NOT_FOUND => return Err(failure),
+            _ => removed.push(&spec.name),
+        }
+    }
+    for name in removed {
+        let scope = Scope::Stack { name: name.clone(), services: Vec::new() };
+        follow::wait_until_removed(client, &scope, &format!("stack {name}"), wait_timeout).await?;
+    }
+    Ok(())
+}
+
+/// Removes what would hinder another adoption: the volumes whose data Docker has now, those that only stand
+/// for a directory of the node, and the created networks. Volumes that the stacks have got since then stay.
+async fn remove_leftovers(client: &Client, adoption: &Adoption) -> Result<()> {
+    let copies = adoption.parts.iter().flat_map(|part| &part.record.volumes);
+    let delivered = copies.filter(|volume| !volume.fingerprint.is_empty());
+    let delivered = BTreeSet::from_iter(delivered.map(|volume| volume.target.as_str()));
+    let volumes: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
+    let mut removed = Vec::new();
+    for volume in volumes {
+        let is_own = adoption.has_project(&volume.stack) && volume.used_by.is_empty();
+        let is_in_place =
+            volume.spec.is_some_and(|spec| spec.directory.is_some() && spec.options.contains_key("device"));
+        if delivered.contains(volume.name.as_str()) || (is_own && is_in_place) {
+            removed.push(volume.name.clone());
+            let request =
+                RemoveVolumeRequest { request_id: request_id(), name: volume.name, ..Default::default() };
+            client.write(request, async |mut api, request| api.remove_volume(request).await).await?;
+        } else if is_own {
+            eprintln!("kept volume {}, which was not copied to Docker", volume.name);
+        }
+    }
+    for network in &adoption.intent.networks {
+        // It may not exist yet, or other stacks may have joined it.
+        let _ = request_removal(client, &NETWORKS, &network.name).await;
+    }
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
+    while !removed.is_empty() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        let remaining: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
+        removed.retain(|name| remaining.iter().any(|volume| volume.name == *name));
+    }
+    Ok(())
+}
