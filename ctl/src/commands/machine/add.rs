@@ -115,6 +115,7 @@ pub(super) async fn add<'a>(
         .await
         .map_err(|failure| advise(failure, &format!("Nothing was installed. {REPEAT_ADVICE}")))?;
 
+    let has_docker = additions.iter().any(|addition| addition.machine.facts.has_docker_containers());
     let steps = async {
         run_all(additions.iter().map(|addition| addition.install(release.as_ref()))).await?;
         let mut restored = None;
@@ -149,7 +150,11 @@ pub(super) async fn add<'a>(
             None => Ok(()),
         }
     };
-    steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))
+    steps.await.map_err(|failure| advise(failure, REPEAT_ADVICE))?;
+    if has_docker {
+        print_line("Docker's containers keep running; to move them to Wharf with their data: wharf adopt")?;
+    }
+    Ok(())
 }
 
 /// Prints the lines of the plan that say what happens on each machine.

@@ -159,6 +159,18 @@ impl Facts {
             .filter_map(|(link, address)| Some((link, address.parse().ok()?)))
     }
 
+    /// Returns whether Docker runs containers on the machine.
+    pub(super) fn has_docker_containers(&self) -> bool {
+        self.find("docker_container").is_some()
+    }
+
+    /// Returns whether a container of Docker publishes a TCP port at all addresses.
+    pub(super) fn is_published_by_docker(&self, port: u16) -> bool {
+        let start = format!("0.0.0.0:{port}->");
+        let mut published = self.list("docker_container").flat_map(|ports| ports.split(", "));
+        published.any(|text| text.starts_with(&start) && text.ends_with("/tcp"))
+    }
+
     /// Returns the id that a program of this machine has in its cluster, or `None` if the program has not
     /// joined one.
     pub(super) fn find_id(&self, role: &str) -> Option<&str> {

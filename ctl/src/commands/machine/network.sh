@@ -76,6 +76,12 @@ print_firewall() {
     for file in /etc/iptables/rules.v6 /etc/sysconfig/ip6tables; do [ ! -s "$file" ] || echo "rule6_file=$file"; done
 }
 
+# Prints the published ports of each container that Docker runs. Without dockerd, the socket may be Wharf's own.
+print_docker() {
+    grep -qsx dockerd /proc/[0-9]*/comm || return
+    timeout 10 docker --host unix:///var/run/docker.sock ps --format 'docker_container={{.Ports}}' </dev/null
+}
+
 # print_all_facts [CONTROLLER...]: adds the facts that take longer to find.
 print_all_facts() {
     local file link address
@@ -86,6 +92,7 @@ print_all_facts() {
     ip -4 -o address show scope global | while read -r _ link _ address _; do echo "link=$link ${address%/*}"; done
     echo "default_link=$(ip -4 route get 192.0.2.1 | sed -n 's/.* dev \([^ ]*\).*/\1/p')"
     echo "client=$(find_client)"
+    print_docker
     try_kernel
     print_firewall
     true

@@ -436,7 +436,8 @@ fn list_web_ports(facts: &Facts, proxy: Option<&ProxyDescription>) -> Vec<u16> {
     let ports = [("http-port", 80), ("https-port", 443)]
         .map(|(name, default)| read_setting(name).and_then(|port| port.parse().ok()).unwrap_or(default));
     // Port 0 is turned off. A port that another program uses is left out, because its rule would expose that
-    // program.
-    let is_free = |port: &u16| *port != 0 && !facts.has("port", &Port::tcp(*port).to_string());
-    ports.into_iter().filter(|port| runs_proxy && is_free(port)).collect()
+    // program. Docker's ports pass the firewall anyway, and the proxy needs the rule after `wharf adopt`.
+    let is_taken =
+        |port: u16| facts.has("port", &Port::tcp(port).to_string()) && !facts.is_published_by_docker(port);
+    ports.into_iter().filter(|port| runs_proxy && *port != 0 && !is_taken(*port)).collect()
 }
