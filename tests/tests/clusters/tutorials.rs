@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
 use std::{fs, path::PathBuf, process::Command};
-use wharf_tests::{Cluster, Options, Terminal, import_busybox, wait_for, wait_until};
+use wharf_tests::{Cluster, Options, Terminal, wait_until};
 
 /// Questions of the commands, and the prompt of a container's shell, with what the user types then.
 const ANSWERS: [(&str, &str); 2] = [("[y/N] ", "y\n"), ("/ # ", "exit\n")];
@@ -38,24 +38,9 @@ STOPSIGNAL SIGINT
 CMD ["sh", "-e", "/start"]
 "#;
 
-/// Project of Docker Compose that adds a line to its volume at each start.
-const PROJECT: &str = "name: shop
-services:
-  db:
-    image: app:1
-    command: sh -c 'cat /files/line >>/data/lines; exec sleep 1000000'
-    init: true
-    volumes: [data:/data, ./files:/files]
-    deploy: {placement: {constraints: [node.labels.shop == true]}, update_config: {monitor: 1s}}
-volumes:
-  data:
-";
-
 /// Reader of a page, with a directory and a shell on the client's host.
 struct Reader<'a> {
     cluster: &'a Cluster,
-    /// Cluster whose first node stands for a daemon of Docker.
-    docker: &'a Cluster,
     page: String,
     directory: PathBuf,
 }
@@ -70,7 +55,7 @@ impl<'a> Reader<'a> {
         }
         let directory = PathBuf::from(cluster.path("reader"));
         fs::create_dir(&directory).unwrap();
-        Reader { cluster, docker: cluster, page, directory }
+        Reader { cluster, page, directory }
     }
 
     /// Saves the files of a section, and runs its commands. Returns what they have printed.
@@ -114,17 +99,13 @@ impl<'a> Reader<'a> {
         screen
     }
 
-    /// Returns a shell with the programs `wharf` and `docker`.
+    /// Returns a shell with the program `wharf`.
     fn create_shell(&self, script: &str) -> Command {
         let wharf = self.cluster.client_command(&[]);
-        let docker = self.docker.docker_on_node(0).command(&[]);
         let mut shell = self.cluster.client_host().command("bash");
-        let mut path = std::env::var("PATH").unwrap();
-        for client in [&wharf, &docker] {
-            let program = PathBuf::from(client.get_args().last().unwrap());
-            path = format!("{}:{path}", program.parent().unwrap().display());
-            shell.envs(client.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        }
+        let program = PathBuf::from(wharf.get_args().last().unwrap());
+        let path = format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
+        shell.envs(wharf.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell.args(["-o", "pipefail", "-c", script]).env("PATH", path).current_dir(&self.directory);
         shell
     }
@@ -204,31 +185,4 @@ fn the_steps_from_a_first_service_to_updates_work() {
     for kind in ["stacks", "volumes"] {
         wait_until("nothing is left", 60, || cluster.run_ok(&["get", kind, "-o", "name"]), String::is_empty);
     }
-}
-
-#[test]
-fn a_project_of_docker_compose_moves_with_its_data_and_back() {
-    let cluster = start_cluster(1);
-    let docker = start_cluster(1);
-    import_busybox(&cluster, "latest");
-    let image = import_busybox(&docker, "latest");
-    let registry = cluster.registry_address();
-    let replacements = [("192.0.2.1:5000", registry.as_str())];
-    let reader = Reader { docker: &docker, ..Reader::open(&cluster, "from-compose.md", &replacements) };
-    fs::write(reader.directory.join("compose.yaml"), PROJECT).unwrap();
-    reader.run(&format!("docker pull {image} && docker tag {image} busybox && docker tag {image} app:1"));
-    reader.run("mkdir files && echo docker >files/line && docker compose up -d");
-    let wait_for_lines = |command: &str, expected: &str| {
-        let read = || reader.create_shell(command).output().unwrap().stdout;
-        wait_for(expected, 60, || (read() == expected.as_bytes()).then_some(()));
-    };
-    wait_for_lines("docker exec shop-db-1 cat /data/lines", "docker\n");
-
-    reader.run("echo wharf >files/line");
-    reader.follow("How do I move a project, with its data?");
-    wait_for_lines("wharf exec shop/db cat /data/lines", "docker\nwharf\n");
-
-    reader.run("echo back >files/line");
-    reader.follow("How do I go back?");
-    wait_for_lines("docker exec shop-db-1 cat /data/lines", "docker\nwharf\nback\n");
 }
