@@ -147,6 +147,12 @@ fn take_anonymous(draft: &mut Draft<'_>, service: &Service<'_>, target: &str) ->
     let stack = draft.stack.name.clone();
     let name = |slot: &str| format_slot_volume_name(&stack, &service.name, target, slot);
     let replicas = service.replicas();
+    if replicas != Some(1) && !service.tasks.is_empty() {
+        draft.note(format!(
+            "after a return to Swarm, the new tasks of {} find {target} empty, as after each of its updates",
+            service.name
+        ));
+    }
     // Swarm's slots can have gaps, but Wharf's begin with 1.
     for (task, slot) in service.tasks.iter().zip(1_u64..) {
         let Some(source) = find_mounted(task, target) else { continue };
