@@ -22,8 +22,7 @@ use wharf_adopt::{Group, Proxy, Stack, Survey};
 use wharf_client::images::list_images;
 use wharf_proto::v1::{
     AddSiteCertificateRequest, AdoptedContainer, AdoptedService, AdoptedVolume, AdoptionRecord,
-    AdoptionRecords, CreateNetworkRequest, CreateVolumeRequest, SetProxyRequest, VolumeSpec,
-    adoption_request::Step,
+    AdoptionRecords, CreateNetworkRequest, SetProxyRequest, adoption_request::Step,
 };
 
 const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
@@ -163,19 +162,11 @@ fn create_adoption(survey: &Survey, proposal: &Proposal, group: &Group) -> Adopt
         spec: Some(create_network_spec(network)),
         ..CreateNetworkRequest::default()
     });
-    let volumes = group.stacks.iter().flat_map(|stack| &stack.volumes).filter(|copy| copy.is_external);
-    let volumes = volumes.map(|copy| CreateVolumeRequest {
-        name: copy.name.clone(),
-        spec: Some(VolumeSpec::default()),
-        node: copy.node.clone(),
-        ..CreateVolumeRequest::default()
-    });
     let replaced = || group.proxies.iter().filter(|proxy| proxy.is_replaced);
     let intent = Intent {
         spec: None,
         places: places.collect(),
         networks: networks.collect(),
-        volumes: volumes.collect(),
         proxy_nodes: replaced().map(|proxy| proxy.node.clone()).collect(),
         hosts: replaced().flat_map(|proxy| proxy.hosts.clone()).collect(),
     };

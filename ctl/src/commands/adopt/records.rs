@@ -12,8 +12,8 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::model::NodeState;
 use wharf_proto::v1::{
-    AdoptedProjects, AdoptionPhase, AdoptionRecord, CreateNetworkRequest, CreateVolumeRequest, Node,
-    StackSpec, adoption_reply::Reply, adoption_request::Step,
+    AdoptedProjects, AdoptionPhase, AdoptionRecord, CreateNetworkRequest, Node, StackSpec,
+    adoption_reply::Reply, adoption_request::Step,
 };
 
 /// Content of a record's field `plan`. Later clients read it, so the numbers of its fields never change.
@@ -29,14 +29,11 @@ pub(super) struct Intent {
     /// External networks that the cluster did not have.
     #[prost(message, repeated, tag = "3")]
     pub(super) networks: Vec<CreateNetworkRequest>,
-    /// External volumes that get copied data.
-    #[prost(message, repeated, tag = "4")]
-    pub(super) volumes: Vec<CreateVolumeRequest>,
     /// Nodes on which Wharf's proxy replaces one in Docker.
-    #[prost(string, repeated, tag = "5")]
+    #[prost(string, repeated, tag = "4")]
     pub(super) proxy_nodes: Vec<String>,
     /// Host names that the replaced proxies have served.
-    #[prost(string, repeated, tag = "6")]
+    #[prost(string, repeated, tag = "5")]
     pub(super) hosts: Vec<String>,
 }
 

@@ -18,8 +18,8 @@ use crate::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{
-    AdoptionPhase, CreateNetworkRequest, CreateVolumeRequest, Kind, Network, Node, ProxyNode, Route,
-    StackSpec, Volume, adoption_request::Step,
+    AdoptionPhase, CreateNetworkRequest, Kind, Network, Node, ProxyNode, Route, StackSpec,
+    adoption_request::Step,
 };
 
 /// Longest wait for the ports and routes of healthy stacks. A node may take a minute to claim a freed port.
@@ -40,7 +40,7 @@ pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout
         steps::run_with_manager_last(client, parts, Step::Stop).await?;
     }
     steps::run_on_all(client, parts, Step::Deliver).await?;
-    create_external_objects(client, adoption).await?;
+    create_networks(client, adoption).await?;
 
     // All stacks start before any is awaited, because one may need a service of another.
     let specs = adoption.list_specs();
@@ -56,21 +56,13 @@ pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout
     steps::run_on_all(client, parts, Step::Confirm).await
 }
 
-/// Creates the networks and volumes that belong to no stack, unless an earlier attempt has done so.
-async fn create_external_objects(client: &Client, adoption: &Adoption) -> Result<()> {
+/// Creates the networks that belong to no stack, unless an earlier attempt has done so.
+async fn create_networks(client: &Client, adoption: &Adoption) -> Result<()> {
     let networks: Vec<Network> = client.list(&list_request(Kind::Network)).await?;
     for network in &adoption.intent.networks {
         if !networks.iter().any(|known| known.name == network.name) {
             let request = CreateNetworkRequest { request_id: request_id(), ..network.clone() };
             client.write(request, async |mut api, request| api.create_network(request).await).await?;
-        }
-    }
-    let volumes: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
-    for volume in &adoption.intent.volumes {
-        // The list also has data that was only found on a node. Such an entry has no home.
-        if !volumes.iter().any(|known| known.name == volume.name && !known.homes.is_empty()) {
-            let request = CreateVolumeRequest { request_id: request_id(), ..volume.clone() };
-            client.write(request, async |mut api, request| api.create_volume(request).await).await?;
         }
     }
     Ok(())

@@ -64,10 +64,6 @@ pub(super) async fn undo(
     confirm("Remove these stacks from Wharf, and run them in Docker?", args.yes).await?;
     for adoption in adoptions {
         let names = adoption.describe();
-        if adoption.stage() == Stage::Adopted {
-            // Most of the data travels while the stacks still run.
-            steps::run_on_all(client, &adoption.parts, Step::CopyBack).await?;
-        }
         give_back(client, adoption, wait_timeout).await.map_err(|failure| Failure {
             message: format!("{}\n{names}: not back in Docker yet; run this command again", failure.message),
             ..failure
@@ -159,14 +155,17 @@ pub(super) async fn give_back(client: &Client, adoption: &Adoption, wait_timeout
     if adoption.parts.is_empty() {
         return Ok(());
     }
-    // Before a delivery, and once a node has been asked to give back, no stack of these names is ours.
-    let has_stacks = adoption.stage() != Stage::Returning
-        && adoption
-            .parts
-            .iter()
-            .any(|part| matches!(part.record.phase(), AdoptionPhase::Delivered | AdoptionPhase::Adopted));
+    // Before a delivery, no stack of these names is ours.
+    let has_stacks = adoption.parts.iter().any(|part| {
+        matches!(
+            part.record.phase(),
+            AdoptionPhase::Delivered | AdoptionPhase::Adopted | AdoptionPhase::Returning
+        )
+    });
     if has_stacks {
         check_images(client, &adoption).await?;
+        // Most of the data travels while the stacks still run. The nodes then record the direction.
+        steps::run_on_all(client, &adoption.parts, Step::CopyBack).await?;
         remove_stacks(client, &adoption, wait_timeout).await?;
     }
     steps::run_on_all(client, &adoption.parts, Step::GiveBack).await?;
