@@ -173,9 +173,13 @@ fn add_service(draft: &mut Draft<'_>, service: &Service<'_>, is_replaced: bool) 
         }
         return draft.note(format!("the job {full_name} stays in Swarm, because it would run again"));
     }
-    let id = text(&service.json["ID"]).to_owned();
-    let manager = draft.manager.node.clone();
-    draft.stack.swarm_services.push(SwarmService { manager, id, name: full_name.to_owned() });
+    draft.stack.swarm_services.push(SwarmService {
+        manager: draft.manager.node.clone(),
+        id: text(&service.json["ID"]).to_owned(),
+        name: full_name.to_owned(),
+        home: volumes::find_home(service).unwrap_or_default().to_owned(),
+        anonymous_volumes: volumes::list_anonymous(service),
+    });
     placement::check_tasks(draft, service);
     if is_replaced {
         return networks::note_used(draft, service);

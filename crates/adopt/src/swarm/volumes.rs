@@ -4,7 +4,10 @@
 //! has one volume of a name. If several nodes have data, the user chooses, except for a global service, which
 //! keeps the data of each node.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde_json::{Value, json};
 use wharf_cluster::model::format_slot_volume_name;
@@ -76,6 +79,31 @@ pub(super) fn translate(draft: &mut Draft<'_>, service: &Service<'_>) -> Mounts 
         }
     }
     mounts
+}
+
+/// Returns Swarm's id of the node that has all tasks of a replicated service, if they have data there.
+pub(super) fn find_home<'a>(service: &Service<'a>) -> Option<&'a str> {
+    let first = service.tasks.first().filter(|_| service.replicas().is_some())?;
+    let has_data = items(&first.container["Mounts"]).iter().any(|mount| {
+        mount["Type"] == "volume"
+            || (mount["Type"] == "bind" && !SYSTEM_PATHS.contains(&text(&mount["Source"])))
+    });
+    let is_only_node = service.tasks.iter().all(|task| task.host.node == first.host.node);
+    first.host.info["Swarm"]["NodeID"].as_str().filter(|_| has_data && is_only_node)
+}
+
+/// Returns the anonymous volumes of a service with one task, by their paths.
+pub(super) fn list_anonymous(service: &Service<'_>) -> BTreeMap<String, String> {
+    let ([task], Some(1)) = (service.tasks.as_slice(), service.replicas()) else { return BTreeMap::new() };
+    let declared = items(&service.container()["Mounts"]);
+    let mut volumes = BTreeMap::new();
+    for mount in items(&task.container["Mounts"]).iter().filter(|mount| mount["Type"] == "volume") {
+        let path = text(&mount["Destination"]);
+        if !declared.iter().any(|other| is_at(&other["Target"], path) && !text(&other["Source"]).is_empty()) {
+            volumes.insert(path.to_owned(), text(&mount["Name"]).to_owned());
+        }
+    }
+    volumes
 }
 
 fn is_at(path: &Value, target: &str) -> bool {

@@ -182,6 +182,8 @@ fn each_task_keeps_its_own_data() {
     run(&mut of_image, 1, "3", &[("/var/db", "0123abcd")]);
     let stack = translate_one(&of_image);
     assert_eq!(list_copies(&stack), ["a2:0123abcd shop_db_var_db-1"]);
+    let way_back = &stack.swarm_services[0];
+    assert_eq!((way_back.home.as_str(), way_back.anonymous_volumes["/var/db"].as_str()), ("n2", "0123abcd"));
     assert_eq!(read_file(&stack)["volumes"]["db_db"]["name"], "shop_db_var_db-{{.Task.Slot}}");
 }
 

@@ -197,7 +197,12 @@ fn create_records<'a>(survey: &'a Survey, stack: &'a Stack) -> BTreeMap<&'a str,
         records.entry(&copy.node).or_default().volumes.push(volume);
     }
     for service in &stack.swarm_services {
-        let adopted = AdoptedService { id: service.id.clone(), ..AdoptedService::default() };
+        let adopted = AdoptedService {
+            id: service.id.clone(),
+            held_node: service.home.clone(),
+            held_volumes: service.anonymous_volumes.clone(),
+            ..AdoptedService::default()
+        };
         records.entry(&service.manager).or_default().services.push(adopted);
         for host in &survey.hosts {
             for task in &host.containers {
