@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "source_api",
         "problems",
         "neighbours",
+        "adoption",
     ]
     .map(|name| format!("proto/wharf/v1/{name}.proto"));
     let files = [&files[..], &["proto/csi/v1/csi.proto".to_owned()]].concat();
@@ -48,6 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .skip_debug([".wharf.v1.Project", ".wharf.v1.ProjectLayout", ".wharf.v1.UploadProjectRequest"])
         .skip_debug([".wharf.v1.ReadTaskFilesResponse", ".wharf.v1.OfferedImages"])
         .skip_debug([".wharf.v1.UploadDirectoryRequest"])
+        .skip_debug([".wharf.v1.AdoptionRecord", ".wharf.v1.DockerObject", ".wharf.v1.NodeFile"])
         // `wharf` can print messages as JSON.
         .type_attribute(".wharf.v1", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
         // An object is printed without the name of its kind.

@@ -1,6 +1,7 @@
 //! The features. Each module has the state, the leader's loops and the API of one feature. `README.md` says
 //! what each does, which may import which, and how to add a feature.
 
+mod adoption;
 mod audit_log;
 mod canaries;
 mod csi;
@@ -25,6 +26,7 @@ use crate::leader::Features;
 
 /// The only place where features are registered. A feature without hooks needs no entry.
 pub(crate) const ALL: Features = &[
+    &adoption::Hooks,
     &audit_log::Hooks,
     &canaries::Hooks,
     &csi::Hooks,

@@ -5,6 +5,7 @@
 //! * [`convert`]: conversion between messages and the cluster's model; all messages from outside are
 //!   validated here
 //! * [`interact`]: checks of clients' requests to tasks, such as `exec`, `attach` and `cp`
+//! * [`adoption`]: what agents and controllers share about projects that are taken over from Docker
 //! * [`detach_keys`]: the keys that detach a client from a terminal
 //! * [`kinds`]: the description of each kind of object, from which clients list, describe and remove it
 //! * [`display`], [`plans`]: texts with which clients show objects and plans
@@ -14,6 +15,7 @@
 //! * [`network_packing`]: the compact form of long lists in network updates
 //! * [`project`]: listings of the files of a Compose project
 
+pub mod adoption;
 mod cause;
 pub mod convert;
 pub mod detach_keys;

@@ -21,11 +21,14 @@ macro_rules! show_only {
 
 show_only!(AddSiteCertificateRequest, name);
 show_only!(AddTargetRequest, name);
+show_only!(AdoptionRecord, name, phase);
 show_only!(AuthenticateRequest);
 show_only!(CsiCall, volume);
+show_only!(DockerObject, kind);
 show_only!(GetRecipientRequest, key);
 show_only!(IdentityToken, provider);
 show_only!(NewClusterRepository, repository);
+show_only!(NodeFile, path);
 show_only!(OfferedImages, port);
 show_only!(OpenRepository, repository);
 show_only!(Project, mounts);

@@ -17,6 +17,9 @@ pub fn find_pushes(request: &open_stream::What) -> Option<PushRequest> {
     {
         return push(vec![copy.target.clone()]);
     }
+    if let open_stream::What::Adoption(request) = request {
+        return push(wharf_proto::adoption::list_pushes(request).into_iter().map(str::to_owned).collect());
+    }
     let (open_stream::What::Interaction(request) | open_stream::What::LimitedInteraction(request)) = request
     else {
         return None;

@@ -113,6 +113,9 @@ pub fn select_stream_logins(state: &State, stream: &OpenStream) -> Vec<RegistryL
                 _ => Vec::new(),
             }
         }
+        Some(open_stream::What::Adoption(request)) => {
+            wharf_proto::adoption::list_pushes(request).into_iter().map(image_registry).collect()
+        }
         Some(
             open_stream::What::Logs(_)
             | open_stream::What::Volume(_)
