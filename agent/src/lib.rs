@@ -3,6 +3,7 @@
 //! The modules are layers, and each one imports only those below it. `README.md` shows them, and says what
 //! each one does.
 
+mod adoption;
 pub mod build;
 pub mod controllers;
 pub mod dns;

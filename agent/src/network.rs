@@ -168,6 +168,9 @@ pub trait Network: Send + Sync + 'static {
         None
     }
 
+    /// Ends the grace period of taken ports, because the processes that had them will not return.
+    fn release_taken_ports(&self, _ports: &BTreeSet<ports::NodePort>) {}
+
     /// Returns the addresses that nodes have in this node's networks.
     fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {
         BTreeSet::new()

@@ -96,6 +96,7 @@ pub(crate) use requests::{
     ContainerRoot, RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome,
 };
 pub use slot_writer::SlotWriter;
+pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room};
 pub use storage::directories::TaskDirectories;
 use storage::image_directories::DirectoryLock;
 pub(crate) use storage::named_volumes::unmount_all;
@@ -247,6 +248,8 @@ pub struct Worker {
     entered_tasks: Mutex<BTreeSet<TaskId>>,
     /// Tasks to which no node opens new connections any more, so that they may be stopped.
     released: Mutex<BTreeSet<TaskId>>,
+    /// Stacks whose tasks must not start, because their data is on its way from or to Docker.
+    fenced_stacks: Mutex<BTreeSet<String>>,
 
     // Limits of concurrent work.
     /// Limits the number of tasks that are prepared and started at the same time, because both need
@@ -309,6 +312,7 @@ impl Worker {
             tasks: Mutex::new(tasks),
             ended_logs: EndedLogs::default(),
             released: Mutex::default(),
+            fenced_stacks: Mutex::default(),
             task_changed: Notify::new(),
             start_queue: ordering::start_queue::StartQueue::new(STARTS_PER_CPU * cpus),
             cleanup_permits: Semaphore::new(CLEANUPS_PER_CPU * cpus),

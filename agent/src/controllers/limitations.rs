@@ -9,12 +9,15 @@ use tokio::time::sleep;
 use wharf_proto::v1::NodeDescription;
 use wharf_runtime::host::HostFacts;
 
+use crate::adoption::Adoptions;
 use crate::network::floating::{FloatingAddress, describe_cloud_limitation};
 use crate::network::machine_routes::{RouteTable, RouteWatcher};
 use crate::worker::Worker;
 
 /// Interval at which a node without the memory controller looks for tasks with limits.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the records of adoptions are examined.
+const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
 const MEMORY_UNLIMITED: &str = "tasks run without their memory limits, because its kernel has no memory cgroup controller: \
     add cgroup_enable=memory to the kernel's command line (on Raspberry Pi OS in /boot/firmware/cmdline.txt), and restart \
     the machine";
@@ -37,6 +40,16 @@ pub(crate) fn spawn_updates(
     if let Some(routes) = routes {
         let description = description.clone();
         tokio::spawn(routes.run(move |table| report_routes(table, &description)));
+    }
+}
+
+/// Reports the problems of the projects that this node takes over from Docker. Never returns.
+pub(crate) async fn update_adoptions(adoptions: Arc<Adoptions>, description: watch::Sender<NodeDescription>) {
+    loop {
+        for (topic, text) in adoptions.describe_problems().await {
+            set_limitation(&description, topic, text.as_deref());
+        }
+        sleep(ADOPTION_INTERVAL).await;
     }
 }
 

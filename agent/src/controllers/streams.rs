@@ -20,6 +20,7 @@ use wharf_proto::v1::open_stream::What;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::{NodeUsage, OpenStream, RemovedLogs, StreamData, UsageHistory};
 
+use crate::adoption::Adoptions;
 use crate::error::format_error;
 use crate::history::{History, HistoryUpdates};
 use crate::proxy::Proxy;
@@ -44,6 +45,8 @@ pub struct Streams {
     proxy: Option<Arc<Proxy>>,
     /// Measurements of the node; `None` if it takes none.
     history: Option<Arc<History>>,
+    /// Projects that the node takes over from Docker; `None` if it takes none.
+    adoptions: Option<Arc<Adoptions>>,
     open_streams: Arc<Semaphore>,
 }
 
@@ -55,6 +58,7 @@ impl Streams {
             builder,
             proxy,
             history: None,
+            adoptions: None,
             open_streams: Arc::new(Semaphore::new(MAX_NODE_STREAMS)),
         }
     }
@@ -62,6 +66,11 @@ impl Streams {
     /// Also serves these measurements.
     pub(crate) fn with_history(self, history: Arc<History>) -> Self {
         Streams { history: Some(history), ..self }
+    }
+
+    /// Also serves the steps of these adoptions.
+    pub(crate) fn with_adoptions(self, adoptions: Arc<Adoptions>) -> Self {
+        Streams { adoptions: Some(adoptions), ..self }
     }
 
     /// Subscribes to the updates of the usage history, which a session forwards to the leader.
@@ -190,6 +199,15 @@ impl Streams {
                     () = wait_until_closed(&mut stream) => return,
                 };
                 if let Err(error) = result {
+                    return send_error(format_error(&error), sender, stream).await;
+                }
+            }
+            // The end of the stream does not cancel the step, which may have stopped containers.
+            Some(What::Adoption(request)) => {
+                let Some(adoptions) = &self.adoptions else {
+                    return send_error("this node adopts no projects".to_owned(), sender, stream).await;
+                };
+                if let Err(error) = adoptions.serve(request, &sender).await {
                     return send_error(format_error(&error), sender, stream).await;
                 }
             }

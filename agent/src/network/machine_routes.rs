@@ -132,6 +132,13 @@ impl RouteWatcher {
     }
 }
 
+/// Gives the link of another program its routes back, which a network with the same subnet has replaced.
+/// Returns false while such a network still exists.
+pub(crate) async fn restore_link_routes(link: &str) -> Result<bool> {
+    let netlink = Netlink::open().context("cannot open a netlink socket")?;
+    Ok(netlink.restore_link_routes(link).await?)
+}
+
 fn subscribe() -> std::io::Result<AsyncFd<OwnedFd>> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;

@@ -213,6 +213,13 @@ impl<B: PortBinder> PortAllocator<B> {
         }
     }
 
+    /// Forgets that other processes have had these ports, so that the next attempt reserves those that are
+    /// free.
+    pub fn release_taken_ports(&mut self, ports: &BTreeSet<NodePort>) {
+        let others = self.taken.list().difference(ports).copied().collect();
+        self.taken.retain(&others);
+    }
+
     /// Returns the ingress ports that this node leaves to other processes.
     pub fn list_taken_ports(&self) -> BTreeSet<NodePort> {
         self.taken.list()

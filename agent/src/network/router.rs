@@ -467,6 +467,10 @@ impl Network for Router {
         Some(self.taken_ports.subscribe())
     }
 
+    fn release_taken_ports(&self, ports: &BTreeSet<NodePort>) {
+        self.state.lock().release_taken_ports(ports);
+    }
+
     fn node_addresses(&self) -> BTreeSet<Ipv4Addr> {
         self.state.lock().view().list_node_addresses()
     }

@@ -13,6 +13,7 @@ use wharf_identity::{CredentialsCell, Dialer, IdentityDirectory, spawn_renewal};
 use wharf_proto::v1::NodeDescription;
 use wharf_runtime::api::ContainerRuntime;
 
+use crate::adoption::Adoptions;
 use crate::controllers::address::NodeAddress;
 use crate::controllers::description::{self, describe_node};
 use crate::controllers::limitations;
@@ -186,6 +187,8 @@ async fn run_agent(
         &description_sender,
     );
     limitations::spawn_updates(&local.host, &worker, routes, &floating_address, &description_sender);
+    let adoptions = Adoptions::start(worker.clone(), builder.images().clone(), &local.data_dir).await;
+    tokio::spawn(limitations::update_adoptions(adoptions.clone(), description_sender.clone()));
     // The session reports the source address that the controller sees, which reveals a NAT gateway.
     let (seen_address, seen_address_receiver) = watch::channel(None);
     if let Some(address) = tracked_address {
@@ -223,7 +226,9 @@ async fn run_agent(
     // Run the session with the leader until the agent stops.
     let session = Session {
         reports: worker.reports(),
-        streams: Streams::new(worker.clone(), Some(builder), proxy.clone()).with_history(history),
+        streams: Streams::new(worker.clone(), Some(builder), proxy.clone())
+            .with_history(history)
+            .with_adoptions(adoptions),
         proxy,
         floating_address,
         worker,

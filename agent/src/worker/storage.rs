@@ -11,8 +11,10 @@
 //! * `directories`: bind mounts whose data only this node has
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
 //!   `volume_transfer`
+//! * `adopted_volumes`: volumes that come from Docker, or return to it
 //! * `legacy_transfer`: moves a volume if the other agent or the controllers are older
 
+pub(super) mod adopted_volumes;
 pub(super) mod bind_mounts;
 mod csi_volumes;
 pub(super) mod directories;

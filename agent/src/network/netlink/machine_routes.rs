@@ -8,9 +8,9 @@ use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 
 use super::Netlink;
-use super::routes::find_route_subnet;
+use super::routes::{Route, find_route_subnet};
 use crate::network::NetworkError;
-use crate::network::address::Subnet;
+use crate::network::address::{Cidr, Subnet};
 
 /// IPv4 route in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,29 @@ impl Netlink {
             .filter(|route| route.header.kind == RouteType::Unicast)
             .filter_map(convert)
             .collect())
+    }
+
+    /// Adds the missing routes to the IPv4 subnets of a link. Returns false if another link has one of them.
+    pub(in crate::network) async fn restore_link_routes(&self, name: &str) -> Result<bool, NetworkError> {
+        let Some(link) = self.find_link(name).await? else { return Ok(true) };
+        let request = || self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+        let routes = self.list("routes", request).await?;
+        let mut is_complete = true;
+        for subnet in self.subnets(link).await? {
+            let destination =
+                Cidr { address: subnet.network_address().into(), prefix_length: subnet.prefix() };
+            let wanted = Route::on_link(destination, link);
+            let rivals = routes.iter().filter_map(Route::from_message);
+            let rivals =
+                rivals.filter(|route| route.table == wanted.table && route.destination == destination);
+            let links = Vec::from_iter(rivals.map(|route| route.link));
+            if links.is_empty() {
+                self.replace_route(wanted.build_message(), &wanted.to_string()).await?;
+            } else {
+                is_complete &= links.contains(&link);
+            }
+        }
+        Ok(is_complete)
     }
 }
 

@@ -295,6 +295,11 @@ impl State {
         previous != self.view.taken_ports
     }
 
+    /// Ends the grace period of these ports. The next [`Self::check_ports`] reserves those that are free.
+    pub(super) fn release_taken_ports(&mut self, ports: &BTreeSet<NodePort>) {
+        self.ports.release_taken_ports(ports);
+    }
+
     /// Returns a function that lists the ports on which the machine's processes listen. The allocator calls
     /// it only if it needs the list.
     fn create_port_lister(&self) -> impl FnOnce() -> BTreeSet<NodePort> + use<> {

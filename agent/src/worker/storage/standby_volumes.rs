@@ -88,6 +88,7 @@ impl Worker {
     /// Before a task starts with the result, it must have been added to `volume_users`. Otherwise, the
     /// volumes' data could be moved right after this check.
     pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
+        self.check_not_fenced(&task.stack)?;
         self.standbys.check_present(&task.existing_volumes)?;
         let names = task.container.iter().flat_map(ContainerSpec::volume_names);
         let files = self.standbys.admit(names, &task.standby_volumes)?;

@@ -1,0 +1,127 @@
+//! Takes projects over from the Docker Engine of this machine, and gives them back. A client requests the
+//! steps, which `adoption.proto` describes. The node keeps a record of each project, because it must rule out
+//! a second writer also without the client and the controllers.
+//!
+//! * `way_in`, `way_back`: the steps that change something; `survey`, `files`: those that only read
+//! * `watch`: stops containers that run again, and describes the problems
+//! * `containers`, `swarm`: stop Docker's side, and start it again; `pruned`: restores what Docker has lost
+//! * `copies`: the rounds in which volumes are copied; `images`: moves images between the two stores
+//! * `records`: the stored records; `docker`: Docker's API; `replies`: the answers to the client
+
+mod containers;
+mod copies;
+mod docker;
+mod files;
+mod images;
+mod pruned;
+mod records;
+mod replies;
+mod survey;
+mod swarm;
+mod watch;
+mod way_back;
+mod way_in;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::{Mutex, mpsc};
+use wharf_image::Images;
+use wharf_proto::v1::adoption_request::Step;
+use wharf_proto::v1::{AdoptionRecord, AdoptionRequest, StreamData};
+
+use crate::worker::Worker;
+use copies::Copies;
+use records::Records;
+use replies::Replies;
+
+/// Directory of the records in the agent's data.
+const DIRECTORY: &str = "adoptions";
+
+/// Projects that this node takes over from Docker, or has taken over.
+pub(crate) struct Adoptions {
+    worker: Arc<Worker>,
+    images: Images,
+    records: Records,
+    copies: Arc<Copies>,
+    /// Held during each step that changes a record or a copy, so that a repeated request waits for the first.
+    step: Mutex<()>,
+}
+
+impl Adoptions {
+    /// Reads the records, and starts to watch the containers in them.
+    pub(crate) async fn start(worker: Arc<Worker>, images: Images, data_dir: &Path) -> Arc<Self> {
+        let adoptions = Arc::new(Adoptions {
+            records: Records::load(data_dir.join(DIRECTORY)),
+            copies: Arc::new(Copies::new(worker.clone())),
+            step: Mutex::new(()),
+            worker,
+            images,
+        });
+        adoptions.update_fence().await;
+        tokio::spawn(adoptions.clone().watch_docker());
+        adoptions
+    }
+
+    /// Takes a step, and sends its answers.
+    pub(crate) fn serve<'a>(
+        &'a self,
+        request: AdoptionRequest,
+        sender: &'a mpsc::Sender<StreamData>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let replies = Replies::new(sender.clone());
+            let step = request.step.context("this version of the agent lacks the step: upgrade the node")?;
+            // Steps answer with their records only after they have released the lock, so that a client which
+            // does not read cannot hold it.
+            for record in self.take_step(step, &replies).await? {
+                replies.send_record(record).await;
+            }
+            replies.finish().await;
+            Ok(())
+        })
+    }
+
+    /// Returns the records with which the step answers.
+    async fn take_step(&self, step: Step, replies: &Replies) -> Result<Vec<AdoptionRecord>> {
+        let is_reading = matches!(step, Step::Survey(_) | Step::ReadFiles(_) | Step::List(_));
+        let _step = if is_reading { None } else { Some(self.step.lock().await) };
+        let mut names = Vec::new();
+        match step {
+            Step::Survey(request) => {
+                survey::run(&self.worker, !request.skips_sizes, replies).boxed().await?;
+                return Ok(self.records.list().await);
+            }
+            Step::List(projects) if projects.names.is_empty() => return Ok(self.records.list().await),
+            Step::List(projects) => names = projects.names,
+            Step::ReadFiles(request) => files::read(request, replies).boxed().await?,
+            Step::Begin(new) => self.begin(new.records).boxed().await?,
+            Step::TakeImages(new) => images::take(&self.images, &new.images, replies).boxed().await?,
+            Step::Copy(projects) => self.copy(&projects.names, replies).boxed().await?,
+            Step::Stop(projects) => self.stop(&projects.names, replies).boxed().await?,
+            Step::Deliver(projects) => {
+                self.deliver(&projects.names, replies).boxed().await?;
+                // The leader assigns the volumes of these records to the node.
+                names = projects.names;
+            }
+            Step::Confirm(projects) => self.confirm(&projects.names).boxed().await?,
+            Step::CopyBack(projects) => self.copy_back(&projects.names, replies).boxed().await?,
+            Step::GiveBack(projects) => self.give_back(&projects.names, replies).boxed().await?,
+            Step::Resume(projects) => self.resume(&projects.names, replies).boxed().await?,
+        }
+        Ok(self.records.select(&names).await)
+    }
+
+    /// Tells the worker which stacks must not start.
+    async fn update_fence(&self) {
+        self.worker.fence_stacks(records::list_fenced_stacks(&self.records.list().await));
+    }
+}
+
+/// Runs work that blocks on another thread.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.context("the agent is stopping")?
+}

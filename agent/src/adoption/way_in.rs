@@ -1,0 +1,315 @@
+//! The steps that take projects over from Docker. Whatever can be refused is refused in `begin`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use tokio::time::sleep;
+use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
+
+use super::containers::{self, POLL_INTERVAL, is_running, is_successor, is_task, list_in_order};
+use super::copies::{Transfer, examine, identify, locate_data};
+use super::docker::{Docker, check_name, container_name, items, parse, text};
+use super::pruned::is_builtin_network;
+use super::records::advance;
+use super::replies::Replies;
+use super::{Adoptions, run_blocking, swarm};
+use crate::worker::{check_room, list_volumes_with_data};
+
+const MAX_PLAN_BYTES: usize = 2 << 20;
+/// Longest wait for Swarm's tasks, and for other containers that use a volume.
+const END_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Adoptions {
+    pub(super) async fn begin(&self, requested: Vec<AdoptionRecord>) -> Result<()> {
+        let docker = Docker::connect().await?;
+        let options = docker.get("/info").await?["SecurityOptions"].to_string();
+        ensure!(
+            !options.contains("name=userns") && !options.contains("name=rootless"),
+            "its Docker is rootless or uses user namespaces, so the files of its volumes have other owners"
+        );
+        let known = self.records.list().await;
+        let mut records = Vec::new();
+        for request in requested {
+            if known.iter().any(|other| other.name == request.name && other.phase() > AdoptionPhase::Copying)
+            {
+                continue;
+            }
+            check_request(&request, &known)?;
+            let AdoptionRecord { name, stack, plan, containers, volumes, services, .. } = request;
+            let mut record =
+                AdoptionRecord { name, stack, plan, containers, services, ..AdoptionRecord::default() };
+            record.since = jiff::Timestamp::now().as_second();
+            for AdoptedVolume { source, target, .. } in volumes {
+                record.volumes.push(AdoptedVolume { source, target, ..AdoptedVolume::default() });
+            }
+            inspect_all(&docker, &mut record).await?;
+            records.push(record);
+        }
+        self.check_volumes(&records).await?;
+        for record in records {
+            self.records.insert(record).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the volumes of new records can be copied, and can return.
+    async fn check_volumes(&self, records: &[AdoptionRecord]) -> Result<()> {
+        let volumes: Vec<AdoptedVolume> = records.iter().flat_map(|record| record.volumes.clone()).collect();
+        let (worker, copies) = (self.worker.clone(), self.copies.clone());
+        run_blocking(move || {
+            let mut taken = list_volumes_with_data(worker.volumes_dir())?;
+            let mut bytes = 0_u64;
+            for AdoptedVolume { source, target, inspection, .. } in volumes {
+                ensure!(
+                    taken.insert(target.clone()),
+                    "it already has data in a volume {target}; if that is not needed: wharf volume rm {target}"
+                );
+                let directory = locate_data(&parse(&inspection))?;
+                ensure!(
+                    fs::metadata(&directory)?.dev() == fs::metadata(wharf_files::parent(&directory))?.dev(),
+                    "a file system is mounted on volume {source}: use {} as a bind mount instead",
+                    directory.display()
+                );
+                if !copies.has_begun(&target) {
+                    bytes = bytes.saturating_add(examine(&directory)?.bytes);
+                }
+            }
+            Ok(check_room(worker.volumes_dir(), bytes)?)
+        })
+        .await
+    }
+
+    pub(super) async fn copy(&self, names: &[String], replies: &Replies) -> Result<()> {
+        let mut transfers = Vec::new();
+        for record in self.records.require(names).await? {
+            for volume in &record.volumes {
+                if volume.fingerprint.is_empty() {
+                    transfers.push(create_transfer(volume)?);
+                }
+            }
+        }
+        self.copies.converge(&transfers, replies).await
+    }
+
+    pub(super) async fn stop(&self, names: &[String], replies: &Replies) -> Result<()> {
+        let mut records = self.records.require(names).await?;
+        records.retain(|record| record.phase() <= AdoptionPhase::Stopped);
+        if records.is_empty() {
+            return Ok(());
+        }
+        let docker = Docker::connect().await?;
+        // The copy may have taken hours. Later inspections would show the disabled policies.
+        for record in &mut records {
+            if record.phase() == AdoptionPhase::Copying {
+                inspect_all(&docker, record).await?;
+            }
+        }
+        for record in &mut records {
+            advance(record, AdoptionPhase::Stopped);
+            self.records.insert(record.clone()).await?;
+        }
+        self.update_fence().await;
+        let groups = list_in_order(&records);
+        for container in groups.concat() {
+            containers::hold_volumes(&docker, &container).await?;
+            if !is_task(&container) {
+                containers::disable_restarts(&docker, text(&container["Id"])).await?;
+            }
+        }
+        replies.note(format!("stopping {} in Docker", names.join(", ")));
+        for record in &records {
+            for service in &record.services {
+                swarm::suspend(&docker, service).await?;
+            }
+        }
+        for group in &groups {
+            let ids: Vec<String> =
+                group.iter().filter(|it| !is_task(it)).map(|it| text(&it["Id"]).to_owned()).collect();
+            containers::stop_all(&docker, &ids).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn deliver(&self, names: &[String], replies: &Replies) -> Result<()> {
+        let mut records = self.records.require(names).await?;
+        records.retain(|record| record.phase() < AdoptionPhase::Delivered);
+        for record in &records {
+            ensure!(record.phase() > AdoptionPhase::Copying, "{} is not stopped yet", record.name);
+        }
+        if records.is_empty() {
+            return Ok(());
+        }
+        let docker = Docker::connect().await?;
+        wait_until_unused(&docker, &records).await?;
+        for record in &records {
+            self.worker.release_taken_ports(&containers::list_ports(record));
+            for volume in &record.volumes {
+                self.deliver_volume(&record.name, volume.clone(), replies).await?;
+            }
+        }
+        if let Some(name) = find_user(&docker, &records).await? {
+            bail!("container {name} has started during the copy; run: wharf adopt --undo");
+        }
+        for record in &records {
+            self.records.update(&record.name, |record| advance(record, AdoptionPhase::Delivered)).await?;
+        }
+        self.update_fence().await;
+        self.worker.refresh_volumes().await;
+        Ok(())
+    }
+
+    /// Makes the copy of a volume a volume of the node, unless an earlier call has done that.
+    async fn deliver_volume(
+        &self,
+        project: &str,
+        mut volume: AdoptedVolume,
+        replies: &Replies,
+    ) -> Result<()> {
+        let transfer = create_transfer(&volume)?;
+        let (worker, order, recorded) = (self.worker.clone(), transfer.clone(), volume.fingerprint.clone());
+        let (source, identity, is_installed) = run_blocking(move || {
+            // The record is written first, so the agent may have ended before it renamed the copy.
+            let is_installed = match worker.find_volume_data(&order.name)? {
+                Some(data) => examine(&data)?.fingerprint == recorded,
+                None => false,
+            };
+            Ok((examine(&order.source)?.fingerprint, identify(&order.source)?, is_installed))
+        })
+        .await?;
+        if is_installed {
+            ensure!(
+                source == volume.source_fingerprint,
+                "Docker's volume {} has changed since it was copied; run: wharf adopt --undo",
+                volume.source
+            );
+            return Ok(());
+        }
+        let copy = self.copies.finish(&transfer).await?.context("the copy is missing")?;
+        let directory = copy.data_dir();
+        volume.fingerprint = run_blocking(move || examine(&directory)).await?.fingerprint;
+        volume.source_fingerprint = source;
+        volume.source_identity = identity;
+        self.records.update_volume(project, &volume).await?;
+        let worker = self.worker.clone();
+        let installed = run_blocking(move || Ok(worker.install_adopted_copy(copy)?)).await;
+        installed.with_context(|| format!("cannot create volume {}", volume.target))?;
+        replies.note(format!("verified volume {}", volume.target));
+        Ok(())
+    }
+
+    pub(super) async fn confirm(&self, names: &[String]) -> Result<()> {
+        for record in self.records.require(names).await? {
+            ensure!(record.phase() >= AdoptionPhase::Delivered, "{} is not delivered yet", record.name);
+            let confirm = |record: &mut AdoptionRecord| {
+                // The first confirmation must not hide a container that has run beside the new tasks.
+                if record.phase() == AdoptionPhase::Adopted {
+                    record.revived.clear();
+                }
+                advance(record, AdoptionPhase::Adopted);
+            };
+            self.records.update(&record.name, confirm).await?;
+        }
+        Ok(())
+    }
+}
+
+fn create_transfer(volume: &AdoptedVolume) -> Result<Transfer> {
+    Ok(Transfer {
+        name: volume.target.clone(),
+        source: locate_data(&parse(&volume.inspection))?,
+        staging: None,
+    })
+}
+
+/// Checks the names in a new record, and that no other record has its containers or volumes.
+fn check_request(request: &AdoptionRecord, known: &[AdoptionRecord]) -> Result<()> {
+    check_name(&request.name)?;
+    ensure!(request.plan.len() <= MAX_PLAN_BYTES, "the files of {} are larger than 2 MiB", request.name);
+    let list_ids = |record: &AdoptionRecord| -> BTreeSet<String> {
+        let containers = record.containers.iter().map(|container| container.id.clone());
+        let services = record.services.iter().map(|service| service.id.clone());
+        containers.chain(services).chain(record.volumes.iter().map(|volume| volume.source.clone())).collect()
+    };
+    let ids = list_ids(request);
+    for id in ids.iter().chain(request.volumes.iter().map(|volume| &volume.target)) {
+        check_name(id)?;
+    }
+    for other in known.iter().filter(|other| other.name != request.name) {
+        if let Some(id) = list_ids(other).intersection(&ids).next() {
+            bail!("{id} belongs to the adoption of {0}; first run: wharf adopt --undo {0}", other.name);
+        }
+    }
+    Ok(())
+}
+
+/// Stores the present inspections in a record. Fails if Docker's side is no longer that of the plan.
+async fn inspect_all(docker: &Docker, record: &mut AdoptionRecord) -> Result<()> {
+    let name = record.name.clone();
+    let outdated = |kind: &str, id: &str| format!("{kind} {id} of {name} no longer exists; plan again");
+    let mut inspections = Vec::new();
+    let mut networks = BTreeSet::new();
+    for mut container in std::mem::take(&mut record.containers) {
+        let Some(inspection) = docker.inspect_container(&container.id).await? else {
+            // Swarm deletes the containers of ended tasks at any time.
+            let earlier = parse(&container.inspection);
+            ensure!(is_task(&earlier) && !is_running(&earlier), outdated("container", &container.id));
+            continue;
+        };
+        if !is_task(&inspection) {
+            networks.extend(list_networks(&inspection));
+        }
+        container.inspection = inspection.to_string();
+        record.containers.push(container);
+        inspections.push(inspection);
+    }
+    record.networks.clear();
+    for network in networks {
+        if let Some(inspection) = docker.inspect(&format!("/networks/{network}")).await? {
+            record.networks.push(inspection.to_string());
+        }
+    }
+    for volume in &mut record.volumes {
+        let found = docker.inspect(&format!("/volumes/{}", volume.source)).await?;
+        volume.inspection = found.with_context(|| outdated("volume", &volume.source))?.to_string();
+    }
+    for service in &mut record.services {
+        let found = docker.inspect(&format!("/services/{}", service.id)).await?;
+        service.inspection = found.with_context(|| outdated("service", &service.id))?.to_string();
+        swarm::note_held_volumes(service, &inspections);
+    }
+    Ok(())
+}
+
+fn list_networks(container: &Value) -> Vec<String> {
+    let networks = container["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
+    networks.map(|(name, _)| name.clone()).filter(|name| !is_builtin_network(name)).collect()
+}
+
+/// Waits until no container of the records runs, and no other one writes to their volumes.
+pub(super) async fn wait_until_unused(docker: &Docker, records: &[AdoptionRecord]) -> Result<()> {
+    let deadline = Instant::now() + END_TIMEOUT;
+    while let Some(name) = find_user(docker, records).await? {
+        ensure!(Instant::now() < deadline, "container {name} still runs in Docker: stop it, and try again");
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns the name of a running container that belongs to the records, or can write to one of their volumes.
+async fn find_user(docker: &Docker, records: &[AdoptionRecord]) -> Result<Option<String>> {
+    let running = docker.get("/containers/json").await?;
+    let recorded = list_in_order(records).concat();
+    let writes_volume = |mount: &Value| {
+        let mut volumes = records.iter().flat_map(|record| &record.volumes);
+        mount["RW"] != false && volumes.any(|volume| volume.source == text(&mount["Name"]))
+    };
+    let user = items(&running).iter().find(|listed| {
+        recorded.iter().any(|known| is_successor(listed, known))
+            || items(&listed["Mounts"]).iter().any(writes_volume)
+    });
+    Ok(user.map(|listed| container_name(listed).to_owned()))
+}
