@@ -48,6 +48,8 @@ define_kinds! {
     PortTaken: "port-taken", Node;
     NodesUnreached: "nodes-unreached", Node;
     NodeLimited: "node-limited", Node;
+    DockerRevived: "docker-revived", Node;
+    AdoptionStalled: "adoption-stalled", Node;
     NodeClockWrong: "node-clock-wrong", Node;
     DiskFilling: "disk-filling", Node;
     ProxyFailing: "proxy-failing", Node;

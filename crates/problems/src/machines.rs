@@ -10,6 +10,7 @@ use wharf_cluster::{
     model::{Availability, NodeState, TroubleCause},
     state::State,
 };
+use wharf_proto::adoption::{REVIVED_TOPIC, STALLED_TOPIC};
 use wharf_proto::v1::{Controller, Node, NodeDescription, Problem};
 
 use crate::{
@@ -144,12 +145,16 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
 }
 
 /// Returns the most important problem of a connected node. In this order: trouble that keeps it from starting
-/// tasks, a published port that is taken, nodes that it does not reach, and limitations of its machine.
+/// tasks, a takeover from Docker, a published port that is taken, nodes that it does not reach, and
+/// limitations of its machine.
 fn find_trouble(node: &Node) -> Option<Problem> {
     let name = &node.name;
     let description = node.description.as_ref()?;
     if !description.trouble.is_empty() {
         return Some(describe_trouble(name, description));
+    }
+    if let Some(problem) = find_adoption_problem(name, description) {
+        return Some(problem);
     }
     let (kind, title, reason, remedy) = if !description.taken_ports.is_empty() {
         let search = advise("Publish another port, or find the program on its machine:", "ss -lntup");
@@ -176,6 +181,22 @@ fn find_trouble(node: &Node) -> Option<Problem> {
         return None;
     };
     Some(create_problem(kind, name, Severity::Warning, format!("Node {name} {title}"), reason, vec![remedy]))
+}
+
+fn find_adoption_problem(name: &str, description: &NodeDescription) -> Option<Problem> {
+    let command = format!("wharf adopt --node {}", quote(name));
+    let undo = advise("To give the projects back to Docker:", "wharf adopt --undo");
+    let (kind, title, reason, remedy) = if let Some(reason) = description.limitations.get(REVIVED_TOPIC) {
+        let title = format!("Docker has started adopted containers on node {name}");
+        let search =
+            advise("On its machine, look for what starts them:", "systemctl list-timers; crontab -l");
+        (Kind::DockerRevived, title, reason, search)
+    } else {
+        let reason = description.limitations.get(STALLED_TOPIC)?;
+        let title = format!("A takeover from Docker stands still on node {name}");
+        (Kind::AdoptionStalled, title, reason, advise("To continue it:", command))
+    };
+    Some(create_problem(kind, name, Severity::Critical, title, reason, vec![remedy, undo]))
 }
 
 fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {

@@ -22,6 +22,19 @@ fn judge_trouble(cause: &str) -> Problem {
 }
 
 #[test]
+fn a_takeover_from_docker_is_critical_while_it_stands_still_or_has_two_writers() {
+    use wharf_proto::adoption::{REVIVED_TOPIC, STALLED_TOPIC};
+    let mut node = create_node("ready");
+    node.description.get_or_insert_default().taken_ports.push("80/tcp".to_owned());
+    for (topic, kind) in [(STALLED_TOPIC, "adoption-stalled"), (REVIVED_TOPIC, "docker-revived")] {
+        node.description.get_or_insert_default().limitations.insert(topic.to_owned(), "shop".to_owned());
+        let problem = find_node_problem(&node).unwrap();
+        assert!(problem.kind == kind && problem.severity == "critical", "{problem:?}");
+        assert!(list_commands(&problem).join("\n").contains("wharf adopt --undo"), "{problem:?}");
+    }
+}
+
+#[test]
 fn the_remedy_of_a_troubled_node_fits_the_cause() {
     for (cause, remedy) in
         [("disk", "image prune"), ("network", "doctor"), ("database", "dmesg"), ("", "journalctl")]

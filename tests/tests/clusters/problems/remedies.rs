@@ -20,6 +20,8 @@ const NOT_RUN: &[(Kind, &str)] = &[
     ),
     (Kind::NetworkSplit, "it needs a stack from an older feature level; `compose_placement` runs its remedy"),
     (Kind::PortsSplit, "`compose_placement` causes it, and runs its remedy"),
+    (Kind::AdoptionStalled, "it needs a dockerd"),
+    (Kind::DockerRevived, "it needs a dockerd"),
     (Kind::NodeClockWrong, "its command would set the clock of this machine"),
     (Kind::NodeRemoved, "`removed_nodes` causes it, and stops the agent without systemd"),
     (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
