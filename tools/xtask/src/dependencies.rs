@@ -17,6 +17,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("cluster", "routes"),
     ("build", "image"),
     ("compose", "cluster routes"),
+    ("adopt", "cluster compose routes"),
     ("runtime", "cluster"),
     ("codec", "cluster"),
     ("proto", "cluster"),
@@ -33,7 +34,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("agent", "build cluster engine identity image metrics proto routes runtime"),
     ("registry", "cluster identity image proto"),
-    ("ctl", "build client cluster codec compose identity image problems proto routes traces"),
+    ("ctl", "adopt build client cluster codec compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),
     ("fuzz", "build cluster codec compose engine identity image notify proto proxy routes"),

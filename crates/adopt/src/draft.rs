@@ -1,0 +1,76 @@
+//! Input and unfinished result of the translation of one project.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use crate::docker::{entries, find_named, text};
+use crate::model::{Content, Host, Proxy, Stack, Survey};
+use crate::projects::Project;
+
+/// Surroundings of a project.
+pub(crate) struct Context<'a> {
+    pub(crate) survey: &'a Survey,
+    pub(crate) host: &'a Host,
+    /// All projects of the host.
+    pub(crate) projects: &'a [Project<'a>],
+    pub(crate) proxies: &'a [Proxy],
+}
+
+impl Context<'_> {
+    /// Returns whether Wharf's proxy replaces a container.
+    pub(crate) fn is_replaced(&self, container: &Value) -> bool {
+        self.proxies.iter().any(|proxy| proxy.is_replaced && proxy.id == text(&container["Id"]))
+    }
+}
+
+/// A project on its way to a stack.
+pub(crate) struct Draft<'a> {
+    pub(crate) context: &'a Context<'a>,
+    pub(crate) project: &'a Project<'a>,
+    /// The user's files as a document, or null.
+    pub(crate) own: &'a Value,
+    pub(crate) stack: Stack,
+    /// Top-level sections of the Compose file, such as `volumes`.
+    pub(crate) sections: BTreeMap<&'static str, Map<String, Value>>,
+    /// Files beside the Compose file.
+    pub(crate) files: BTreeMap<String, Content>,
+}
+
+impl<'a> Draft<'a> {
+    /// Adds a sentence on something that behaves differently.
+    pub(crate) fn note(&mut self, note: String) {
+        if !self.stack.notes.contains(&note) {
+            self.stack.notes.push(note);
+        }
+    }
+
+    /// Adds a reason why the project cannot move.
+    pub(crate) fn refuse(&mut self, reason: String) {
+        if !self.stack.refusals.contains(&reason) {
+            self.stack.refusals.push(reason);
+        }
+    }
+
+    pub(crate) fn declare(&mut self, section: &'static str, key: &str, settings: impl Into<Value>) {
+        self.sections.entry(section).or_default().insert(key.to_owned(), settings.into());
+    }
+
+    /// Finds the user's declaration of a volume or a network by its full name. The result is null if there is
+    /// none.
+    pub(crate) fn find_own(&self, section: &str, name: &str) -> &'a Value {
+        let own = self.own;
+        let mut declared = entries(&own[section]).map(|(_, settings)| settings);
+        declared.find(|settings| text(&settings["name"]) == name).unwrap_or(&Value::Null)
+    }
+
+    /// Returns the key of a volume or a network in the file: the one that the project has given it, unless
+    /// another of `all` has that as its name.
+    pub(crate) fn choose_key(&self, all: &[Value], name: &str, key_label: &str) -> String {
+        let labels = &find_named(all, name)["Labels"];
+        let key = text(&labels[key_label]);
+        let is_own = text(&labels["com.docker.compose.project"]) == self.project.name;
+        let is_free = !key.is_empty() && find_named(all, key).is_null();
+        String::from(if is_own && is_free { key } else { name })
+    }
+}

@@ -1,0 +1,104 @@
+//! Translates the containers of a service to its settings in a Compose file.
+
+mod host_config;
+mod image;
+mod mounts;
+mod networks;
+mod process;
+
+use serde_json::{Map, Value};
+
+use crate::docker::{self, is_set, items, text};
+use crate::draft::Draft;
+
+pub(crate) use image::normalise_name;
+pub(crate) use networks::has_generated_name;
+pub(crate) use process::{list_variables, translate_health_check};
+
+/// Directories whose files no program expects to last.
+const TEMPORARY: [&str; 6] = ["/tmp", "/run", "/var/run", "/var/tmp", "/var/cache", "/dev"];
+
+/// Containers of one service.
+pub(crate) struct Service<'a> {
+    pub(crate) name: &'a str,
+    /// The first replica, whose settings count.
+    pub(crate) container: &'a Value,
+    pub(crate) replicas: &'a [&'a Value],
+    /// Its settings in the user's files, or null.
+    pub(crate) own: &'a Value,
+}
+
+/// Returns the settings that Docker records. It records neither hooks nor secrets from variables.
+pub(crate) fn translate(draft: &mut Draft<'_>, service: &Service<'_>) -> Map<String, Value> {
+    check(draft, service);
+    let mut settings = Map::new();
+    let image = docker::find_image(draft.context.host, service.container);
+    image::add(draft, service, image, &mut settings);
+    process::add(service.container, &image["Config"], &mut settings);
+    host_config::add(draft, service, &mut settings);
+    mounts::add(draft, service, &mut settings);
+    networks::add(draft, service, &image["Config"], &mut settings);
+    report_layers(draft, service);
+    settings
+}
+
+fn check(draft: &mut Draft<'_>, service: &Service<'_>) {
+    let first = service.container;
+    let sorted = |container: &Value| {
+        let mut variables = Vec::from_iter(items(&container["Config"]["Env"]).iter().map(Value::to_string));
+        variables.sort();
+        variables
+    };
+    for replica in service.replicas.iter().copied() {
+        let name = docker::name(replica);
+        if is_set(&replica["HostConfig"]["AutoRemove"]) {
+            draft.refuse(format!("Docker would delete {name} when it stops: start it again without --rm"));
+        }
+        if is_set(&replica["State"]["Restarting"]) {
+            draft.refuse(format!("{name} keeps failing in Docker: repair or stop it"));
+        } else if is_set(&replica["State"]["Paused"]) {
+            draft.refuse(format!("{name} is paused: unpause or stop it"));
+        } else if docker::is_running(replica) && text(&replica["State"]["Health"]["Status"]) == "unhealthy" {
+            draft.note(format!("{name} is unhealthy in Docker. If it stays so, the adoption is undone"));
+        }
+        if replica["Image"] != first["Image"]
+            || replica["Config"]["Cmd"] != first["Config"]["Cmd"]
+            || sorted(replica) != sorted(first)
+        {
+            draft.refuse(format!("the replicas of {} differ: run docker compose up -d first", service.name));
+        }
+    }
+}
+
+/// Names the files that the containers have written outside of their mounts, because they do not come along.
+fn report_layers(draft: &mut Draft<'_>, service: &Service<'_>) {
+    let host = draft.context.host;
+    let stored = items(&service.own["secrets"]).iter().chain(items(&service.own["configs"]));
+    let mut targets = Vec::from_iter(stored.map(|file| text(&file["target"])));
+    targets.extend(items(&service.container["Mounts"]).iter().map(|mount| text(&mount["Destination"])));
+    targets.extend(docker::entries(&service.container["HostConfig"]["Tmpfs"]).map(|(path, _)| path.as_str()));
+    targets.extend(["/sbin/docker-init", "/usr/sbin/docker-init"]);
+    let is_below = |path: &str, directory: &str| std::path::Path::new(path).starts_with(directory);
+    for replica in service.replicas.iter().copied() {
+        let Some(layer) = host.layers.get(text(&replica["Id"])) else { continue };
+        let name = docker::name(replica);
+        let mut paths = Vec::from_iter(layer.paths.iter().map(String::as_str));
+        paths.retain(|path| !targets.iter().any(|target| is_below(target, path)));
+        if let Some(secret) = paths.iter().find(|path| path.starts_with("/run/secrets/")) {
+            draft.refuse(format!(
+                "{name} has the secret {secret}, which no readable Compose file provides: put its variable \
+                 into the project's .env"
+            ));
+        }
+        paths.retain(|path| !TEMPORARY.iter().any(|directory| is_below(path, directory)));
+        if !paths.is_empty() {
+            let more = if paths.len() > 3 { " and more" } else { "" };
+            paths.truncate(3);
+            draft.note(format!(
+                "{name} has written {} outside of its volumes, which stays in Docker: {}{more}",
+                crate::print::format_size(layer.bytes),
+                paths.join(", ")
+            ));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Translates a service's mounts, and decides which data is copied and which stays in place.
+
+use std::path::Path;
+
+use serde_json::{Map, Value};
+use wharf_cluster::model::format_slot_volume_name;
+
+use super::Service;
+use crate::docker::{self, entries, is_set, items, put, text};
+use crate::draft::Draft;
+use crate::model::VolumeCopy;
+use crate::projects::Project;
+
+pub(super) fn add(draft: &mut Draft<'_>, service: &Service<'_>, settings: &mut Map<String, Value>) {
+    let config = &service.container["HostConfig"];
+    let tmpfs = entries(&config["Tmpfs"]).map(|(target, options)| match text(options) {
+        "" => target.clone(),
+        options => format!("{target}:{options}"),
+    });
+    put(settings, "tmpfs", Vec::from_iter(tmpfs));
+    // Docker's order changes from one inspection to the next.
+    let mut mounts = Vec::from_iter(items(&service.container["Mounts"]));
+    mounts.sort_by(|a, b| text(&a["Destination"]).cmp(text(&b["Destination"])));
+    let mut translated = Vec::new();
+    for mount in mounts {
+        let (kind, target) = (text(&mount["Type"]), text(&mount["Destination"]));
+        if !config["Tmpfs"][target].is_null() {
+            continue;
+        }
+        // Only the request has the options of the long syntax.
+        let mut requests = items(&config["Mounts"]).iter();
+        let request = requests.find(|request| Path::new(text(&request["Target"])) == Path::new(target));
+        let request = request.unwrap_or(&Value::Null);
+        let mut entry = Map::new();
+        let mut options = Map::new();
+        match kind {
+            "bind" => {
+                add_bind(draft, service, mount, &mut entry);
+                if text(&mount["Propagation"]) != "rprivate" {
+                    put(&mut options, "propagation", mount["Propagation"].clone());
+                }
+                for (field, mode) in [
+                    ("NonRecursive", "disabled"),
+                    ("ReadOnlyNonRecursive", "writable"),
+                    ("ReadOnlyForceRecursive", "readonly"),
+                ] {
+                    let applies = mode == "disabled" || !is_set(&mount["RW"]);
+                    if applies && is_set(&request["BindOptions"][field]) {
+                        put(&mut options, "recursive", mode);
+                    }
+                }
+            }
+            "volume" => {
+                put(&mut entry, "source", add_volume(draft, service, mount));
+                let has_flag = text(&mount["Mode"]).split(',').any(|flag| flag == "nocopy");
+                put(&mut options, "nocopy", has_flag || is_set(&request["VolumeOptions"]["NoCopy"]));
+                put(&mut options, "subpath", request["VolumeOptions"]["Subpath"].clone());
+            }
+            "tmpfs" => {
+                put(&mut options, "size", request["TmpfsOptions"]["SizeBytes"].clone());
+                if let Some(mode) = request["TmpfsOptions"]["Mode"].as_u64().filter(|mode| *mode != 0) {
+                    put(&mut options, "mode", format!("0{:o}", mode & 0o7777));
+                }
+            }
+            _ => {
+                let name = service.name;
+                draft.refuse(format!("{name} has a mount of type {kind} at {target}: use a volume instead"));
+                continue;
+            }
+        }
+        put(&mut entry, "type", kind);
+        put(&mut entry, "target", target);
+        put(&mut entry, "read_only", !is_set(&mount["RW"]));
+        put(&mut entry, kind, options);
+        translated.push(Value::Object(entry));
+    }
+    put(settings, "volumes", translated);
+}
+
+fn add_bind(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, entry: &mut Map<String, Value>) {
+    let (name, source) = (service.name, text(&mount["Source"]));
+    put(entry, "source", source);
+    if docker::is_socket(source) {
+        draft.note(format!(
+            "{name} mounts Docker's socket. It will reach the whole cluster with your permissions, not Docker"
+        ));
+        return;
+    }
+    put(entry, "x-wharf-from", "node");
+    let host = draft.context.host;
+    let root = Path::new(text(&host.info["DockerRootDir"]));
+    if let Some(rest) = Path::new(source).strip_prefix(root).ok().filter(|_| root.is_absolute()) {
+        if rest.starts_with("volumes") && rest != Path::new("volumes") {
+            draft.refuse(format!(
+                "{name} mounts {source}, which is in a volume: mount the volume by its name"
+            ));
+        } else {
+            draft.note(format!("{name} mounts {source}, which has nothing of Wharf's containers"));
+        }
+    }
+    keep_in_place(draft, source.to_owned());
+}
+
+fn keep_in_place(draft: &mut Draft<'_>, place: String) {
+    if !draft.stack.in_place.contains(&place) {
+        draft.stack.in_place.push(place);
+    }
+}
+
+/// Declares a volume, and returns its key. That of an anonymous volume is empty.
+fn add_volume(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value) -> String {
+    let context = draft.context;
+    let host = context.host;
+    let source = text(&mount["Name"]);
+    let volume = docker::find_named(&host.volumes, source);
+    let is_local = ["", "local"].contains(&text(&volume["Driver"]));
+    let has_data = is_local && !is_set(&volume["Options"]["device"]);
+    let uses = |container: &Value| {
+        !context.is_replaced(container) && docker::list_volumes(container).contains(&source)
+    };
+    let count_users =
+        |project: &Project<'_>| project.services.values().flatten().filter(|found| uses(found)).count();
+    let is_anonymous = docker::is_id(source, 64);
+    if is_anonymous && has_data && context.projects.iter().map(count_users).sum::<usize>() == 1 {
+        add_slot_volumes(draft, service, text(&mount["Destination"]));
+        return String::new();
+    }
+    if is_anonymous && service.replicas.iter().any(|replica| !uses(replica)) {
+        draft.refuse(format!(
+            "the replicas of {} have different volumes that others use: name them",
+            service.name
+        ));
+    }
+    draft.stack.used_volumes.insert(source.to_owned());
+    let name = if is_anonymous { format!("anonymous-{source:.12}") } else { source.to_owned() };
+    let key = draft.choose_key(&host.volumes, &name, "com.docker.compose.volume");
+    // The project that has created the volume owns it, or else the first one that uses it.
+    let users = Vec::from_iter(context.projects.iter().filter(|project| count_users(project) > 0));
+    let creator = text(&volume["Labels"]["com.docker.compose.project"]);
+    let owner = users.iter().find(|project| project.name == creator).or(users.first());
+    let is_owner = owner.is_some_and(|owner| owner.name == draft.project.name);
+    // Nothing creates an external volume that has no data to copy, so the stack has to declare it.
+    let is_external = !is_owner || (has_data && is_set(&draft.find_own("volumes", &name)["external"]));
+    let mut settings = Map::new();
+    put(&mut settings, "name", name.as_str());
+    put(&mut settings, "external", is_external);
+    if !is_external {
+        put(&mut settings, "labels", docker::list_own_labels(&volume["Labels"]));
+    }
+    if is_owner && has_data {
+        if is_set(&volume["Options"]) {
+            draft.note(format!("the volume {name} loses its options {}", volume["Options"]));
+        }
+        copy(draft, source, name, is_external);
+    } else if is_owner {
+        put(&mut settings, "driver_opts", volume["Options"].clone());
+        if !is_local {
+            let driver = text(&volume["Driver"]).trim_end_matches(":latest");
+            put(&mut settings, "driver", driver);
+            if !host.plugins.contains(driver) {
+                let node = &host.node;
+                draft.refuse(format!(
+                    "the volume {name} needs the plugin {driver}, which the agent of {node} lacks: run the \
+                     plugin as a service of the machine"
+                ));
+            }
+        }
+        keep_in_place(draft, format!("the volume {name}"));
+    }
+    draft.declare("volumes", &key, settings);
+    key
+}
+
+/// Gives the anonymous volume of each replica the name under which the replica's slot looks for it.
+fn add_slot_volumes(draft: &mut Draft<'_>, service: &Service<'_>, target: &str) {
+    for (index, replica) in service.replicas.iter().enumerate() {
+        let mounts = items(&replica["Mounts"]).iter();
+        for mount in mounts.filter(|mount| text(&mount["Destination"]) == target && is_set(&mount["Name"])) {
+            let slot = (index + 1).to_string();
+            let name = format_slot_volume_name(&draft.project.name, service.name, target, &slot);
+            draft.stack.used_volumes.insert(text(&mount["Name"]).to_owned());
+            copy(draft, text(&mount["Name"]), name, /* is_external */ false);
+        }
+    }
+}
+
+fn copy(draft: &mut Draft<'_>, source: &str, name: String, is_external: bool) {
+    let host = draft.context.host;
+    if draft.stack.volumes.iter().all(|other| other.name != name) {
+        let bytes = host.volume_usage.get(source).map_or(0, |usage| usage.bytes);
+        let (node, source) = (host.node.clone(), source.to_owned());
+        draft.stack.volumes.push(VolumeCopy { node, source, name, bytes, is_external });
+    }
+}

@@ -1,0 +1,246 @@
+//! Translates a project to a stack, and chooses between the user's files and a written one.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+use wharf_compose::{Loaded, Origin};
+
+use crate::compare;
+use crate::docker::{self, entries, is_running, items, label, put, text};
+use crate::draft::{Context, Draft};
+use crate::model::{Content, Files, OldContainer, Stack};
+use crate::own_files::{self, OwnFiles};
+use crate::projects::{Project, is_of_compose};
+use crate::service::{self, Service};
+use crate::written;
+
+/// `depends_on` of each service.
+type Dependencies<'a> = BTreeMap<&'a str, Map<String, Value>>;
+
+pub(crate) fn translate<'a>(context: &'a Context<'a>, project: &'a Project<'a>) -> Stack {
+    let own = own_files::load(context.host, project);
+    let mut draft = Draft {
+        context,
+        project,
+        own: own.as_ref().map_or(&Value::Null, |own| &own.document),
+        stack: Stack { name: project.name.clone(), ..Stack::default() },
+        sections: BTreeMap::new(),
+        files: BTreeMap::new(),
+    };
+    let dependencies: Dependencies<'_> = (project.services.iter())
+        .map(|(name, replicas)| (name.as_str(), list_dependencies(replicas[0], &draft.own["services"][name])))
+        .collect();
+    add_containers(&mut draft, &dependencies);
+    let services = translate_services(&mut draft, own.as_ref().ok(), &dependencies);
+    if services.is_empty() {
+        return draft.stack;
+    }
+    report_unused_volumes(&mut draft);
+    draft.stack.services = services.keys().cloned().collect();
+    let mut document = json!({"name": project.name, "services": services});
+    for (section, declared) in std::mem::take(&mut draft.sections) {
+        document[section] = Value::Object(declared);
+    }
+    match written::add_and_load(&document, &mut draft.files) {
+        Ok(running) => choose_files(&mut draft, own.as_ref(), &running),
+        Err(reason) => draft.refuse(reason),
+    }
+    draft.stack
+}
+
+fn choose_files(draft: &mut Draft<'_>, own: Result<&OwnFiles, &String>, running: &Loaded) {
+    let host = draft.context.host;
+    draft.stack.file_differences = match own {
+        Ok(own) => compare::list_differences(draft, own, running),
+        Err(reason) => vec![reason.clone()],
+    };
+    let files = std::mem::take(&mut draft.files);
+    let mut warnings = &running.warnings;
+    if let Ok(own) = own
+        && draft.stack.file_differences.is_empty()
+    {
+        warnings = &own.loaded.warnings;
+        if !own.has_own_name(host) {
+            let name = &draft.project.name;
+            draft
+                .note(format!("its files do not name the project: add `name: {name}` before you apply them"));
+        }
+        for name in own.loaded.project.services.keys().filter(|name| compare::has_default_restart(own, name))
+        {
+            draft.note(format!("{name} will restart after a failure, because it has no restart policy"));
+        }
+        draft.stack.files = Files::Own { node: host.node.clone(), input: own.input.clone() };
+        draft.stack.fallback = files;
+    } else {
+        if own.is_err() && draft.project.services.values().flatten().copied().any(is_of_compose) {
+            draft.note("Docker does not record hooks such as post_start: add any to the new file".to_owned());
+        }
+        draft.stack.files = Files::Written(files);
+    }
+    for warning in warnings {
+        draft.note(warning.message.clone());
+    }
+}
+
+fn translate_services(
+    draft: &mut Draft<'_>,
+    own: Option<&OwnFiles>,
+    dependencies: &Dependencies<'_>,
+) -> Map<String, Value> {
+    let (context, project, own_document) = (draft.context, draft.project, draft.own);
+    // A service that has ended runs again only if others wait for that, as they do at each `up`.
+    let starts = |name: &str| {
+        let Some(replicas) = project.services.get(name) else { return false };
+        let mut conditions = dependencies.values().filter_map(|wanted| wanted.get(name));
+        let is_awaited =
+            conditions.any(|wanted| text(&wanted["condition"]) == "service_completed_successfully");
+        let has_succeeded = replicas[0]["State"]["ExitCode"].as_i64() == Some(0);
+        !context.is_replaced(replicas[0]) && (is_running(replicas[0]) || (is_awaited && has_succeeded))
+    };
+    let mut services = Map::new();
+    for (name, replicas) in project.services.iter().filter(|(_, found)| !context.is_replaced(found[0])) {
+        let service =
+            Service { name, container: replicas[0], replicas, own: &own_document["services"][name] };
+        let mut settings = service::translate(draft, &service);
+        if !starts(name) {
+            settings.insert("scale".to_owned(), 0.into());
+            draft.note(format!("{name} does not run in Docker, and gets no replica"));
+        } else if !is_running(service.container) {
+            draft.note(format!("{name} runs once more, because other services wait for its end"));
+        }
+        if starts(name) && replicas.len() > 1 {
+            put(&mut settings, "scale", replicas.len());
+        }
+        let mut wanted = dependencies.get(name.as_str()).cloned().unwrap_or_default();
+        wanted.retain(|other, _| starts(other));
+        put(&mut settings, "depends_on", wanted);
+        if let Some(own) = own {
+            add_unrecorded(draft, own, &service, &mut settings);
+        }
+        services.insert(name.clone(), Value::Object(settings));
+    }
+    keep_on_node(&mut services, &context.host.node);
+    services
+}
+
+/// Adds a constraint to the services that use something of the machine. A service in another one's
+/// namespace cannot choose its node, so then all services get the constraint.
+fn keep_on_node(services: &mut Map<String, Value>, node: &str) {
+    let is_tied = |service: &Value| compare::is_tied_to_node(service, &BTreeMap::new());
+    let shares = |service: &Value| {
+        ["network_mode", "ipc", "pid"].iter().any(|key| text(&service[*key]).starts_with("service:"))
+    };
+    let keeps_all = services.values().any(|service| is_tied(service) && shares(service));
+    for service in services.values_mut() {
+        if keeps_all || is_tied(service) {
+            service["deploy"]["placement"] = json!({"constraints": [format!("node.hostname=={node}")]});
+        }
+    }
+}
+
+/// Takes from the user's files what Docker does not record: hooks, Wharf's keys, and the secrets and configs
+/// that Compose copies into a container. Those from files are bind mounts.
+fn add_unrecorded(
+    draft: &mut Draft<'_>,
+    own: &OwnFiles,
+    service: &Service<'_>,
+    settings: &mut Map<String, Value>,
+) {
+    for (key, value) in entries(service.own) {
+        if ["pre_start", "post_start", "pre_stop"].contains(&key.as_str()) || key.starts_with("x-wharf-") {
+            put(settings, key, value.clone());
+        }
+    }
+    if settings.contains_key("pre_start") {
+        draft.note(format!("the steps in pre_start of {} run once more", service.name));
+    }
+    let project = &own.loaded.project;
+    for (section, declared) in [("secrets", &project.secrets), ("configs", &project.configs)] {
+        let mut uses = Vec::new();
+        for file in items(&service.own[section]) {
+            let key = text(&file["source"]);
+            let Some(stored) = declared.get(key) else { continue };
+            if let Origin::Environment { value, .. } | Origin::Content(value) = &stored.origin {
+                let path = format!("{section}/{key}");
+                draft.declare(section, key, json!({"name": stored.name, "file": format!("./{path}")}));
+                draft.files.insert(path, Content(value.as_bytes().to_vec()));
+                uses.push(file.clone());
+            }
+        }
+        put(settings, section, uses);
+    }
+}
+
+/// Returns `depends_on` from the user's files, or else from Compose's label: `db:service_healthy:false,…`.
+/// Old versions of Compose write fewer parts, or no label.
+fn list_dependencies(container: &Value, own: &Value) -> Map<String, Value> {
+    if !own.is_null() {
+        return own["depends_on"].as_object().cloned().unwrap_or_default();
+    }
+    let mut dependencies = Map::new();
+    for entry in
+        label(container, "com.docker.compose.depends_on").split(',').filter(|entry| !entry.is_empty())
+    {
+        let mut parts = entry.split(':');
+        let name = parts.next().unwrap_or_default();
+        let mut settings = Map::new();
+        put(&mut settings, "condition", parts.next().unwrap_or("service_started"));
+        put(&mut settings, "restart", parts.next() == Some("true"));
+        dependencies.insert(name.to_owned(), Value::Object(settings));
+    }
+    dependencies
+}
+
+/// Lists the containers so that each stops after those that need it.
+fn add_containers(draft: &mut Draft<'_>, dependencies: &Dependencies<'_>) {
+    let (host, project) = (draft.context.host, draft.project);
+    let mut needs: Vec<(&str, &str)> = Vec::new();
+    for (name, wanted) in dependencies {
+        needs.extend(wanted.keys().map(|other| (*name, other.as_str())));
+    }
+    for (name, replicas) in &project.services {
+        let owners = docker::list_namespace_owners(host, replicas[0]).into_iter();
+        needs.extend(
+            owners.filter_map(|owner| project.find_service(owner)).map(|owner| (name.as_str(), owner)),
+        );
+    }
+    let mut orders: BTreeMap<&str, u32> = BTreeMap::new();
+    // No chain is longer than the number of services, unless labels of different times form a cycle.
+    for _ in 0..project.services.len() {
+        for (user, needed) in needs.iter().copied() {
+            let after = orders.get(user).copied().unwrap_or(0).saturating_add(1);
+            let order = orders.entry(needed).or_default();
+            *order = after.max(*order);
+        }
+    }
+    for container in project.services.values().flatten().chain(&project.others).copied() {
+        let name = docker::name(container);
+        let service = project.find_service(container);
+        if service.is_none() && is_running(container) {
+            draft.refuse(format!("the one-off container {name} runs: wait for its end, or stop it"));
+        }
+        draft.stack.containers.push(OldContainer {
+            node: host.node.clone(),
+            id: text(&container["Id"]).to_owned(),
+            name: name.to_owned(),
+            is_running: is_running(container),
+            stop_order: service.and_then(|service| orders.get(service)).copied().unwrap_or(0),
+        });
+    }
+    draft.stack.containers.sort_by_key(|container| container.stop_order);
+}
+
+/// Names the project's volumes that are not copied, so that nobody expects their data in the cluster.
+fn report_unused_volumes(draft: &mut Draft<'_>) {
+    let (host, project) = (draft.context.host, draft.project);
+    let left = Vec::from_iter(project.others.iter().copied().flat_map(docker::list_volumes));
+    for volume in &host.volumes {
+        let name = text(&volume["Name"]);
+        let is_own = text(&volume["Labels"]["com.docker.compose.project"]) == project.name;
+        if (is_own || left.contains(&name)) && !draft.stack.used_volumes.contains(name) {
+            draft.note(format!(
+                "the volume {name} is not copied for this stack: none of its services uses it"
+            ));
+        }
+    }
+}
