@@ -157,7 +157,7 @@ impl<'a> Restore<'a> {
         let state = self.source.read_state(shell, &chosen.id).await?;
         match self.source.restore_registry(shell, &chosen).await? {
             Some(images) => {
-                print_line(&format!("restored the images as of {}", format_timestamp(images.created)))?
+                print_line(&format!("restored the images as of {}", format_timestamp(images.created)))?;
             }
             None => eprintln!(
                 "warning: the repository has no images; build or push those of the lost registry again"

@@ -40,6 +40,7 @@ pub(super) async fn end_cluster(
 ) -> Result<()> {
     let name = &shell.name;
     let own_node = members.find_node(facts);
+    let addresses = [client.addresses(), members.list_addresses()].concat();
     if let Some(own_node) = own_node {
         check_containers(client, own_node).await.map_err(|failure| advise(failure, "Nothing was changed"))?;
     }
@@ -77,19 +78,26 @@ pub(super) async fn end_cluster(
     print(&kept)?;
     close_own_ports(shell).await;
     let uninstalled = shell.call(&["uninstall"]).await;
-    remove_contexts(&members.cluster)?;
+    remove_contexts(&members.cluster, &addresses)?;
     let advice = "The cluster has ended. Remove the package wharf from its machine yourself";
     print(&uninstalled.map_err(|failure| advise(failure, advice))?)?;
     print_line(&format!("the cluster has ended, and Wharf is uninstalled from {name}"))
 }
 
 /// Removes this computer's contexts for a cluster, and the contexts of `docker` that have their keys.
-fn remove_contexts(cluster: &str) -> Result<()> {
+///
+/// A restored cluster has the id of its original. So only the `addresses` of its controller tell the contexts
+/// of a drill from those of an original that still runs.
+fn remove_contexts(cluster: &str, addresses: &[String]) -> Result<()> {
     // A client that logs in through environment variables may have no home directory.
     let Ok(contexts) = Contexts::open() else { return Ok(()) };
     for name in contexts.names()? {
         let Ok(context) = contexts.load(&name) else { continue };
         if !context.credentials().is_ok_and(|credentials| credentials.identity().cluster == cluster) {
+            continue;
+        }
+        if !context.addresses.iter().all(|address| addresses.contains(address)) {
+            print_line(&format!("context {name} stays, because it names other controllers"))?;
             continue;
         }
         if docker_contexts::remove_contexts(&context.cert_pem)? {
