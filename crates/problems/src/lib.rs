@@ -85,7 +85,7 @@ pub use services::{find_ended_server, find_next_deadline, find_service_problem, 
 pub use silent_cluster::describe_silent_cluster;
 pub use splits::{describe_split_network, describe_split_ports};
 pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
-pub use state_backups::find_state_backup_problem;
+pub use state_backups::{describe_failed_registry_backup, find_state_backup_problem};
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
 pub use updates::{explain_rollback, find_removed_service, offer_way_back, suspect_update};

@@ -9,11 +9,25 @@ use crate::{
     problem::{advise, create_problem},
 };
 
-/// Returns the problem if the last backup of the state has failed or is on one node only, or the next one is
-/// overdue.
+/// Start of the part of a good backup's message that says why the registry's backup has failed. It is stored,
+/// so it must not change.
+const NO_IMAGES: &str = "the backup of the registry has failed: ";
+
+/// Returns the warning for a backup that has the state, although the backup of the registry has failed.
+#[must_use]
+pub fn describe_failed_registry_backup(reason: &str) -> String {
+    // A semicolon would end this part of the message.
+    format!("{NO_IMAGES}{}", reason.replace("; ", ", "))
+}
+
+/// Returns the problem if the last backup of the state has failed, lacks the images or is on one node only,
+/// or the next one is overdue.
 #[must_use]
 pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp) -> Option<Problem> {
     let history = &repository.history;
+    let last_good = history.last_good.as_ref();
+    let registry_failure =
+        last_good.and_then(|backup| backup.message.split("; ").find(|part| part.starts_with(NO_IMAGES)));
     let (verb, cause, remedies) = if let Some(failure) = &history.failure {
         let remedies = vec![
             advise("Try it again:", "wharf backup --now"),
@@ -23,8 +37,10 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
     } else if find_deadline(repository.policy.schedule.as_ref()?, history)? <= now {
         let cause = "It has no result yet. It hangs, or is slower than its schedule";
         ("is overdue", cause, vec![advise("See what runs:", "wharf volume jobs")])
+    } else if let Some(cause) = registry_failure {
+        ("lacks the images", cause.trim_end_matches('.'), vec![advise("Try it again:", "wharf backup --now")])
     } else {
-        let cause = find_unshared_warning(&history.last_good.as_ref()?.message)?;
+        let cause = find_unshared_warning(&last_good?.message)?;
         let remedies = vec![
             advise("Move the repository to shared storage, then:", "wharf backup --now"),
             advise("Or choose another repository:", SET_REPOSITORY_COMMAND),
@@ -34,26 +50,42 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
     let title = format!("The backup of the cluster's state {verb}");
     let problem =
         create_problem(Kind::StateBackupFailing, "cluster", Severity::Warning, title, cause, remedies);
-    let age = describe_last_backup(history.last_good.as_ref().map(|backup| backup.at), now);
+    let age = describe_last_backup(last_good.map(|backup| backup.at), now);
     Some(Problem { reason: format!("{}. {age}", problem.reason), ..problem })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_cluster::model::{BackupHistory, BackupPolicy, Schedule};
+    use wharf_cluster::model::{BackupHistory, BackupPolicy, BackupResult, Schedule};
 
-    #[test]
-    fn a_backup_is_overdue_when_the_next_one_is_due() {
-        const HOUR: u64 = 3_600_000;
+    const HOUR: u64 = 3_600_000;
+
+    fn create_repository() -> ClusterRepository {
         let schedule = Some(Schedule { cron: "@hourly".to_owned(), ..Schedule::default() });
-        let repository = ClusterRepository {
+        ClusterRepository {
             policy: BackupPolicy { schedule, ..BackupPolicy::default() },
             key: Vec::new().into(),
             credentials: [].into(),
             history: BackupHistory::default(),
             node: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_good_backup_whose_registry_has_failed_is_a_problem() {
+        let mut repository = create_repository();
+        let message = format!("{}; deleted backup 1", describe_failed_registry_backup("it is full; free it"));
+        repository.history.last_good =
+            Some(BackupResult { at: Timestamp(0), id: Some("2".into()), message: message.into() });
+        let problem = find_state_backup_problem(&repository, Timestamp(1)).unwrap();
+        assert!(problem.title.ends_with("lacks the images"), "{problem:?}");
+        assert!(problem.reason.contains("free it") && !problem.reason.contains("deleted"), "{problem:?}");
+    }
+
+    #[test]
+    fn a_backup_is_overdue_when_the_next_one_is_due() {
+        let repository = create_repository();
         assert_eq!(find_state_backup_problem(&repository, Timestamp(2 * HOUR - 1)), None);
         assert!(
             find_state_backup_problem(&repository, Timestamp(2 * HOUR))

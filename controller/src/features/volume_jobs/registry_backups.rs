@@ -18,15 +18,26 @@ use wharf_cluster::{
     state::State,
     trust::choose_trusted_nodes,
 };
+use wharf_problems::describe_failed_registry_backup;
 use wharf_proto::v1::{NoArguments, UploadBackup, volume_step::Step};
 
-/// Stores the registry. Returns a warning if no agent can read its store, which the user may have chosen by
-/// running it elsewhere. Otherwise, the text is empty.
+/// Stores the registry, and returns a warning or an empty text. A failure must not cost the cluster its
+/// backups of the state, so it is a warning too, which becomes a problem.
 pub(super) async fn store_registry(
     job: &Job,
     repository: &ClusterRepository,
     upload: UploadBackup,
-) -> Result<String> {
+) -> String {
+    upload_registry(job, repository, upload).await.unwrap_or_else(|reason| {
+        let warning = describe_failed_registry_backup(&format!("{reason:#}"));
+        job.send_note(format!("warning: {warning}"));
+        warning
+    })
+}
+
+/// Returns a warning if no agent can read the registry's store, which the user may have chosen by running it
+/// elsewhere. Otherwise, the text is empty.
+async fn upload_registry(job: &Job, repository: &ClusterRepository, upload: UploadBackup) -> Result<String> {
     let state = job.core.published.state();
     let own = state.registries().filter(|registry| registry.cache || registry.default);
     let primary = own.filter_map(|registry| Some((registry.cache, &registry.roles.as_ref()?.primary)));

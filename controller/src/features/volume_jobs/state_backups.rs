@@ -188,8 +188,6 @@ async fn store(
     let unshared = warn_if_unshared(job, &location, node, &id).await;
     let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
     let images = Box::pin(store_registry(job, &repository, upload)).await;
-    let images =
-        images.with_context(|| format!("backup {id} has the state, but not the registry's images"))?;
     let parts: Vec<String> =
         [unshared, images, deleted].into_iter().filter(|part| !part.is_empty()).collect();
     job.send_copies(copies);
