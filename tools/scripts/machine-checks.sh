@@ -3,6 +3,8 @@
 # shellcheck shell=bash disable=SC2154 # That script sets the variables.
 
 reject() { ! output_contains "$1" || die "FAILED: \"$1\" is in: $(cat "$work/output")"; }
+status_says() { { wharf status 2>&1 || true; } | grep -e "$1"; }
+status_omits() { ! status_says "$1"; }
 
 # answer_prompts COMMAND_LINE PROMPT SECONDS ANSWER...: runs a command on a terminal, and answers each prompt after some seconds.
 answer_prompts() {

@@ -2,9 +2,6 @@
 # that its comment names.
 # shellcheck shell=bash disable=SC2154,SC2016 # That script sets the variables, and other shells expand the quoted ones.
 
-status_says() { { wharf status 2>&1 || true; } | grep -e "$1"; }
-has_no_hint() { ! status_says 'would stop the cluster'; }
-
 # When mb, mc and md are nodes with the label wharf.ssh, and mc has the only controller. Leaves mc and md, each with a controller.
 test_growth() {
     check "status names the machine on which the cluster depends" status_says 'the loss of mc would stop the cluster'
@@ -14,7 +11,7 @@ test_growth() {
     run_on mb rm -rf /var/lib/wharf/registry
     answer_prompts "wharf machine add ann@mb" 'Continue?' 0.2 y 'Start a controller on ann@mb and md?' 0.2 y
     check "the third machine brings three controllers" count controllers '"role": "\(voter\|leader\)"' 3
-    check "status has no hint any more" has_no_hint
+    check "status has no hint any more" status_omits 'would stop the cluster'
 
     succeed wharf machine rm mb --force --yes
     reject 'node activate'

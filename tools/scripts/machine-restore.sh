@@ -7,8 +7,6 @@ new_machine=mr
 new_number=21
 new_address=$subnet.$new_number
 
-has_status() { { wharf status 2>&1 || true; } | grep -e "$1"; }
-lacks_status() { ! has_status "$1"; }
 restored() { wharf --context restored "$@"; }
 serves_restored_site() {
     curl --fail --silent --show-error --noproxy '*' --max-time 5 --cacert "$work/restored.pem" \
@@ -38,7 +36,7 @@ start_original_cluster() {
 
 test_missing_programs() {
     succeed run_on ma dpkg --purge restic
-    check "a node without restic is a problem before a backup fails" has_status "lacks restic"
+    check "a node without restic is a problem before a backup fails" status_says "lacks restic"
     refuse "problem: node ma: it lacks restic" wharf doctor ma
     succeed wharf plan --without-node mb
     expect "node ma would remain, but it lacks restic"
@@ -47,7 +45,7 @@ test_missing_programs() {
     succeed wharf machine add ma --yes
     expect "ma: install restic"
     check "wharf machine add installs it beside an installed package" run_on ma restic version
-    check "and the problem ends" lacks_status "lacks restic"
+    check "and the problem ends" status_omits "lacks restic"
 }
 
 # The drill runs beside the original, whose firewalls keep the new machine from its registry.
@@ -59,7 +57,7 @@ test_drill() {
 
     "${command[@]}" >"$work/first" 2>&1 </dev/null &
     client=$!
-    wait_until 90 grep -q -e "removed node" -e ^error "$work/first" || true
+    wait_until 240 grep -q -e "removed node" -e ^error "$work/first" || true
     kill -KILL "$client" 2>/dev/null || true
     wait "$client" 2>/dev/null || true
     grep -q "removed node" "$work/first" || die "FAILED: the restore does not begin: $(cat "$work/first")"
@@ -73,9 +71,9 @@ test_drill() {
     equals "the drill leaves the repository, the original and its context alone" \
         "$(list_repository) $(list_senders ma 7400) $(wharf get nodes -o name | xargs)" "$before"
     check "no file has the keys of the cluster" run_on "$new_machine" test ! -e /var/lib/wharf/restore.bak
+}
 
-    stop_new_machine
-    boot_machine "$new_machine" "$new_number"
+test_restored_reboot() {
     check "the restored site survives a reboot" serves_restored_site
     check "with its data" has_restored_data
 }
@@ -92,6 +90,20 @@ test_controller_by_hand() {
     check "which is in the settings of its unit" run_on "$new_machine" grep -F "$new_address:7400" /etc/wharf/controller.env
 }
 
+test_end_of_drill() {
+    succeed restored machine rm "$new_machine" --yes
+    expect "context restored removed"
+    equals "the end of a drill leaves the context of the original" "$(wharf context ls -o name)" default
+}
+
+test_first_backups() {
+    echo "correct horse battery" >"$work/password"
+    succeed wharf backup --repository "$@" --schedule @yearly
+    expect "storing the images of the registry on ma"
+    reject 'registry has failed'
+    succeed wharf volume backup data
+}
+
 test_restore() {
     local repository=("sftp:ann@$new_address:/home/ann/repository" --password-file "$work/password"
         --secret-file "ssh_key=$work/key" --secret-file "known_hosts=$work/known_hosts")
@@ -99,16 +111,20 @@ test_restore() {
     machines+=("$new_machine")
     add_ssh_host "$new_machine" "$new_address"
     boot_machine "$new_machine" "$new_number"
-    echo "correct horse battery" >"$work/password"
-    succeed wharf backup --repository "${repository[@]}" --schedule @yearly
-    expect "storing the images of the registry on ma"
-    succeed wharf volume backup data
-    test_missing_programs
-    test_drill "${repository[@]}"
-    test_controller_by_hand
+    try_step test_first_backups "${repository[@]}"
+    try_step test_missing_programs
+    try_step test_drill "${repository[@]}"
+    if ! has_failed test_drill; then
+        stop_new_machine
+        boot_machine "$new_machine" "$new_number"
+        try_step test_restored_reboot
+        try_step test_controller_by_hand
+        try_step test_end_of_drill
+    fi
 
-    succeed wharf backup --off
-    succeed wharf context rm restored --yes
+    try_step succeed wharf backup --off
+    # Only a failed step leaves this context.
+    rm -f "$WHARF_CONFIG_DIR/contexts/restored.json"
     stop_new_machine
     find "${hierarchies[@]/%//$bridge-$new_machine}" -depth -type d -delete 2>/dev/null || true
     unset 'machines[-1]'

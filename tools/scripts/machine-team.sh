@@ -31,8 +31,13 @@ expect_firewall() {
 
 # When ma, mb and mc run controllers at the newest feature level, and the stack shop runs.
 test_team() {
-    local token
     start_colleague
+    try_step test_colleague
+    kill "$colleague"
+}
+
+test_colleague() {
+    local token
     wharf user add ann --role deploy:shop >"$work/code" 2>"$work/output" </dev/null || die "FAILED: user add: $(cat "$work/output")"
     expect "wharf user set ann --allow"
     expect "wharf permit add shop .*shop.test.* volume:data"
@@ -55,7 +60,6 @@ test_team() {
     succeed wharf user set ann --allow 203.0.113.0/24
     equals "a range replaces her address" "$(count_admitting "$subnet.50") $(count_admitting 203.0.113.0/24)" "0 3"
     expect_firewall wharf doctor
-    kill "$colleague"
     # mc now lacks the rule, as a new controller does.
     succeed run_on mc ufw delete allow from 203.0.113.0/24 to any port 7400 proto tcp comment wharf
 }
