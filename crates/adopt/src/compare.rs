@@ -12,12 +12,15 @@ use wharf_compose::{Loaded, Project};
 
 use crate::docker::{self, entries, is_set, items, put, text, texts};
 use crate::draft::Draft;
+use crate::model::Host;
 use crate::own_files::{self, OwnFiles};
 use crate::{service, written};
 
 /// Keys that Docker does not record, or that say nothing about a running container.
 const UNRECORDED: [&str; 8] =
     ["build", "depends_on", "expose", "platform", "post_start", "pre_start", "pre_stop", "pull_policy"];
+/// Description of a mount without a source.
+const ANONYMOUS: &str = "an anonymous volume";
 /// Keys whose values may be secret.
 const HIDDEN: [&str; 4] = ["command", "environment", "healthcheck", "labels"];
 /// Keys whose lists have no order.
@@ -106,20 +109,8 @@ fn check_paths(draft: &Draft<'_>, own: &OwnFiles, differences: &mut Vec<String>)
         }
     }
     let relative = &own.loaded.relative_mounts;
-    if !relative.is_empty() && !host.has_client {
-        differences.push(format!(
-            "they mount relative paths, which stay in place only for a client on {}",
-            host.node
-        ));
-        return;
-    }
     for source in relative.keys() {
-        let mut users = Vec::new();
-        for container in &host.containers {
-            let mounts = items(&container["Mounts"]).iter();
-            let mounts = mounts.filter(|mount| Path::new(text(&mount["Source"])) == Path::new(source));
-            users.extend(mounts.map(|mount| (container, is_set(&mount["RW"]))));
-        }
+        let users = list_users(host, source);
         let is_written = users.iter().any(|(_, is_writable)| *is_writable);
         let is_shared = users
             .iter()
@@ -130,11 +121,50 @@ fn check_paths(draft: &Draft<'_>, own: &OwnFiles, differences: &mut Vec<String>)
         let is_directory = host.directories.contains(source);
         if is_written && (is_shared || is_nested || !is_directory) {
             differences.push(format!("{source} would become a copy, but must stay in place"));
-        } else if !is_written && is_directory {
-            differences
-                .push(format!("{source} would be uploaded, and no longer show what others write to it"));
+        } else if !is_written && !host.has_client {
+            differences.push(format!("{source} can be uploaded only by a client on {}", host.node));
         }
     }
+}
+
+/// Returns the containers that mount a path, each with whether it may write there.
+fn list_users<'a>(host: &'a Host, source: &str) -> Vec<(&'a Value, bool)> {
+    let mut users = Vec::new();
+    for container in &host.containers {
+        let mounts = items(&container["Mounts"]).iter();
+        let mounts = mounts.filter(|mount| Path::new(text(&mount["Source"])) == Path::new(source));
+        users.extend(mounts.map(|mount| (container, is_set(&mount["RW"]))));
+    }
+    users
+}
+
+/// Returns the relative directories that containers only read. They become a part of the stack.
+pub(crate) fn list_uploaded_directories<'a>(host: &Host, own: &'a OwnFiles) -> Vec<&'a String> {
+    let is_read = |source: &str| list_users(host, source).iter().all(|(_, is_writable)| !is_writable);
+    let sources = own.loaded.relative_mounts.keys();
+    sources.filter(|source| host.directories.contains(*source) && is_read(source)).collect()
+}
+
+/// Returns the keys of the user's files that Docker does not record, and that the written file lacks.
+pub(crate) fn list_lost_keys(own: &OwnFiles, running: &Loaded) -> Vec<String> {
+    let new = written::to_document(&running.project).unwrap_or_default();
+    let mut lost = Vec::new();
+    for (name, service) in entries(&new["services"]) {
+        let old = &own.document["services"][name];
+        let keys = ["build", "platform", "pull_policy"].into_iter().filter(|key| is_set(&old[*key]));
+        lost.extend(keys.map(|key| format!("{name}.{key}")));
+        for (key, value) in entries(&old["deploy"]) {
+            let is_recorded = ["replicas", "resources", "restart_policy"].contains(&key.as_str());
+            if !is_recorded && service["deploy"][key] != *value {
+                lost.push(format!("{name}.deploy.{key}"));
+            }
+        }
+    }
+    for (name, volume) in entries(&own.document["volumes"]) {
+        let keys = entries(volume).map(|(key, _)| key).filter(|key| key.starts_with("x-"));
+        lost.extend(keys.map(|key| format!("volumes.{name}.{key}")));
+    }
+    lost
 }
 
 /// Docker adds the daemon's log settings to each container, so only those of the files are compared.
@@ -171,6 +201,10 @@ fn describe(service: &str, wanted: &Value, found: &Value, differences: &mut Vec<
         for (what, wanted, found) in parts {
             differences.push(if HIDDEN.contains(&key.as_str()) {
                 format!("{service}: {what} differs")
+            } else if wanted.is_null() && text(found) == ANONYMOUS {
+                // Wharf keeps the data of an image's `VOLUME`, but only a mount can begin with a copy.
+                let path = what.trim_start_matches("volumes ");
+                format!("{service}: {path} has data; to keep your files, first add `- {path}` to its volumes")
             } else {
                 format!("{service}: {what} is {} in the files, but {} in Docker", show(wanted), show(found))
             });
@@ -280,7 +314,7 @@ fn reduce_mounts(document: &Value, service: &Value) -> Map<String, Value> {
     for mount in items(&service["volumes"]) {
         let (kind, source) = (text(&mount["type"]), text(&mount["source"]));
         let mut words = vec![match (kind, source) {
-            ("volume", "") => "an anonymous volume".to_owned(),
+            ("volume", "") => ANONYMOUS.to_owned(),
             ("volume", key) => describe_declared(&document["volumes"][key], &["external", "driver_opts"]),
             ("bind", path) => path.trim_end_matches('/').to_owned(),
             _ => kind.to_owned(),

@@ -45,6 +45,13 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Adds a sentence on something that can do harm.
+    pub(crate) fn warn(&mut self, warning: String) {
+        if !self.stack.warnings.contains(&warning) {
+            self.stack.warnings.push(warning);
+        }
+    }
+
     /// Adds a reason why the project cannot move.
     pub(crate) fn refuse(&mut self, reason: String) {
         if !self.stack.refusals.contains(&reason) {

@@ -22,7 +22,7 @@ pub struct Survey {
 pub struct Host {
     /// Name of the node.
     pub node: String,
-    /// True if the client runs on this machine, so that an apply uses relative directories in place.
+    /// True if the client runs on this machine, so that it can upload the files of relative mounts.
     pub has_client: bool,
     /// `GET /info`.
     pub info: Value,
@@ -180,7 +180,9 @@ pub struct Stack {
     pub in_place: Vec<String>,
     /// Reasons why the project's own files are not used.
     pub file_differences: Vec<String>,
-    /// Sentences on what will behave differently, and on settings that are not carried over.
+    /// Sentences on what can lose data, break a service or expose something. The plan begins with them.
+    pub warnings: Vec<String>,
+    /// Sentences on what else will behave differently, and on settings that are not carried over.
     pub notes: Vec<String>,
     /// Reasons why it cannot move. A stack in a [`Plan`] has none.
     pub refusals: Vec<String>,

@@ -4,16 +4,24 @@ use std::fmt;
 
 use crate::model::{Files, Group, Plan, Stack};
 
+const ADDRESSES: &str = "The subnets, addresses and host names that Docker has generated change. Those that you have chosen stay.";
+
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut blocks: Vec<Vec<String>> = Vec::new();
+        let stacks = self.groups.iter().flat_map(|group| &group.stacks);
+        let warnings = stacks
+            .flat_map(|stack| stack.warnings.iter().map(move |warning| format!("{}: {warning}", stack.name)));
+        let mut blocks =
+            vec![list("Refused:", "  ", self.refusals.iter().cloned()), list("Take care:", "  ", warnings)];
         for group in &self.groups {
             blocks.extend(group.stacks.iter().map(describe_stack));
             blocks.push(describe_group(group));
         }
+        if !self.groups.is_empty() {
+            blocks.push(vec![ADDRESSES.to_owned()]);
+        }
         let staying = self.staying.iter().map(|left| format!("{}: {}", left.name, left.reason));
         blocks.push(list("Stays in Docker:", "  ", staying));
-        blocks.push(list("Refused:", "  ", self.refusals.iter().cloned()));
         blocks.retain(|block| !block.is_empty());
         for (index, block) in blocks.iter().enumerate() {
             if index > 0 {

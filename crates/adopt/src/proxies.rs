@@ -106,7 +106,10 @@ fn find_proxies(survey: &Survey) -> Vec<(&Host, &Value, Kind)> {
 
 /// Returns the id of a container, or that of its service in Swarm.
 fn find_id(container: &Value) -> &str {
-    Some(label(container, SERVICE_ID)).filter(|id| !id.is_empty()).unwrap_or(text(&container["Id"]))
+    match label(container, SERVICE_ID) {
+        "" => text(&container["Id"]),
+        id => id,
+    }
 }
 
 /// Returns the paths that the configuration of each Traefik names, as far as it is read.

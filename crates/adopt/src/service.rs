@@ -58,8 +58,6 @@ fn check(draft: &mut Draft<'_>, service: &Service<'_>) {
             draft.refuse(format!("{name} keeps failing in Docker: repair or stop it"));
         } else if is_set(&replica["State"]["Paused"]) {
             draft.refuse(format!("{name} is paused: unpause or stop it"));
-        } else if docker::is_running(replica) && text(&replica["State"]["Health"]["Status"]) == "unhealthy" {
-            draft.note(format!("{name} is unhealthy in Docker. If it stays so, the adoption is undone"));
         }
         if replica["Image"] != first["Image"]
             || replica["Config"]["Cmd"] != first["Config"]["Cmd"]
@@ -94,7 +92,7 @@ fn report_layers(draft: &mut Draft<'_>, service: &Service<'_>) {
         if !paths.is_empty() {
             let more = if paths.len() > 3 { " and more" } else { "" };
             paths.truncate(3);
-            draft.note(format!(
+            draft.warn(format!(
                 "{name} has written {} outside of its volumes, which stays in Docker: {}{more}",
                 crate::print::format_size(layer.bytes),
                 paths.join(", ")

@@ -65,15 +65,26 @@ fn choose_files(draft: &mut Draft<'_>, own: Result<&OwnFiles, &String>, running:
             draft
                 .note(format!("its files do not name the project: add `name: {name}` before you apply them"));
         }
-        for name in own.loaded.project.services.keys().filter(|name| compare::has_default_restart(own, name))
-        {
-            draft.note(format!("{name} will restart after a failure, because it has no restart policy"));
+        let mut names = Vec::from_iter(own.loaded.project.services.keys().map(String::as_str));
+        names.retain(|name| compare::has_default_restart(own, name));
+        if !names.is_empty() {
+            draft.note(format!(
+                "{} will restart after a failure, for lack of a restart policy",
+                names.join(", ")
+            ));
+        }
+        for source in compare::list_uploaded_directories(host, own) {
+            draft.warn(format!("{source} is uploaded, so later changes in it need an apply"));
         }
         draft.stack.files = Files::Own { node: host.node.clone(), input: own.input.clone() };
         draft.stack.fallback = files;
     } else {
         if own.is_err() && draft.project.services.values().flatten().copied().any(is_of_compose) {
             draft.note("Docker does not record hooks such as post_start: add any to the new file".to_owned());
+        }
+        let lost = own.map(|own| compare::list_lost_keys(own, running)).unwrap_or_default();
+        if !lost.is_empty() {
+            draft.warn(format!("the new file lacks {}: copy what you need from your files", lost.join(", ")));
         }
         draft.stack.files = Files::Written(files);
     }
@@ -97,6 +108,13 @@ fn translate_services(
         let has_succeeded = replicas[0]["State"]["ExitCode"].as_i64() == Some(0);
         !context.is_replaced(replicas[0]) && (is_running(replicas[0]) || (is_awaited && has_succeeded))
     };
+    // A task that fails its check never counts as started, so the adoption would be undone.
+    let is_unhealthy = |name: &str| {
+        let fails = |replica: &&Value| {
+            is_running(replica) && text(&replica["State"]["Health"]["Status"]) == "unhealthy"
+        };
+        project.services.get(name).is_some_and(|replicas| replicas.iter().all(fails))
+    };
     let mut services = Map::new();
     for (name, replicas) in project.services.iter().filter(|(_, found)| !context.is_replaced(found[0])) {
         let service =
@@ -113,6 +131,18 @@ fn translate_services(
         }
         let mut wanted = dependencies.get(name.as_str()).cloned().unwrap_or_default();
         wanted.retain(|other, _| starts(other));
+        for (other, dependency) in &mut wanted {
+            if is_unhealthy(other) && text(&dependency["condition"]) == "service_healthy" {
+                dependency["condition"] = "service_started".into();
+            }
+        }
+        if is_unhealthy(name) {
+            put(&mut settings, "healthcheck", json!({"disable": true}));
+            draft.warn(format!(
+                "{name} fails its health check in Docker, so it runs without one, and gets requests: to keep \
+                 the check, repair it first"
+            ));
+        }
         put(&mut settings, "depends_on", wanted);
         if let Some(own) = own {
             add_unrecorded(draft, own, &service, &mut settings);
@@ -238,7 +268,7 @@ fn report_unused_volumes(draft: &mut Draft<'_>) {
         let name = text(&volume["Name"]);
         let is_own = text(&volume["Labels"]["com.docker.compose.project"]) == project.name;
         if (is_own || left.contains(&name)) && !draft.stack.used_volumes.contains(name) {
-            draft.note(format!(
+            draft.warn(format!(
                 "the volume {name} is not copied for this stack: none of its services uses it"
             ));
         }

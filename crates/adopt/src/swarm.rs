@@ -98,6 +98,12 @@ impl Draft<'_> {
         }
     }
 
+    fn warn(&mut self, warning: String) {
+        if !self.stack.warnings.contains(&warning) {
+            self.stack.warnings.push(warning);
+        }
+    }
+
     fn refuse(&mut self, reason: String) {
         if !self.stack.refusals.contains(&reason) {
             self.stack.refusals.push(reason);
@@ -192,6 +198,7 @@ fn add_service(draft: &mut Draft<'_>, service: &Service<'_>, is_replaced: bool) 
     networks::attach(draft, service, &mut definition);
     files::attach(draft, service, &mut definition);
     let mounts = volumes::translate(draft, service);
+    volumes::check_way_back(draft, service, &mounts);
     definition["deploy"]["placement"] = placement::translate(draft, service, &mounts);
     definition["volumes"] = mounts.entries.into();
     draft.project["services"][&service.name] = prune(definition);

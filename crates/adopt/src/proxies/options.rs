@@ -73,7 +73,7 @@ pub(super) fn take_entry_points(
         addresses.insert("http", ":80");
     }
     let mut entrances = Entrances::new();
-    let mut trusted = BTreeSet::new();
+    let mut trusted: BTreeSet<&str> = BTreeSet::new();
     for (name, address) in addresses {
         let prefix = format!("entrypoints.{name}.");
         let entrance = match find_entrance(traefik, address, cluster) {

@@ -81,7 +81,7 @@ fn add_bind(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, entry: 
     let (name, source) = (service.name, text(&mount["Source"]));
     put(entry, "source", source);
     if docker::is_socket(source) {
-        draft.note(format!(
+        draft.warn(format!(
             "{name} mounts Docker's socket. It will reach the whole cluster with your permissions, not Docker"
         ));
         return;

@@ -1,5 +1,7 @@
 //! Translates a service's networks, names and ports.
 
+use std::net::Ipv4Addr;
+
 use serde_json::{Map, Value};
 use wharf_cluster::model::MTU_OPTION;
 
@@ -21,6 +23,7 @@ pub(super) fn add(
     {
         put(settings, "container_name", name);
     }
+    report_addresses(draft, service);
     let config = &container["HostConfig"];
     let mode = text(&config["NetworkMode"]);
     if mode.starts_with("container:") {
@@ -58,6 +61,38 @@ pub(super) fn add(
         networks.insert(declare(draft, network), Value::Object(attachment));
     }
     put(settings, "networks", networks);
+}
+
+/// Names the settings with an address in a subnet that Docker has chosen, such as `172.17.0.1`.
+fn report_addresses(draft: &mut Draft<'_>, service: &Service<'_>) {
+    let (host, container) = (draft.context.host, service.container);
+    let variables = texts(&container["Config"]["Env"]).into_iter().filter_map(|entry| entry.split_once('='));
+    let mut values = Vec::from_iter(variables);
+    for (key, list) in
+        [("command", &container["Config"]["Cmd"]), ("extra_hosts", &container["HostConfig"]["ExtraHosts"])]
+    {
+        values.extend(texts(list).into_iter().map(|value| (key, value)));
+    }
+    for network in &host.networks {
+        let name = text(&network["Name"]);
+        let is_kept =
+            is_set(&draft.find_own("networks", name)["ipam"]) || docker::has_fixed_address(host, name);
+        let Some(subnet) = docker::find_subnet(network).filter(|_| !is_kept) else { continue };
+        for (key, _) in values.iter().filter(|(_, value)| has_address_in(value, subnet)) {
+            draft.warn(format!(
+                "{key} of {} has an address in Docker's network {name} ({subnet}), which changes: use a name",
+                service.name
+            ));
+        }
+    }
+}
+
+fn has_address_in(value: &str, subnet: &str) -> bool {
+    let Some((base, length)) = subnet.split_once('/') else { return false };
+    let (Ok(base), Ok(length)) = (base.parse::<Ipv4Addr>(), length.parse::<u32>()) else { return false };
+    let words = value.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let mut addresses = words.filter_map(|word| word.parse::<Ipv4Addr>().ok());
+    addresses.any(|address| (address.to_bits() ^ base.to_bits()).leading_zeros() >= length)
 }
 
 /// Returns whether Compose has derived the name of a container from its project, service and number.

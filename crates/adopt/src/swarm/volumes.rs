@@ -35,6 +35,8 @@ pub(super) struct Mounts {
     pub(super) has_binds: bool,
     /// Nodes with volumes that all its tasks need.
     pub(super) homes: BTreeSet<String>,
+    /// Nodes with the volumes of single slots.
+    slot_homes: BTreeSet<String>,
 }
 
 pub(super) fn translate(draft: &mut Draft<'_>, service: &Service<'_>) -> Mounts {
@@ -81,6 +83,35 @@ pub(super) fn translate(draft: &mut Draft<'_>, service: &Service<'_>) -> Mounts 
     mounts
 }
 
+/// Lets the service that was added last return to the node from which its volumes are copied. Swarm can bind
+/// only a whole service to a node, and elsewhere a task would start on empty or old data.
+pub(super) fn check_way_back(draft: &mut Draft<'_>, service: &Service<'_>, mounts: &Mounts) {
+    let (survey, name) = (draft.survey, service.full_name());
+    let mut nodes = BTreeSet::from_iter(mounts.homes.union(&mounts.slot_homes).map(String::as_str));
+    let of_tasks = BTreeSet::from_iter(service.tasks.iter().map(|task| task.host.node.as_str()));
+    if !list_anonymous(service).is_empty() || (mounts.has_binds && !nodes.is_empty()) {
+        nodes.extend(of_tasks.iter().copied());
+    }
+    match Vec::from_iter(nodes).as_slice() {
+        [] if mounts.has_binds && of_tasks.len() > 1 && service.replicas().is_some() => draft.warn(format!(
+            "after a return to Swarm, the tasks of {} may run on other nodes, with the files of these",
+            service.name
+        )),
+        [] => {}
+        [only] => {
+            let host = survey.hosts.iter().find(|host| host.node == *only);
+            if let (Some(host), Some(added)) = (host, draft.stack.swarm_services.last_mut()) {
+                text(&host.info["Swarm"]["NodeID"]).clone_into(&mut added.home);
+            }
+        }
+        several => draft.refuse(format!(
+            "{name} has data on {}, and after a return Swarm could start its tasks on the wrong nodes; bring the \
+             data to one node, or give each node a service of its own",
+            several.join(" and ")
+        )),
+    }
+}
+
 /// Returns Swarm's id of the node that has all tasks of a replicated service, if they have data there.
 pub(super) fn find_home<'a>(service: &Service<'a>) -> Option<&'a str> {
     let first = service.tasks.first().filter(|_| service.replicas().is_some())?;
@@ -122,7 +153,7 @@ fn add_bind(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, entry: 
     }));
     let root = text(&draft.manager.info["DockerRootDir"]);
     if source.ends_with("/docker.sock") {
-        draft.note(format!("{} reaches the cluster through {source}, with your permissions", service.name));
+        draft.warn(format!("{} reaches the cluster through {source}, with your permissions", service.name));
     } else if !root.is_empty() && source.starts_with(&format!("{root}/volumes/")) {
         draft.refuse(format!(
             "{} mounts {source}, which would stay Docker's copy; mount the volume by its name",
@@ -176,7 +207,7 @@ fn take_anonymous(draft: &mut Draft<'_>, service: &Service<'_>, target: &str) ->
     let name = |slot: &str| format_slot_volume_name(&stack, &service.name, target, slot);
     let replicas = service.replicas();
     if replicas != Some(1) && !service.tasks.is_empty() {
-        draft.note(format!(
+        draft.warn(format!(
             "after a return to Swarm, the new tasks of {} find {target} empty, as after each of its updates",
             service.name
         ));
@@ -198,7 +229,7 @@ fn take_named(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, mount
     let name = text(&mount["Source"]).replace("{{ ", "{{").replace(" }}", "}}");
     let name = name.replace("{{.Service.Name}}", service.full_name());
     if name.contains("{{") {
-        return take_of_slots(draft, service, mount, &name);
+        return take_of_slots(draft, service, mount, &name, mounts);
     }
     draft.stack.used_volumes.insert(name.clone());
     let survey = draft.survey;
@@ -253,7 +284,13 @@ fn take_named(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, mount
 }
 
 /// Declares a volume whose name has a placeholder, and returns its key.
-fn take_of_slots(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, name: &str) -> String {
+fn take_of_slots(
+    draft: &mut Draft<'_>,
+    service: &Service<'_>,
+    mount: &Value,
+    name: &str,
+    mounts: &mut Mounts,
+) -> String {
     let replicas = service.replicas().unwrap_or(0);
     let has_options = mount["VolumeOptions"]["DriverConfig"]["Options"].is_object()
         || !matches!(text(&mount["VolumeOptions"]["DriverConfig"]["Name"]), "" | "local");
@@ -274,7 +311,9 @@ fn take_of_slots(draft: &mut Draft<'_>, service: &Service<'_>, mount: &Value, na
             slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
         };
         for volume in all.filter(is_of_slot).collect::<BTreeSet<_>>() {
-            take_chosen(draft, volume, /* is_external */ false);
+            let home = take_chosen(draft, volume, /* is_external */ false);
+            let is_used = (1..=replicas).any(|slot| name.replace(SLOT, &slot.to_string()) == volume);
+            mounts.slot_homes.extend(home.filter(|_| is_used));
         }
     }
     draft.declare("volumes", &name.replace(SLOT, "slot"), json!({"name": name}))
@@ -318,10 +357,10 @@ fn take_chosen(draft: &mut Draft<'_>, name: &str, is_external: bool) -> Option<S
         return None;
     };
     if holders.len() > 1 {
-        draft.note(format!("the volume {name} has data on {places}; only that of {} moves", host.node));
+        draft.warn(format!("the volume {name} has data on {places}; only that of {} moves", host.node));
     }
     if !absent.is_empty() {
-        draft.note(format!("data that the volume {name} has on {} stays there", absent.join(" or ")));
+        draft.warn(format!("data that the volume {name} has on {} stays there", absent.join(" or ")));
     }
     copy(draft, host, name, name.to_owned(), is_external);
     Some(host.node.clone())

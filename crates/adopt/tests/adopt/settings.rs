@@ -215,10 +215,41 @@ fn a_relative_path_never_becomes_a_copy() {
     assert_eq!(web["volumes"][0]["source"], "/srv/shop/data");
     assert_eq!(web["volumes"][0]["x-wharf-from"], "node");
     assert!(web["deploy"]["placement"]["constraints"].to_string().contains("a1"), "{web:#}");
-    host.has_client = true;
     assert_mentions(&plan_stack(&host).file_differences, "would become a copy");
     host.directories.insert("/srv/shop/data".to_owned());
     assert!(matches!(plan_stack(&host).files, Files::Own { .. }));
+
+    host.containers[0]["Mounts"][0]["RW"] = json!(false);
+    add_file(&mut host, FILE, &format_file("volumes: ['./data:/data:ro']"));
+    assert_mentions(&plan_stack(&host).file_differences, "only by a client on a1");
+    host.has_client = true;
+    let stack = plan_stack(&host);
+    assert!(matches!(stack.files, Files::Own { .. }), "{:?}", stack.file_differences);
+    assert_mentions(&stack.warnings, "/srv/shop/data is uploaded");
+}
+
+#[test]
+fn a_service_that_is_unhealthy_already_does_not_hold_up_the_others() {
+    let needs = json!({"Config": {"Labels": {"com.docker.compose.depends_on": "db:service_healthy:false"}}});
+    let stack = plan_stack(&host(vec![
+        container("shop", "db", json!({"State": {"Health": {"Status": "unhealthy"}}})),
+        container("shop", "web", needs),
+    ]));
+    assert_mentions(&stack.warnings, "db fails its health check");
+    let services = &load_written(&stack)["services"];
+    assert_eq!(services["db"]["healthcheck"]["disable"], true);
+    assert_eq!(services["web"]["depends_on"]["db"]["condition"], "service_started");
+}
+
+#[test]
+fn the_plan_begins_with_changed_addresses_and_lost_keys() {
+    let fields = json!({"Config": {"Env": ["DB=pg://172.18.0.1:5432", "OTHER=172.19.0.1"]}});
+    let mut host = host(vec![container("shop", "web", fields)]);
+    host.networks[0]["IPAM"] = json!({"Config": [{"Subnet": "172.18.0.0/16"}]});
+    add_file(&mut host, FILE, &format_file("build: ./app"));
+    let text = plan_named(&host, &[]).to_string();
+    assert!(text.starts_with("Take care:\n  shop: DB of web has an address in"), "{text}");
+    assert!(text.contains("the new file lacks web.build") && !text.contains("OTHER of web"), "{text}");
 }
 
 #[test]
@@ -236,7 +267,8 @@ fn everything_that_is_lost_is_named() {
     let mut host = host(vec![container("shop", "web", fields)]);
     let layer = |path: &str| Layer { bytes: 4096, paths: vec!["/tmp/x".to_owned(), path.to_owned()] };
     host.layers.insert("shop-web-1".to_owned(), layer("/app/uploads/a.png"));
-    let notes = plan_stack(&host).notes;
+    let stack = plan_stack(&host);
+    let notes = [stack.warnings, stack.notes].concat();
     for part in ["CgroupParent", "FutureSetting", "stays in Docker: /app/uploads/a.png", "post_start"] {
         assert_mentions(&notes, part);
     }

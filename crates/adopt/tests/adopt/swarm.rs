@@ -155,6 +155,8 @@ fn the_user_chooses_between_the_data_of_several_nodes() {
         translate(&survey, &choices, &[]).remove(0)
     };
     assert_eq!(list_copies(&choose("a1")), ["a1:shop_data shop_data"]);
+    // The data returns to the chosen node, so the task must not return to its former one.
+    assert_eq!(choose("a1").swarm_services[0].home, "n1");
     assert_eq!(choose("a3").refusals, [refusal]);
 }
 
@@ -169,9 +171,13 @@ fn each_task_keeps_its_own_data() {
 
     let mut slots = create_swarm(&mount("d-{{.Task.Slot}}"), &replicated(2));
     run(&mut slots, 1, "1", &[("/data", "d-1")]);
-    run(&mut slots, 0, "2", &[("/data", "d-2")]);
+    let mut spread = slots.clone();
+    run(&mut spread, 0, "2", &[("/data", "d-2")]);
+    assert!(translate_one(&spread).refusals[0].contains("has data on a1 and a2"));
+    run(&mut slots, 1, "2", &[("/data", "d-2")]);
     let stack = translate_one(&slots);
-    assert_eq!(list_copies(&stack), ["a2:d-1 d-1", "a1:d-2 d-2"]);
+    assert_eq!(list_copies(&stack), ["a2:d-1 d-1", "a2:d-2 d-2"]);
+    assert_eq!(stack.swarm_services[0].home, "n2");
     assert_eq!(read_file(&stack)["volumes"]["d-slot"]["name"], "d-{{.Task.Slot}}");
 
     // The third slot is left after a service has shrunk.
