@@ -5,7 +5,7 @@
 pub(super) mod apply;
 pub(super) mod builds;
 pub(super) mod config;
-pub(super) mod directories;
+mod directories;
 pub(super) mod down;
 pub(super) mod download;
 pub(super) mod follow;

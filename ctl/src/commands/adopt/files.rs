@@ -70,7 +70,12 @@ pub(super) fn load_own(host: &Host, input: &LoadInput) -> Result<Stack> {
         return Stack::load(input).map_err(Failure::failed);
     }
     let files = host.files.iter().filter_map(|(path, content)| Some((path.clone(), content.as_ref()?)));
-    MemoryTree::new(files).load(input)
+    let mut stack = MemoryTree::new(files).load(input)?;
+    // Unlike those of a repository, the paths are real ones of the node.
+    if let Some(project) = &mut stack.spec.project {
+        project.is_relocated = false;
+    }
+    Ok(stack)
 }
 
 /// Loads new files as if they were in `directory` already.

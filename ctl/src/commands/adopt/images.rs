@@ -156,8 +156,10 @@ pub(super) async fn pin_stack(
             continue;
         };
         let name = image.container.image.clone();
-        image.container.image = if resolve(client, &name).await.is_ok_and(|found| found == *digest) {
-            format!("{}@{digest}", strip_digest(&name))
+        // The tag may have moved. Then the files have the digest, or an apply keeps the image anyway.
+        let usual = format!("{}@{digest}", strip_digest(&name));
+        image.container.image = if resolve(client, &usual).await.is_ok() {
+            usual
         } else {
             let pinned = format!("{}@{digest}", source.name);
             let warning =

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{
     client::{Client, list_request},
-    commands::stacks::directories::use_in_place,
     decryption::decrypt_stack,
     failure::{Failure, Result, UNREACHABLE},
     output::{print_line, sanitize},
@@ -21,7 +20,7 @@ use std::{
 };
 use wharf_adopt::{Choices, ExternalNetwork, Files, Group, Plan, Survey};
 use wharf_client::apply::Stack;
-use wharf_compose::{LoadInput, MountFrom, Project};
+use wharf_compose::{LoadInput, MountFrom, MountKind, Project};
 use wharf_proto::v1::{
     self, Kind, Network, NetworkSpec, PlanStackResponse, StackSpec, Volume, offered_mount::Meaning,
 };
@@ -174,7 +173,9 @@ impl Trial<'_> {
         self.declare_awaited(&mut tried, group, earlier);
         let mut plan = client.plan_stack(&tried, &completing_services).await?;
         if let KeptFiles::Own { node, .. } = &kept {
-            use_in_place(client, &mut tried, &mut plan, &completing_services).await?;
+            if use_in_place(&mut tried, &plan, node) {
+                plan = client.plan_stack(&tried, &completing_services).await?;
+            }
             check_mounts(&tried, &project, node)?;
             spec.project = tried.project;
         }
@@ -212,13 +213,16 @@ impl Trial<'_> {
         match &stack.files {
             Files::None => Ok(None),
             Files::Own { node, input } => {
-                if let Some((service, name)) = new_names.first_key_value() {
-                    return Err(Failure::failed(format!(
-                        "{service}: the name of its image does not lead to the one that runs, which is {name}"
-                    )));
-                }
                 let host = self.survey.hosts.iter().find(|host| host.node == *node);
                 let loaded = files::load_own(host.ok_or_else(|| Failure::missing("node", node))?, input)?;
+                for (service, name) in new_names {
+                    let is_in_registry = sources.get(service).is_some_and(|source| source.digest.is_some());
+                    if !is_in_registry || !keeps_image(&loaded, service) {
+                        return Err(Failure::failed(format!(
+                            "{service}: the name of its image does not lead to the one that runs, which is {name}"
+                        )));
+                    }
+                }
                 Ok(Some((loaded, KeptFiles::Own { node: node.clone(), input: input.clone() })))
             }
             Files::Written(written) => {
@@ -261,6 +265,28 @@ pub(super) fn create_network_spec(network: &ExternalNetwork) -> NetworkSpec {
         subnet: network.subnet.clone().unwrap_or_default(),
         ..NetworkSpec::default()
     }
+}
+
+/// Returns whether an apply keeps the image of a service although its tag has moved, because it writes data.
+fn keeps_image(stack: &Stack, service: &str) -> bool {
+    let found = stack.project.services.get(service).filter(|found| found.pull_policy.is_none());
+    let mut mounts = found.into_iter().flat_map(|found| &found.volumes);
+    stack.outside_services.iter().any(|name| name == service)
+        && mounts.any(|mount| !mount.read_only && matches!(mount.kind, MountKind::Volume { .. }))
+}
+
+/// Leaves the directories of which `plan` allows it in place on `node`. Returns whether there are any. Unlike
+/// an apply, an adoption knows the node that has them, so the client may run anywhere.
+fn use_in_place(spec: &mut StackSpec, plan: &PlanStackResponse, node: &str) -> bool {
+    let mut has_any = false;
+    for offer in spec.project.iter_mut().flat_map(|project| &mut project.mounts) {
+        let mut directories = plan.uploads.iter().chain(&plan.copied_directories);
+        if directories.any(|directory| directory.can_stay && directory.source == offer.source) {
+            node.clone_into(&mut offer.node);
+            has_any = true;
+        }
+    }
+    has_any
 }
 
 /// Fails unless each relative mount stays where it is on `node`, or only gives files to read. A copy would

@@ -31,6 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout: Duration) -> Result<()> {
     let names = adoption.describe();
     let parts = &adoption.parts;
+    let specs = adoption.list_specs();
+    let stacks = Vec::from_iter(specs.iter().map(|spec| spec.name.as_str()));
+    // Each request after the stop prolongs the outage.
+    let before = follow::record_state(client, &stacks).await?;
     if parts.iter().all(|part| part.record.phase() == AdoptionPhase::Copying) {
         steps::run_on_all(client, parts, Step::Copy).await?;
     }
@@ -43,9 +47,6 @@ pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout
     create_networks(client, adoption).await?;
 
     // All stacks start before any is awaited, because one may need a service of another.
-    let specs = adoption.list_specs();
-    let stacks = Vec::from_iter(specs.iter().map(|spec| spec.name.as_str()));
-    let before = follow::record_state(client, &stacks).await?;
     for spec in &specs {
         apply(client, spec).await?;
     }
@@ -95,14 +96,20 @@ async fn wait_for_entrances(client: &Client, adoption: &Adoption) -> Result<()> 
 async fn check_entrances(client: &Client, adoption: &Adoption) -> Result<()> {
     let mut nodes: Vec<Node> = client.list(&list_request(Kind::Node)).await?;
     nodes.retain(|node| adoption.parts.iter().any(|part| part.node == node.name));
+    let mut running: Vec<String> = Vec::new();
     for spec in adoption.list_specs() {
-        reject_taken_ports(&follow::list_stack_services(client, &spec.name).await?, &nodes)?;
+        let services = follow::list_stack_services(client, &spec.name).await?;
+        reject_taken_ports(&services, &nodes)?;
+        running
+            .extend(services.into_iter().filter(|service| service.running > 0).map(|service| service.name));
     }
     let intent = &adoption.intent;
     if intent.hosts.is_empty() {
         return Ok(());
     }
-    let routes = fetch_routes(client, /* stack */ "").await?.routes;
+    let mut routes = fetch_routes(client, /* stack */ "").await?.routes;
+    // Traefik has not served the routes of stopped containers either.
+    routes.retain(|route| running.contains(&route.service));
     let proxies = fetch_proxy(client).await?.nodes;
     match find_route_fault(&intent.hosts, &intent.proxy_nodes, &routes, &proxies) {
         Some(fault) => Err(Failure::failed(sanitize(&fault))),
@@ -110,7 +117,8 @@ async fn check_entrances(client: &Client, adoption: &Adoption) -> Result<()> {
     }
 }
 
-/// Returns a reason why one of `hosts` is not served on one of `nodes`.
+/// Returns a reason why one of `hosts` is not served on one of `nodes`. Each route of a host must work,
+/// because they serve different paths.
 fn find_route_fault(
     hosts: &[String],
     nodes: &[String],
@@ -130,15 +138,11 @@ fn find_route_fault(
         let has_host =
             |url: &String| url.split(['/', ':']).nth(3).is_some_and(|at| at.eq_ignore_ascii_case(host));
         let serving = Vec::from_iter(routes.iter().filter(|route| route.urls.iter().any(has_host)));
-        if serving.iter().any(|route| route.problem.is_empty()) {
-            return None;
+        if serving.is_empty() {
+            return Some(format!("no route of Wharf serves {host}"));
         }
-        Some(match serving.first() {
-            Some(route) => {
-                format!("the route {}/{} does not work: {}", route.stack, route.name, route.problem)
-            }
-            None => format!("no route of Wharf serves {host}"),
-        })
+        let broken = serving.into_iter().find(|route| !route.problem.is_empty())?;
+        Some(format!("the route {}/{} does not work: {}", broken.stack, broken.name, broken.problem))
     })
 }
 
@@ -175,6 +179,8 @@ mod tests {
         assert_eq!(find(&[route("https://shop.test:8443/a", "")], vec![443]), "");
         assert!(find(&[route("https://shop.test", "")], Vec::new()).starts_with("no proxy listens on a1"));
         assert!(find(&[route("https://shop.test", "it has no task")], vec![443]).ends_with("it has no task"));
+        let paths = [route("https://shop.test", ""), route("https://shop.test/api", "it has no task")];
+        assert!(find(&paths, vec![443]).ends_with("it has no task"));
         assert!(find(&[route("https://www.shop.test", "")], vec![443]).ends_with("serves shop.test"));
     }
 }

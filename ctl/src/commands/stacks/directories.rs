@@ -21,7 +21,7 @@ use wharf_units::format_bytes;
 ///
 /// # Errors
 /// If a request fails.
-pub(crate) async fn use_in_place(
+pub(super) async fn use_in_place(
     client: &Client,
     spec: &mut StackSpec,
     plan: &mut PlanStackResponse,
