@@ -3,11 +3,12 @@
 //! a second writer also without the client and the controllers.
 //!
 //! * `way_in`, `way_back`: the steps that change something; `survey`, `files`: those that only read
-//! * `watch`: stops containers that run again, and describes the problems
+//! * `barriers`: keeps old containers from starting; `watch`: stops those that run all the same
 //! * `containers`, `swarm`: stop Docker's side, and start it again; `pruned`: restores what Docker has lost
 //! * `copies`: the rounds in which volumes are copied; `images`: moves images between the two stores
 //! * `records`: the stored records; `docker`: Docker's API; `replies`: the answers to the client
 
+mod barriers;
 mod containers;
 mod copies;
 mod docker;
@@ -107,7 +108,7 @@ impl Adoptions {
                 // The leader assigns the volumes of these records to the node.
                 names = projects.names;
             }
-            Step::Confirm(projects) => self.confirm(&projects.names).boxed().await?,
+            Step::Confirm(projects) => self.confirm(&projects.names, replies).boxed().await?,
             Step::CopyBack(projects) => self.copy_back(&projects.names, replies).boxed().await?,
             Step::GiveBack(projects) => self.give_back(&projects.names, replies).boxed().await?,
             Step::Resume(projects) => self.resume(&projects.names, replies).boxed().await?,

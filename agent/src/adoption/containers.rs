@@ -16,7 +16,7 @@ use super::swarm::SERVICE_LABEL;
 use crate::error::format_error;
 use crate::network::ports::NodePort;
 
-/// Label of the containers that never run, and only keep Docker from deleting anonymous volumes.
+/// Label of the containers that never run, and only hold anonymous volumes, or a name.
 pub(super) const HOLDER_LABEL: &str = "wharf.holds-volumes";
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";

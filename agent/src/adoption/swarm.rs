@@ -8,7 +8,6 @@ use wharf_proto::v1::AdoptedService;
 use super::docker::{Docker, items, parse, set, text};
 
 pub(super) const SERVICE_LABEL: &str = "com.docker.swarm.service.id";
-const NODE_LABEL: &str = "com.docker.swarm.node.id";
 /// Constraint that no node meets. A global service cannot be scaled, and cannot change its mode.
 const NOWHERE: &str = "node.id==adopted-by-wharf";
 
@@ -82,29 +81,6 @@ fn add_constraint(spec: &mut Value, constraint: &str) {
     }
 }
 
-/// Records the anonymous volumes of a service with one task, if its container is among these.
-pub(super) fn note_held_volumes(service: &mut AdoptedService, containers: &[Value]) {
-    let inspection = parse(&service.inspection);
-    let task = containers.iter().find(|container| {
-        text(&container["Config"]["Labels"][SERVICE_LABEL]) == service.id
-            && container["State"]["Running"] == true
-    });
-    let Some(task) = task.filter(|_| inspection["Spec"]["Mode"]["Replicated"]["Replicas"] == 1) else {
-        return;
-    };
-    let declared = items(&inspection["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]);
-    for mount in items(&task["Mounts"]).iter().filter(|mount| mount["Type"] == "volume") {
-        let path = text(&mount["Destination"]);
-        let is_named = |other: &Value| {
-            text(&other["Target"]).trim_end_matches('/') == path && !text(&other["Source"]).is_empty()
-        };
-        if !declared.iter().any(is_named) {
-            service.held_volumes.insert(path.to_owned(), text(&mount["Name"]).to_owned());
-            text(&task["Config"]["Labels"][NODE_LABEL]).clone_into(&mut service.held_node);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,13 +103,12 @@ mod tests {
     #[test]
     fn a_resumed_service_finds_its_anonymous_volume() {
         let inspection = json!({ "Spec": { "Mode": { "Replicated": { "Replicas": 1 } } } }).to_string();
-        let mut service = AdoptedService { id: "s1".to_owned(), inspection, ..AdoptedService::default() };
-        let task = json!({
-            "State": { "Running": true },
-            "Config": { "Labels": { SERVICE_LABEL: "s1", NODE_LABEL: "n1" } },
-            "Mounts": [{ "Type": "volume", "Name": "abc", "Destination": "/data" }],
-        });
-        note_held_volumes(&mut service, &[task]);
+        let service = AdoptedService {
+            id: "s1".to_owned(),
+            inspection,
+            held_volumes: [("/data".to_owned(), "abc".to_owned())].into(),
+            held_node: "n1".to_owned(),
+        };
         let template = &create_resumed_spec(&service)["TaskTemplate"];
         assert_eq!(template["ContainerSpec"]["Mounts"][0]["Source"], "abc");
         assert_eq!(template["Placement"]["Constraints"], json!(["node.id==n1"]));

@@ -15,7 +15,7 @@ use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
 use super::containers::{self, is_successor};
 use super::docker::{self, Docker, container_name, items, parse, send, text};
 use super::way_back::is_with_wharf;
-use super::{Adoptions, run_blocking, swarm};
+use super::{Adoptions, barriers, run_blocking, swarm};
 use crate::error::format_error;
 
 /// Interval at which the agent looks for a Docker, while it has adopted containers.
@@ -99,7 +99,8 @@ impl Adoptions {
         for service in &record.services {
             result = result.and(swarm::suspend(docker, service).await);
         }
-        containers::stop_all(docker, &ids).await.and(result)
+        let stopped = containers::stop_all(docker, &ids).await;
+        stopped.and(result).and(barriers::block_starts(docker, &ids).await)
     }
 
     /// Returns the text of each problem by its topic; `None` if the node does not have it.

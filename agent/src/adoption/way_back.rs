@@ -21,7 +21,7 @@ use super::docker::{Docker, container_name, parse, text};
 use super::records::advance;
 use super::replies::Replies;
 use super::way_in::wait_until_unused;
-use super::{Adoptions, pruned, run_blocking, swarm};
+use super::{Adoptions, barriers, pruned, run_blocking, swarm};
 use crate::error::format_error;
 use crate::network::machine_routes::restore_link_routes;
 
@@ -220,10 +220,15 @@ impl Adoptions {
     }
 
     /// Starts the containers in the reverse order of their stop, and returns the errors.
-    async fn start_containers(&self, docker: &Docker, records: &[AdoptionRecord]) -> Vec<anyhow::Error> {
+    pub(super) async fn start_containers(
+        &self,
+        docker: &Docker,
+        records: &[AdoptionRecord],
+    ) -> Vec<anyhow::Error> {
         let mut groups = list_in_order(records);
         groups.reverse();
-        let mut errors = Vec::new();
+        let recorded = groups.concat();
+        let mut errors = Vec::from_iter(barriers::lift(docker, &recorded).await.err());
         for group in &groups {
             let mut awaited = Vec::new();
             for container in group {
@@ -231,7 +236,7 @@ impl Adoptions {
                     Ok(Some(id)) if containers::is_awaited(container, &groups) => awaited.push(id),
                     Ok(_) => {}
                     Err(error) => {
-                        errors.push(error.context(format!("container {}", container_name(container))))
+                        errors.push(error.context(format!("container {}", container_name(container))));
                     }
                 }
             }

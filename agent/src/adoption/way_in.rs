@@ -1,11 +1,13 @@
 //! The steps that take projects over from Docker. Whatever can be refused is refused in `begin`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::join_all;
 use serde_json::Value;
 use tokio::time::sleep;
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
@@ -16,12 +18,15 @@ use super::docker::{Docker, check_name, container_name, items, parse, text};
 use super::pruned::is_builtin_network;
 use super::records::advance;
 use super::replies::Replies;
-use super::{Adoptions, run_blocking, swarm};
+use super::{Adoptions, barriers, run_blocking, swarm};
+use crate::error::format_error;
 use crate::worker::{check_room, list_volumes_with_data};
 
 const MAX_PLAN_BYTES: usize = 2 << 20;
 /// Longest wait for Swarm's tasks, and for other containers that use a volume.
 const END_TIMEOUT: Duration = Duration::from_secs(120);
+/// Size above which a lost copy takes longer than a start and a stop of the containers.
+const LONG_COPY_BYTES: u64 = 1 << 30;
 
 impl Adoptions {
     pub(super) async fn begin(&self, requested: Vec<AdoptionRecord>) -> Result<()> {
@@ -63,6 +68,7 @@ impl Adoptions {
         run_blocking(move || {
             let mut taken = list_volumes_with_data(worker.volumes_dir())?;
             let mut bytes = 0_u64;
+            let mut returning = Vec::new();
             for AdoptedVolume { source, target, inspection, .. } in volumes {
                 ensure!(
                     taken.insert(target.clone()),
@@ -74,11 +80,14 @@ impl Adoptions {
                     "a file system is mounted on volume {source}: use {} as a bind mount instead",
                     directory.display()
                 );
+                let size = examine(&directory)?.bytes;
                 if !copies.has_begun(&target) {
-                    bytes = bytes.saturating_add(examine(&directory)?.bytes);
+                    bytes = bytes.saturating_add(size);
                 }
+                returning.push((directory, size));
             }
-            Ok(check_room(worker.volumes_dir(), bytes)?)
+            check_room(worker.volumes_dir(), bytes)?;
+            check_room_for_return(worker.volumes_dir(), bytes, &returning)
         })
         .await
     }
@@ -101,6 +110,10 @@ impl Adoptions {
         if records.is_empty() {
             return Ok(());
         }
+        let is_untouched = records.iter().all(|record| record.phase() == AdoptionPhase::Copying);
+        if is_untouched && self.has_lost_copy(&records) {
+            self.copy(names, replies).await?;
+        }
         let docker = Docker::connect().await?;
         // The copy may have taken hours. Later inspections would show the disabled policies.
         for record in &mut records {
@@ -108,30 +121,54 @@ impl Adoptions {
                 inspect_all(&docker, record).await?;
             }
         }
+        if is_untouched {
+            check_no_other_user(&docker, &records).await?;
+        }
         for record in &mut records {
             advance(record, AdoptionPhase::Stopped);
             self.records.insert(record.clone()).await?;
         }
         self.update_fence().await;
-        let groups = list_in_order(&records);
-        for container in groups.concat() {
-            containers::hold_volumes(&docker, &container).await?;
-            if !is_task(&container) {
-                containers::disable_restarts(&docker, text(&container["Id"])).await?;
+        halt(&docker, &records, replies).await
+    }
+
+    /// Returns whether a volume would be copied from the start, as after a restart of the agent.
+    fn has_lost_copy(&self, records: &[AdoptionRecord]) -> bool {
+        let mut volumes = records.iter().flat_map(|record| &record.volumes);
+        volumes.any(|volume| volume.fingerprint.is_empty() && !self.copies.has_begun(&volume.target))
+    }
+
+    /// Lets Docker serve the stopped projects while a long copy is repeated, and stops them again. That is
+    /// safe until the first volume is delivered. Swarm's services are left alone, because they span nodes.
+    async fn repeat_copy(
+        &self,
+        docker: &Docker,
+        records: &[AdoptionRecord],
+        replies: &Replies,
+    ) -> Result<()> {
+        let volumes: Vec<AdoptedVolume> = records.iter().flat_map(|record| record.volumes.clone()).collect();
+        let is_safe = volumes.iter().all(|volume| volume.fingerprint.is_empty())
+            && records.iter().all(|record| record.services.is_empty())
+            && !list_in_order(records).concat().iter().any(is_task);
+        if is_safe {
+            let transfers: Vec<Transfer> = volumes.iter().map(create_transfer).collect::<Result<_>>()?;
+            let orders = transfers.clone();
+            let bytes = run_blocking(move || {
+                orders
+                    .iter()
+                    .try_fold(0_u64, |sum, order| Ok(sum.saturating_add(examine(&order.source)?.bytes)))
+            });
+            if bytes.await? > LONG_COPY_BYTES {
+                replies
+                    .note("the copy was interrupted, so Docker runs the projects again meanwhile".to_owned());
+                for error in self.start_containers(docker, records).await {
+                    replies.note(format_error(&error));
+                }
+                self.copies.converge(&transfers, replies).await?;
             }
         }
-        replies.note(format!("stopping {} in Docker", names.join(", ")));
-        for record in &records {
-            for service in &record.services {
-                swarm::suspend(&docker, service).await?;
-            }
-        }
-        for group in &groups {
-            let ids: Vec<String> =
-                group.iter().filter(|it| !is_task(it)).map(|it| text(&it["Id"]).to_owned()).collect();
-            containers::stop_all(&docker, &ids).await?;
-        }
-        Ok(())
+        // An earlier agent may have ended while they ran.
+        halt(docker, records, replies).await
     }
 
     pub(super) async fn deliver(&self, names: &[String], replies: &Replies) -> Result<()> {
@@ -144,13 +181,19 @@ impl Adoptions {
             return Ok(());
         }
         let docker = Docker::connect().await?;
+        if self.has_lost_copy(&records) {
+            Box::pin(self.repeat_copy(&docker, &records, replies)).await?;
+        }
         wait_until_unused(&docker, &records).await?;
+        // The sites are down, so no volume waits for another.
+        let mut deliveries = Vec::new();
         for record in &records {
             self.worker.release_taken_ports(&containers::list_ports(record));
             for volume in &record.volumes {
-                self.deliver_volume(&record.name, volume.clone(), replies).await?;
+                deliveries.push(self.deliver_volume(&record.name, volume.clone(), replies));
             }
         }
+        join_all(deliveries).await.into_iter().collect::<Result<()>>()?;
         if let Some(name) = find_user(&docker, &records).await? {
             bail!("container {name} has started during the copy; run: wharf adopt --undo");
         }
@@ -201,8 +244,9 @@ impl Adoptions {
         Ok(())
     }
 
-    pub(super) async fn confirm(&self, names: &[String]) -> Result<()> {
-        for record in self.records.require(names).await? {
+    pub(super) async fn confirm(&self, names: &[String], replies: &Replies) -> Result<()> {
+        let records = self.records.require(names).await?;
+        for record in &records {
             ensure!(record.phase() >= AdoptionPhase::Delivered, "{} is not delivered yet", record.name);
             let confirm = |record: &mut AdoptionRecord| {
                 // The first confirmation must not hide a container that has run beside the new tasks.
@@ -213,8 +257,77 @@ impl Adoptions {
             };
             self.records.update(&record.name, confirm).await?;
         }
+        // This would have lengthened the outage. A failure is no reason to give healthy stacks back.
+        if let Err(error) = occupy_names(&records).await {
+            warn_of_starts(&error, replies);
+        }
         Ok(())
     }
+}
+
+/// Stops Docker's side, so that it stays stopped.
+async fn halt(docker: &Docker, records: &[AdoptionRecord], replies: &Replies) -> Result<()> {
+    let groups = list_in_order(records);
+    for container in groups.concat() {
+        containers::hold_volumes(docker, &container).await?;
+        if !is_task(&container) {
+            containers::disable_restarts(docker, text(&container["Id"])).await?;
+        }
+    }
+    let names: Vec<String> = records.iter().map(|record| record.name.clone()).collect();
+    replies.note(format!("stopping {} in Docker", names.join(", ")));
+    for record in records {
+        for service in &record.services {
+            swarm::suspend(docker, service).await?;
+        }
+    }
+    let mut stopped = Vec::new();
+    for group in &groups {
+        let ids: Vec<String> =
+            group.iter().filter(|it| !is_task(it)).map(|it| text(&it["Id"]).to_owned()).collect();
+        containers::stop_all(docker, &ids).await?;
+        stopped.extend(ids);
+    }
+    if let Err(error) = barriers::block_starts(docker, &stopped).await {
+        warn_of_starts(&error, replies);
+    }
+    Ok(())
+}
+
+async fn occupy_names(records: &[AdoptionRecord]) -> Result<()> {
+    // An admin may have stopped or removed Docker since the adoption.
+    if !run_blocking(|| Ok(super::docker::is_started())).await? {
+        return Ok(());
+    }
+    let Some(docker) = Docker::find().await? else { return Ok(()) };
+    let recorded = list_in_order(records).concat();
+    let mut result = Ok(());
+    for container in &recorded {
+        if !is_task(container) {
+            result = result.and(barriers::occupy_name(&docker, container).await);
+        }
+    }
+    result
+}
+
+fn warn_of_starts(error: &anyhow::Error, replies: &Replies) {
+    replies.note(format!("warning: Docker may be able to start the old containers: {}", format_error(error)));
+}
+
+/// Fails unless each of Docker's directories has room for a copy beside it, after `incoming` bytes have
+/// arrived in `volumes`. Otherwise a stack that does not work could not return. Blocks.
+fn check_room_for_return(volumes: &Path, incoming: u64, directories: &[(PathBuf, u64)]) -> Result<()> {
+    let own_disk = volumes.ancestors().find_map(|path| fs::metadata(path).ok()).map(|found| found.dev());
+    let mut needs: BTreeMap<u64, u64> = own_disk.map(|disk| (disk, incoming)).into_iter().collect();
+    for (directory, bytes) in directories {
+        let need = needs.entry(fs::metadata(directory)?.dev()).or_default();
+        *need = need.saturating_add(*bytes);
+    }
+    for (directory, _) in directories {
+        let need = needs.get(&fs::metadata(directory)?.dev()).copied().unwrap_or_default();
+        check_room(directory, need).context("there is no room for the way back, which needs another copy")?;
+    }
+    Ok(())
 }
 
 fn create_transfer(volume: &AdoptedVolume) -> Result<Transfer> {
@@ -250,7 +363,6 @@ fn check_request(request: &AdoptionRecord, known: &[AdoptionRecord]) -> Result<(
 async fn inspect_all(docker: &Docker, record: &mut AdoptionRecord) -> Result<()> {
     let name = record.name.clone();
     let outdated = |kind: &str, id: &str| format!("{kind} {id} of {name} no longer exists; plan again");
-    let mut inspections = Vec::new();
     let mut networks = BTreeSet::new();
     for mut container in std::mem::take(&mut record.containers) {
         let Some(inspection) = docker.inspect_container(&container.id).await? else {
@@ -259,12 +371,14 @@ async fn inspect_all(docker: &Docker, record: &mut AdoptionRecord) -> Result<()>
             ensure!(is_task(&earlier) && !is_running(&earlier), outdated("container", &container.id));
             continue;
         };
+        // Its successor has other anonymous volumes, or runs on another node.
+        let has_ended = is_running(&parse(&container.inspection)) && !is_running(&inspection);
+        ensure!(!has_ended || !is_task(&inspection), "a task of {name} has ended meanwhile; plan again");
         if !is_task(&inspection) {
             networks.extend(list_networks(&inspection));
         }
         container.inspection = inspection.to_string();
         record.containers.push(container);
-        inspections.push(inspection);
     }
     record.networks.clear();
     for network in networks {
@@ -279,7 +393,6 @@ async fn inspect_all(docker: &Docker, record: &mut AdoptionRecord) -> Result<()>
     for service in &mut record.services {
         let found = docker.inspect(&format!("/services/{}", service.id)).await?;
         service.inspection = found.with_context(|| outdated("service", &service.id))?.to_string();
-        swarm::note_held_volumes(service, &inspections);
     }
     Ok(())
 }
@@ -299,17 +412,34 @@ pub(super) async fn wait_until_unused(docker: &Docker, records: &[AdoptionRecord
     Ok(())
 }
 
-/// Returns the name of a running container that belongs to the records, or can write to one of their volumes.
+/// Fails if a container would still use the data after the stop, which `deliver` would await in vain.
+async fn check_no_other_user(docker: &Docker, records: &[AdoptionRecord]) -> Result<()> {
+    for user in list_users(docker, records).await? {
+        let mut recorded = records.iter().flat_map(|record| &record.containers);
+        ensure!(
+            !user["Labels"][swarm::SERVICE_LABEL].is_null() || recorded.any(|it| it.id == text(&user["Id"])),
+            "container {} is not in the plan, but runs with the same data: stop it, or plan again",
+            container_name(&user)
+        );
+    }
+    Ok(())
+}
+
 async fn find_user(docker: &Docker, records: &[AdoptionRecord]) -> Result<Option<String>> {
+    Ok(list_users(docker, records).await?.first().map(|listed| container_name(listed).to_owned()))
+}
+
+/// Returns the running containers that belong to the records, or can write to one of their volumes.
+async fn list_users(docker: &Docker, records: &[AdoptionRecord]) -> Result<Vec<Value>> {
     let running = docker.get("/containers/json").await?;
     let recorded = list_in_order(records).concat();
     let writes_volume = |mount: &Value| {
         let mut volumes = records.iter().flat_map(|record| &record.volumes);
         mount["RW"] != false && volumes.any(|volume| volume.source == text(&mount["Name"]))
     };
-    let user = items(&running).iter().find(|listed| {
+    let users = items(&running).iter().filter(|listed| {
         recorded.iter().any(|known| is_successor(listed, known))
             || items(&listed["Mounts"]).iter().any(writes_volume)
     });
-    Ok(user.map(|listed| container_name(listed).to_owned()))
+    Ok(users.cloned().collect())
 }

@@ -1,0 +1,104 @@
+//! Makes Docker itself refuse to start adopted containers, also while the agent is down. Nothing is deleted.
+//!
+//! * A stopped container joins a network that does not exist, so `docker start` and `docker compose up` fail.
+//! * It gets the name under which Compose would create its replacement, so `up` with a new image fails.
+//! * A placeholder takes its name. Compose does not know that one, so `up` also fails after `down`.
+//!
+//! A prune removes all three. Then only `watch` is left.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use super::containers::{HOLDER_LABEL, is_running, is_successor};
+use super::docker::{Docker, container_name, if_found, items, text};
+
+/// Docker names it in its refusal. It is never created.
+const MISSING_NETWORK: &str = "adopted-by-wharf";
+
+/// Lets each start of these stopped containers fail.
+pub(super) async fn block_starts(docker: &Docker, ids: &[String]) -> Result<()> {
+    let mut calls = Vec::new();
+    for id in ids {
+        calls.push(block_start(docker, id));
+    }
+    join_all(calls).await.into_iter().collect()
+}
+
+async fn block_start(docker: &Docker, id: &str) -> Result<()> {
+    let (path, request) = (format!("/networks/{MISSING_NETWORK}/connect"), json!({ "Container": id }));
+    if_found(docker.post(&path, &request).await).map(drop)
+}
+
+fn format_parked_name(recorded: &Value) -> String {
+    format!("{:.12}_{}", text(&recorded["Id"]), container_name(recorded))
+}
+
+/// Renames a stopped container, and gives its name to a placeholder.
+pub(super) async fn occupy_name(docker: &Docker, recorded: &Value) -> Result<()> {
+    let (id, name) = (text(&recorded["Id"]), container_name(recorded));
+    let found = docker.inspect_container(id).await?;
+    let Some(current) = found.filter(|current| !is_running(current)) else { return Ok(()) };
+    if container_name(&current) == name {
+        let path = format!("/containers/{id}/rename?name={}", format_parked_name(recorded));
+        docker.post(&path, &Value::Null).await?;
+    }
+    if docker.inspect_container(name).await?.is_none() {
+        docker.post(&format!("/containers/create?name={name}"), &create_placeholder(recorded)).await?;
+        block_start(docker, name).await?;
+    }
+    Ok(())
+}
+
+fn create_placeholder(recorded: &Value) -> Value {
+    // Without these mounts, Docker would create a volume for each one that the image declares.
+    let declared = recorded["Config"]["Volumes"].as_object().into_iter().flatten();
+    let paths: BTreeSet<&str> = declared.map(|(path, _)| path.trim_end_matches('/')).collect();
+    let mounts: Vec<Value> =
+        paths.into_iter().map(|path| json!({ "Type": "tmpfs", "Target": path })).collect();
+    json!({
+        "Image": recorded["Image"],
+        "Entrypoint": ["/never-started"],
+        "Labels": { HOLDER_LABEL: container_name(recorded) },
+        "HostConfig": { "NetworkMode": "none", "Mounts": mounts },
+    })
+}
+
+/// Lets the recorded containers and their successors start again, under their own names.
+pub(super) async fn lift(docker: &Docker, recorded: &[Value]) -> Result<()> {
+    let listed = docker.get("/containers/json?all=1").await?;
+    let mut calls = Vec::new();
+    for container in items(&listed) {
+        if recorded.iter().any(|known| is_successor(container, known)) {
+            calls.push(release(docker, container));
+        }
+    }
+    let mut result: Result<()> = join_all(calls).await.into_iter().collect();
+    for known in recorded {
+        let (parked, name) = (format_parked_name(known), container_name(known));
+        let listed_name = json!(format!("/{parked}"));
+        let is_parked = items(&listed).iter().any(|other| items(&other["Names"]).contains(&listed_name));
+        if is_parked && docker.inspect_container(name).await?.is_none() {
+            let renamed =
+                docker.post(&format!("/containers/{parked}/rename?name={name}"), &Value::Null).await;
+            result = result.and(renamed.map(drop).with_context(|| format!("cannot rename {parked}")));
+        }
+    }
+    result
+}
+
+/// Removes a placeholder, or takes another entry of Docker's list out of the missing network.
+async fn release(docker: &Docker, listed: &Value) -> Result<()> {
+    let id = text(&listed["Id"]);
+    if !listed["Labels"][HOLDER_LABEL].is_null() {
+        return docker.delete(&format!("/containers/{id}")).await;
+    }
+    if listed["NetworkSettings"]["Networks"][MISSING_NETWORK].is_null() {
+        return Ok(());
+    }
+    let request = json!({ "Container": id, "Force": true });
+    let released = docker.post(&format!("/networks/{MISSING_NETWORK}/disconnect"), &request).await;
+    released.map(drop).with_context(|| format!("cannot let {} start again", container_name(listed)))
+}
