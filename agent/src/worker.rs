@@ -250,6 +250,8 @@ pub struct Worker {
     released: Mutex<BTreeSet<TaskId>>,
     /// Stacks whose tasks must not start, because their data is on its way from or to Docker.
     fenced_stacks: Mutex<BTreeSet<String>>,
+    /// Stacks that were fenced, each with the end of its fence.
+    unfenced_stacks: Mutex<Vec<(String, std::time::Instant)>>,
 
     // Limits of concurrent work.
     /// Limits the number of tasks that are prepared and started at the same time, because both need
@@ -313,6 +315,7 @@ impl Worker {
             ended_logs: EndedLogs::default(),
             released: Mutex::default(),
             fenced_stacks: Mutex::default(),
+            unfenced_stacks: Mutex::default(),
             task_changed: Notify::new(),
             start_queue: ordering::start_queue::StartQueue::new(STARTS_PER_CPU * cpus),
             cleanup_permits: Semaphore::new(CLEANUPS_PER_CPU * cpus),

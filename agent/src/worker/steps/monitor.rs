@@ -247,13 +247,14 @@ impl Runner {
             _ => None,
         };
         let log = self.worker.tasks.lock().get(&self.id).map(|entry| entry.health.clone());
+        let task = self.assignment.borrow().task.clone();
         Some(HealthMonitor {
             runtime: self.worker.components.runtime.clone(),
             id: self.id.to_string(),
             check,
             started: started.started_at,
             health: health.unwrap_or(ContainerHealth::Starting),
-            is_awaited: self.assignment.borrow().task.as_ref().is_some_and(|task| task.is_awaited),
+            is_awaited: task.is_some_and(|task| task.is_awaited || self.worker.has_just_arrived(&task.stack)),
             pauses: self.pauses.clone(),
             log: log.unwrap_or_default(),
         })

@@ -18,6 +18,8 @@ use crate::worker::Worker;
 
 /// Longest wait for the tasks of a removed stack, which may have a long grace period.
 const END_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time after its delivery in which the sites of a stack may still be down.
+const ARRIVAL_TIME: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Unfinished copy of one of Docker's volumes. It is deleted on drop, which blocks.
@@ -61,7 +63,17 @@ impl Worker {
 
     /// Lets no task of these stacks start, and those of all others again.
     pub(crate) fn fence_stacks(&self, stacks: BTreeSet<String>) {
-        *self.fenced_stacks.lock() = stacks;
+        let mut fenced = self.fenced_stacks.lock();
+        let mut unfenced = self.unfenced_stacks.lock();
+        unfenced.retain(|(_, since)| since.elapsed() < ARRIVAL_TIME);
+        unfenced.extend(fenced.difference(&stacks).map(|stack| (stack.clone(), Instant::now())));
+        *fenced = stacks;
+    }
+
+    /// Returns whether a stack has just come from Docker, so that its visitors wait for its health checks.
+    pub(in crate::worker) fn has_just_arrived(&self, stack: &str) -> bool {
+        let unfenced = self.unfenced_stacks.lock();
+        unfenced.iter().any(|(name, since)| name == stack && since.elapsed() < ARRIVAL_TIME)
     }
 
     pub(super) fn check_not_fenced(&self, stack: &str) -> Result<()> {
