@@ -45,7 +45,9 @@ impl Cluster {
         args.extend(options.iter().map(|option| (*option).to_owned()));
         args.extend(self.options.agent_args.iter().cloned());
         let path = self.options.agent_path.as_str();
-        let mut env = vec![("WHARF_TOKEN", token), ("PATH", path)];
+        // No agent may find the Docker of the machine that runs the tests.
+        let docker = format!("unix://{}/socket", self.dockerd_dir(index).display());
+        let mut env = vec![("WHARF_TOKEN", token), ("PATH", path), ("DOCKER_HOST", docker.as_str())];
         env.retain(|(_, value)| !value.is_empty());
         env.extend(self.options.agent_env.iter().map(|(name, value)| (*name, value.as_str())));
         let log = self.log_path(&member.name);
@@ -87,6 +89,11 @@ impl Cluster {
     pub fn agent_dirs(&self, index: usize) -> (PathBuf, PathBuf) {
         let name = &self.agents[index].name;
         (self.run_dir(name).into(), self.path(name).into())
+    }
+
+    /// Returns the directory of the dockerd that a test may start beside an agent.
+    pub(crate) fn dockerd_dir(&self, index: usize) -> PathBuf {
+        self.path(&format!("dockerd-{}", self.agents[index].name)).into()
     }
 
     /// Returns the host of an agent.
