@@ -46,7 +46,7 @@ install_dev_tools() {
 }
 
 # Tools that come from conda-forge, because Debian 12 does not have them.
-conda_tools=(forge_tools message_tools newest_docker_clients)
+conda_tools=(forge_tools message_tools newest_docker_clients traefik)
 
 need_micromamba() {
     command -v micromamba >/dev/null ||
@@ -110,6 +110,29 @@ install_dockerd() {
     unpack_packages trixie "$dockerd" download docker.io containerd tini || exit
     unpack_packages bookworm "$dockerd" download runc || exit
     touch "$dockerd/complete"
+}
+
+old_dockerd=$root_dir/target/old-dockerd
+
+# Unpacks dockerd 20.10 of Debian 12, for the tests of `wharf adopt`.
+install_old_dockerd() {
+    install_packages iptables libdevmapper1.02.1
+    [ ! -e "$old_dockerd/complete" ] || return 0
+    print_step "Unpacking dockerd 20.10 in $old_dockerd"
+    rm -rf "$old_dockerd"
+    unpack_packages bookworm "$old_dockerd" download docker.io containerd runc tini || exit
+    touch "$old_dockerd/complete"
+}
+
+traefik=$root_dir/target/traefik
+
+# Installs the proxy that `wharf adopt` replaces. Debian does not have it.
+install_traefik() {
+    [ ! -e "$traefik/complete" ] || return 0
+    print_step "Installing Traefik in $traefik"
+    rm -rf "$traefik"
+    install_from_conda "$traefik" traefik=3.7.1
+    touch "$traefik/complete"
 }
 
 # Provider of OpenID Connect for the tests of logins.

@@ -5,12 +5,12 @@
 //! No result depends on timing: after an event, both sides are observed again and again until they agree. A
 //! difference counts only if it stays.
 
-mod differences;
-mod hub;
-mod images;
+pub mod differences;
+pub mod hub;
+pub mod images;
 mod keys;
-mod projects;
-mod side;
+pub mod projects;
+pub mod side;
 
 use differences::{Difference, find_differences, format_differences};
 use projects::{FIXED_SEEDS, Project};
@@ -34,7 +34,7 @@ const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(20
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Event {
+pub enum Event {
     Up,
     /// Each probe exits with code 1.
     Crash,

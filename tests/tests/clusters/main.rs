@@ -1,6 +1,7 @@
 //! Tests on real clusters. Each program runs on its own host, which is a network namespace.
 
 mod access;
+mod adoption;
 mod agents;
 mod apply;
 mod audit_entries;

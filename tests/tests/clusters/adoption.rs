@@ -1,0 +1,158 @@
+//! `wharf adopt` on real dockerds, each of which shares its machine with an agent. The tests here have one
+//! small project.
+
+mod generated;
+mod goal;
+mod interruptions;
+mod server;
+mod swarm;
+
+use server::{SHOP, Server};
+use std::{fs, path::Path};
+use wharf_tests::{Engine, Options, ledger::Writer, wait_for};
+
+#[test]
+fn a_project_moves_with_its_volume_and_back() {
+    let server = Server::start(Engine::Debian13);
+    let writer = server.start_shop(SHOP);
+    let before = server.list_containers(0);
+
+    server.expect("adopt --plan", 0, &["Stack shop: web", "copies the volume shop_data"]);
+    assert_eq!(server.list_containers(0), before);
+    server.expect_nothing_on_wharf();
+    assert!(!server.cluster.run_line("image ls").contains("ledger"));
+    assert!(!server.cluster.agent_dirs(0).1.join("adoptions").exists());
+
+    let printed = server.expect("adopt --yes", 0, &["shop: adopted"]);
+    server.expect_shop_on_wharf(&writer);
+    server.check_files_change_nothing(&printed, 1);
+    server.expect("adopt --yes", 0, &["shop: adopted already"]);
+
+    server.expect("adopt --undo --yes", 0, &["shop: running in Docker"]);
+    server.expect_shop_in_docker(&writer);
+    server.expect_nothing_on_wharf();
+    let entries = fs::read_dir(server.cluster.path("dockerd-a1/data/volumes/shop_data")).unwrap().flatten();
+    let kept = entries.map(|entry| entry.path()).filter(|path| path.join("log").exists());
+    assert_eq!(kept.count(), 2, "Docker's former data stays beside the present one");
+    assert!(printed.contains("keeps its files"), "{printed}");
+}
+
+#[test]
+fn debian_12_revives_nothing_and_gets_pruned_containers_back() {
+    check_engine(Engine::Debian12, "system prune --force --volumes --all");
+}
+
+#[test]
+fn containerds_store_revives_nothing_and_gets_pruned_containers_back() {
+    check_engine(Engine::ContainerdStore, "system prune --force --volumes");
+}
+
+/// Adopts a project with a built image, an anonymous volume and a directory, and gives it back after `prune`.
+fn check_engine(engine: Engine, prune: &str) {
+    let mut server = Server::start(engine);
+    server.write("shop/Dockerfile", "FROM ledger:1\nCOPY Dockerfile /built\n");
+    let text = SHOP.replace("image: ledger:1", "build: .");
+    let text = text.replace("[data:/data]", "[data:/data, /data-anonymous, ./data:/data-bound]");
+    let writer = server.start_shop(&text);
+    let check_mounts = |server: &Server, writer: &Writer| {
+        writer.check(|| server.read(0, 8000, "/data-anonymous/log"));
+        writer.check(|| fs::read_to_string(server.cluster.path("shop/data/log")).expect("read the log"));
+        assert!(server.read(0, 8000, "/built").starts_with("FROM"));
+    };
+
+    let printed = server.expect("adopt --yes", 0, &["copies the anonymous volume", "/shop/data in place"]);
+    server.check_files_change_nothing(&printed, 1);
+    // dockerd answers only after it has started the containers that restart always.
+    server.dockerds[0].reboot();
+    server.expect_shop_on_wharf(&writer);
+    let state = server.dockerds[0].run_line("inspect -f {{.HostConfig.RestartPolicy.Name}} shop-web-1");
+    assert_eq!(state.trim(), "no");
+    assert_eq!(server.find_problem("docker-revived"), None, "the agent had to stop the container");
+    check_mounts(&server, &writer);
+
+    server.dockerds[0].run_line(prune);
+    assert_eq!(server.dockerds[0].run_line("ps --all --quiet"), "");
+    server.expect("adopt --undo --yes", 0, &["shop: running in Docker"]);
+    server.expect_shop_in_docker(&writer);
+    check_mounts(&server, &writer);
+}
+
+#[test]
+fn a_revived_container_is_stopped_and_is_a_critical_problem() {
+    let server = Server::start(Engine::Debian13);
+    let text = "services: {worker: {image: 'ledger:1', restart: always, volumes: [data:/data]}}\n\
+                volumes: {data: {}}\n";
+    server.up("jobs", text);
+    server.expect("adopt --yes", 0, &["jobs: adopted"]);
+    let task = server.cluster.wait_for_running("jobs/worker", 1, 30).remove(0);
+
+    // A cron job would do this. Compose may notice that the agent stops its container.
+    let _ = server.compose("jobs", "up --detach --force-recreate");
+    let problem = wait_for("the revival is a problem", 30, || server.find_problem("docker-revived"));
+    assert_eq!(problem["severity"], "critical", "{problem}");
+    assert!(problem["reason"].to_string().contains("docker rm jobs-worker-1"), "{problem}");
+    wait_for("the agent stops it", 30, || server.list_containers(0).is_empty().then_some(()));
+    server.dockerds[0].run_line("rm jobs-worker-1");
+    wait_for("the problem ends", 30, || server.find_problem("docker-revived").is_none().then_some(()));
+    assert_eq!(server.cluster.wait_for_running("jobs/worker", 1, 30)[0].id, task.id);
+}
+
+#[test]
+fn a_stack_that_stays_unhealthy_returns_to_docker() {
+    let server = Server::start(Engine::Debian13);
+    let writer = server.start_shop(&SHOP.replace("/bin/ledger", "/installed-by-hand"));
+    // This file is in the container's own layer, which stays in Docker.
+    server.dockerds[0].run_line("exec shop-web-1 touch /installed-by-hand");
+    let expected =
+        ["outside of its volumes", "shop/web", "shop: not adopted, and running in Docker as before"];
+    server.expect("adopt --yes --timeout 20s", 1, &expected);
+    server.expect_shop_in_docker(&writer);
+    server.expect_nothing_on_wharf();
+}
+
+#[test]
+fn an_abandoned_adoption_is_a_critical_problem_and_can_be_undone() {
+    let server = Server::start(Engine::Debian13);
+    // The container ignores this signal, so its stop leaves time to kill the client.
+    let slow = "restart: always\n    stop_signal: SIGWINCH\n    stop_grace_period: 10s";
+    let writer = server.start_shop(&SHOP.replace("restart: always", slow));
+    let mut client = server.spawn(".", "adopt --yes");
+    wait_for("the stop begins", 60, || {
+        assert!(!client.has_exited(), "the command has ended");
+        client.output().contains("stopping shop in Docker").then_some(())
+    });
+    client.kill();
+
+    let problem = wait_for("the standstill is a problem", 45, || server.find_problem("adoption-stalled"));
+    assert_eq!(problem["severity"], "critical", "{problem}");
+    server.expect("adopt --undo --yes", 0, &["shop: running in Docker"]);
+    server.expect_shop_in_docker(&writer);
+    wait_for("the problem ends", 30, || server.find_problem("adoption-stalled").is_none().then_some(()));
+}
+
+#[test]
+fn what_is_unsafe_is_refused_before_anything_stops() {
+    let options = Options { controllers: 1, agent_disk_size: Some(128 << 20), ..Options::default() };
+    let server = Server::start_with(options, &[Engine::Debian13, Engine::UserNamespaces]);
+    let dockerd = &server.dockerds[0];
+    dockerd.run_line("run --detach --name large -v large:/data ledger:1");
+    dockerd.run_line("exec large dd if=/dev/zero of=/data/file bs=1M count=150");
+    dockerd.run_line("run --detach --name fleeting --rm ledger:1");
+    dockerd.run_line("tag ledger:1 containrrr/watchtower");
+    dockerd.run_line("run --detach --name updater containrrr/watchtower");
+    server.dockerds[1].run_line("run --detach --name remapped ledger:1");
+    let before = [0, 1].map(|node| server.list_containers(node));
+
+    for (project, reason) in [
+        ("large", "for the copies, but has"),
+        ("fleeting", "start it again without --rm"),
+        ("updater", "it is Watchtower"),
+        ("remapped", "Docker on a2 uses user namespaces"),
+        ("unknown", "Docker has no project unknown"),
+    ] {
+        server.expect(&format!("adopt {project} --yes"), 1, &[reason, "nothing was changed"]);
+    }
+    assert_eq!([0, 1].map(|node| server.list_containers(node)), before);
+    server.expect_nothing_on_wharf();
+    assert!(!Path::new(&server.cluster.path("adopted")).exists());
+}
