@@ -3,6 +3,7 @@
 //!
 //! `target/dist/wharf-bench writes --json writes.json`.
 
+mod adopt;
 mod agents;
 mod cluster;
 mod clusters;
@@ -100,6 +101,9 @@ enum Benchmark {
     /// moved to another node, and while a snapshot is made. Then the pause of Redis while it is moved with
     /// its memory
     Move(volume_move::MoveArgs),
+    /// Outage of a program with a small and with a large volume, while `wharf adopt` takes it over from
+    /// Docker, and gives it back
+    Adopt(adopt::AdoptArgs),
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
     /// local registry
     Pull(pull::PullArgs),
@@ -149,6 +153,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::NodeLost(args) => node_lost::measure(&args, &mut report),
         Benchmark::Failover(args) => failover::measure(&args, &mut report)?,
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
+        Benchmark::Adopt(args) => adopt::measure(&args, &mut report)?,
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,
         Benchmark::Spread(args) => spread::measure(&args, &mut report)?,
         Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
