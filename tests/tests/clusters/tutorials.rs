@@ -26,12 +26,13 @@ COPY <<"EOF" /start
 data=/var/lib/postgresql/data/db
 if [ ! -e $data ]; then
   rm -rf $data.new
-  initdb --username=postgres --pwfile="$POSTGRES_PASSWORD_FILE" --auth=md5 --no-locale --no-sync $data.new
+  initdb --username=postgres --pwfile="$POSTGRES_PASSWORD_FILE" --auth-local=trust --auth-host=md5 --no-locale --no-sync $data.new
   echo "host all all all md5" >>$data.new/pg_hba.conf
   mv $data.new $data
 fi
 exec postgres -D $data -h '*' -k /tmp
 EOF
+ENV PGHOST=/tmp
 USER nobody
 WORKDIR /var/lib/postgresql/data
 STOPSIGNAL SIGINT
@@ -111,10 +112,15 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn start_cluster(agents: u8) -> Cluster {
-    let cluster = Cluster::start_with(Options { controllers: 1, agents, ..Options::default() });
+/// Starts a cluster that has the images of the pages.
+fn start_cluster(options: Options) -> Cluster {
+    let cluster = Cluster::start_with(options);
     // So no name of an image means Docker Hub.
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    cluster.import_servers();
+    build_image(&cluster, "nginx:1.27-alpine", NGINX);
+    build_image(&cluster, "nginx:1.28-alpine", &format!("{NGINX}ENV VERSION=1.28"));
+    build_image(&cluster, "postgres:17", POSTGRES);
     cluster
 }
 
@@ -143,13 +149,35 @@ fn check_default_restart_policy(reader: &Reader) {
     reader.run("wharf rm policy");
 }
 
+/// `tools/scripts/test-machines` types the first step, which needs a machine with SSH and systemd.
+#[test]
+fn the_first_guide_works_on_one_server() {
+    let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
+    let repository = cluster.path("repository");
+    fs::create_dir(&repository).unwrap();
+    // The example's name is not in DNS, and gets its certificate from the cluster's CA.
+    let curl = format!(
+        "wharf certificate authority >ca.pem && curl -sSf --retry 30 --retry-delay 1 --retry-all-errors \
+         --noproxy '*' --cacert ca.pem --connect-to ::{}: https:",
+        cluster.agent_host(0).address
+    );
+    let replacements = [("/mnt/nas/wharf", repository.as_str()), ("curl https:", curl.as_str())];
+    let reader = Reader::open(&cluster, "one-server.md", &replacements);
+
+    assert_contains(&reader.follow("2. Set up backups"), "created backup");
+    assert_contains(&reader.follow("3. Deploy"), "Welcome");
+    assert_contains(&reader.follow("4. Update, and go back"), "nginx:1.28-alpine");
+    let tasks = cluster.wait_for_running("shop/web", 1, 60);
+    assert!(tasks.iter().all(|task| task.image.contains("nginx:1.27-alpine")), "{tasks:#?}");
+    let printed = reader.follow("5. Try the backup");
+    for expected in ["DROP TABLE", " 4711", "(1 row)"] {
+        assert_contains(&printed, expected);
+    }
+}
+
 #[test]
 fn the_steps_from_a_first_service_to_updates_work() {
-    let cluster = start_cluster(2);
-    cluster.import_servers();
-    build_image(&cluster, "nginx:1.27-alpine", NGINX);
-    build_image(&cluster, "nginx:1.28-alpine", &format!("{NGINX}ENV VERSION=1.28"));
-    build_image(&cluster, "postgres:17", POSTGRES);
+    let cluster = start_cluster(Options { controllers: 1, agents: 2, ..Options::default() });
     let reader = Reader::open(&cluster, "services.md", &[("//NODE:", "//10.88.0.32:")]);
     let list_nodes =
         |service| Vec::from_iter(cluster.running_tasks(service).into_iter().map(|task| task.node));
