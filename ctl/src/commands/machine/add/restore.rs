@@ -235,7 +235,7 @@ async fn replace_registry(client: &Client, new: &str) -> Result<()> {
             mirrors: Some(RegistryMirrors { hosts: lost.mirrors.clone() }),
             default: Some(lost.default),
             cache: Some(lost.cache),
-            ..SetRegistryRequest::default()
+            ..Default::default()
         }]
     };
     for request in requests {

@@ -18,7 +18,7 @@ use crate::{
     },
     contexts::Contexts,
     docker_contexts,
-    failure::{Failure, Result},
+    failure::Result,
     output::{print_line, sanitize},
 };
 use std::time::Duration;
