@@ -257,7 +257,7 @@ async fn omit_later_directories(
     Ok(names.iter().filter(|name| !later.contains(name)).cloned().collect())
 }
 
-pub(super) async fn read_snapshots(client: &Client, name: &str) -> Result<Vec<SavedCopy>> {
+async fn read_snapshots(client: &Client, name: &str) -> Result<Vec<SavedCopy>> {
     let what = Some(What::ListSnapshots(NoArguments {}));
     Ok(run_job(client, VolumeJobRequest { names: vec![name.to_owned()], what, ..Default::default() })
         .await?

@@ -7,7 +7,6 @@
 //!
 //! The `homes` of a volume are the nodes that have its data.
 
-use super::copies::read_snapshots;
 use crate::{
     client::{Api, Client, into_volumes, list_request, request_id},
     commands::{
@@ -43,16 +42,6 @@ pub(super) async fn move_volume(
             && other.homes.iter().any(|home| home.node != to && home.node_id != to)
     };
     let followers = Vec::from_iter(volumes.iter().filter(is_follower));
-    // A volume with snapshots cannot move. Check the followers now, before the first move stops the services.
-    for Volume { name: follower, .. } in &followers {
-        if let Some(snapshot) = read_snapshots(client, follower).await?.first() {
-            return Err(Failure::failed(sanitize(&format!(
-                "volume {follower} has to move with {name}, but its snapshots cannot; delete them first, if their data is not \
-                 needed: wharf volume rm {follower} --snapshot {}; nothing was moved",
-                snapshot.id
-            ))));
-        }
-    }
     let affected: Vec<&Volume> = named.into_iter().chain(followers.iter().copied()).collect();
     let services =
         Vec::from_iter(affected.iter().flat_map(|volume| volume.used_by.clone()).collect::<BTreeSet<_>>());
