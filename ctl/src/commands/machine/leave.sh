@@ -13,7 +13,7 @@ list_client_users() {
 close_firewalld_ports() {
     local zone rule scope sender='family="ipv[46]" source address="[^"]*"'
     # Rich rules have no comment, so Wharf's are recognized by their exact form and their port.
-    local own="^rule ($sender port port=\"(7400|5000|748[123])\"|port port=\"(80|443|7482)\") protocol=\"(tcp|udp)\" accept\$"
+    local own="^rule ($sender port port=\"(7400|5000|748[123])\"|port port=\"(80|443|7400|7482)\") protocol=\"(tcp|udp)\" accept\$"
     for scope in '' --permanent; do
         for zone in $(firewall-cmd $scope --get-zones); do
             firewall-cmd $scope --zone="$zone" --list-rich-rules | while read -r rule; do
