@@ -17,7 +17,7 @@ use crate::{
             rm::request_removal,
         },
     },
-    failure::{Failure, NOT_FOUND, Result},
+    failure::{Failure, NOT_FOUND, Result, UNREACHABLE},
     output::{print_line, sanitize, service_image},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -169,10 +169,19 @@ pub(super) async fn give_back(client: &Client, adoption: &Adoption, wait_timeout
         remove_stacks(client, &adoption, wait_timeout).await?;
     }
     steps::run_on_all(client, &adoption.parts, Step::GiveBack).await?;
-    // The next step deletes the records.
+    // Docker's volumes now have the verified data. `Resume` deletes the records, also if this client
+    // vanishes, and then no repeated command would know what is left to remove.
     let adoption = adoption.read_again(client).await?;
+    let removed = match remove_leftovers(client, &adoption).await {
+        Err(failure) if failure.exit_code == UNREACHABLE => return Err(failure),
+        result => result,
+    };
     steps::run_with_manager_last(client, &adoption.parts, Step::Resume).await?;
-    if let Err(failure) = remove_leftovers(client, &adoption).await {
+    let deleted = match removed {
+        Ok(names) => wait_until_deleted(client, names).await,
+        Err(failure) => Err(failure),
+    };
+    if let Err(failure) = deleted {
         eprintln!("warning: {}; to see what remains: wharf volume ls", failure.message);
     }
     Ok(())
@@ -197,7 +206,8 @@ async fn remove_stacks(client: &Client, adoption: &Adoption, wait_timeout: Durat
 
 /// Removes what would hinder another adoption: the volumes whose data Docker has now, those that only stand
 /// for a directory of the node, and the created networks. Volumes that the stacks have got since then stay.
-async fn remove_leftovers(client: &Client, adoption: &Adoption) -> Result<()> {
+/// Returns the names of the volumes, which the nodes delete in the background.
+async fn remove_leftovers(client: &Client, adoption: &Adoption) -> Result<Vec<String>> {
     let copies = adoption.parts.iter().flat_map(|part| &part.record.volumes);
     let delivered = copies.filter(|volume| !volume.fingerprint.is_empty());
     let delivered = BTreeSet::from_iter(delivered.map(|volume| volume.target.as_str()));
@@ -220,6 +230,10 @@ async fn remove_leftovers(client: &Client, adoption: &Adoption) -> Result<()> {
         // It may not exist yet, or other stacks may have joined it.
         let _ = request_removal(client, &NETWORKS, &network.name).await;
     }
+    Ok(removed)
+}
+
+async fn wait_until_deleted(client: &Client, mut removed: Vec<String>) -> Result<()> {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     while !removed.is_empty() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;

@@ -7,7 +7,7 @@ use std::{
     thread::sleep,
     time::{Duration, Instant},
 };
-use wharf_tests::{Engine, Options};
+use wharf_tests::{Engine, Options, wait_for};
 
 /// Lines of the copy, the stop, the delivery, and the wait for the stack.
 const WAY_IN: [&str; 4] = ["copying volume", "stopping shop in Docker", "verified volume", " of 1 "];
@@ -56,6 +56,8 @@ fn check(victim: Victim) {
     run_with_faults(&mut server, "adopt --undo --yes", &WAY_BACK, victim);
     server.expect_shop_in_docker(&writer);
     server.expect("adopt --undo --plan", 0, &["No project is adopted."]);
+    let has_volume = || server.cluster.run_line("volume ls").contains("shop_data");
+    wait_for("no volume hinders the next adoption", 30, || (!has_volume()).then_some(()));
 }
 
 /// Runs a command until it succeeds, and kills the victim at each of the `steps`. A step is left out if its
