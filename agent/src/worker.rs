@@ -96,7 +96,7 @@ pub(crate) use requests::{
     ContainerRoot, RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome,
 };
 pub use slot_writer::SlotWriter;
-pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room};
+pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room, measure_room};
 pub use storage::directories::TaskDirectories;
 use storage::image_directories::DirectoryLock;
 pub(crate) use storage::named_volumes::unmount_all;

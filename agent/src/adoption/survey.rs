@@ -1,6 +1,7 @@
 //! Reports everything that Docker has on this machine, for the plan of an adoption.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -13,7 +14,7 @@ use super::copies::{examine, locate_data};
 use super::docker::{Docker, items, text};
 use super::replies::Replies;
 use super::run_blocking;
-use crate::worker::{Worker, list_volumes_with_data};
+use crate::worker::{Worker, list_volumes_with_data, measure_room};
 
 /// Largest number of changed paths that are reported for a container.
 const MAX_CHANGES: usize = 200;
@@ -21,16 +22,15 @@ const MAX_CHANGES: usize = 200;
 const DELETED: u64 = 2;
 
 pub(super) async fn run(worker: &Arc<Worker>, with_sizes: bool, replies: &Replies) -> Result<()> {
-    let directory = worker.volumes_dir().to_owned();
-    let space = run_blocking(move || {
-        let disk =
-            rustix::fs::statvfs(directory.ancestors().find(|path| path.exists()).unwrap_or(&directory))?;
-        let volumes = list_volumes_with_data(&directory)?.into_iter().collect();
-        Ok(AdoptionSpace { free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize), volumes })
-    });
-    replies.send(Reply::Space(space.await?)).await;
     let Some(docker) = Docker::find().await? else { return Ok(()) };
     let info = docker.get("/info").await?;
+    let directory = worker.volumes_dir().to_owned();
+    let in_docker = Path::new("/").join(text(&info["DockerRootDir"])).join("volumes");
+    let space = run_blocking(move || {
+        let volumes = list_volumes_with_data(&directory)?.into_iter().collect();
+        Ok(AdoptionSpace { free_bytes: measure_room(&directory, &in_docker)?, volumes })
+    });
+    replies.send(Reply::Space(space.await?)).await;
     replies.send(Reply::Object(describe("version", &docker.get("/version").await?))).await;
     replies.send(Reply::Object(describe("info", &info))).await;
     send_containers(&docker, with_sizes, replies).await?;

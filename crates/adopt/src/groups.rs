@@ -248,7 +248,8 @@ fn check_host(host: &Host, groups: &[Group]) -> Vec<String> {
     if let Some(free) = host.free_bytes.filter(|free| *free < needed) {
         let (needed, free) = (format_size(needed), format_size(free));
         refusals.push(format!(
-            "{node} needs {needed} for the copies, but has {free}: make room, or name fewer projects"
+            "{node} needs {needed} for the copies, but has room for {free}, beside a reserve and another \
+             copy for the way back: make room, or name fewer projects"
         ));
     }
     for container in host.containers.iter().filter(|found| is_running(found) && revives(found)) {

@@ -53,7 +53,7 @@ pub struct Host {
     pub layers: BTreeMap<String, Layer>,
     /// Sources of bind mounts that are directories.
     pub directories: BTreeSet<String>,
-    /// Free bytes where the agent keeps volumes, if known.
+    /// Bytes of volumes that the node can take over and give back, if known.
     pub free_bytes: Option<u64>,
     /// Volume plugins that the agent has.
     pub plugins: BTreeSet<String>,

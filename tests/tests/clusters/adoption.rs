@@ -152,6 +152,9 @@ fn what_is_unsafe_is_refused_before_anything_stops() {
     ] {
         server.expect(&format!("adopt {project} --yes"), 1, &[reason, "nothing was changed"]);
     }
+    // This size is free, but only by using the reserve.
+    dockerd.run_line("exec large dd if=/dev/zero of=/data/file bs=1M count=113");
+    server.expect("adopt large --plan", 1, &["for the copies, but has room for"]);
     assert_eq!([0, 1].map(|node| server.list_containers(node)), before);
     server.expect_nothing_on_wharf();
     assert!(!Path::new(&server.cluster.path("adopted")).exists());

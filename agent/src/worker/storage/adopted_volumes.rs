@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use anyhow::{Result, ensure};
 use tokio::time::sleep;
 
 use super::named_volumes::{IncomingVolume, is_mounted};
-use super::volume_job::files::check_free_space;
+use super::volume_job::files::{check_free_space, measure_disk};
 use crate::network::ports::NodePort;
 use crate::spec::volume_data_dir;
 use crate::volumes::standby;
@@ -37,7 +38,23 @@ impl AdoptedCopy {
 
 /// Fails if a copy of this size would fill the disk of `directory`, which need not exist yet.
 pub(crate) fn check_room(directory: &Path, bytes: u64) -> io::Result<()> {
-    check_free_space(directory.ancestors().find(|path| path.exists()).unwrap_or(directory), bytes)
+    check_free_space(find_existing(directory), bytes)
+}
+
+/// Returns the largest size for which [`check_room`] allows a copy in `volumes`, and another one in `docker`
+/// for the way back.
+pub(crate) fn measure_room(volumes: &Path, docker: &Path) -> io::Result<u64> {
+    let measure = |directory: &Path| -> io::Result<(u64, u64)> {
+        let (free, reserve) = measure_disk(directory)?;
+        Ok((directory.metadata()?.dev(), free.saturating_sub(reserve)))
+    };
+    let (own_disk, own_room) = measure(find_existing(volumes))?;
+    let (other_disk, other_room) = measure(find_existing(docker))?;
+    Ok(if own_disk == other_disk { own_room / 2 } else { own_room.min(other_room) })
+}
+
+fn find_existing(directory: &Path) -> &Path {
+    directory.ancestors().find(|path| path.exists()).unwrap_or(directory)
 }
 
 impl Worker {

@@ -434,11 +434,17 @@ fn can_clone(original: &Path, directory: &Path) -> bool {
     try_clone().unwrap_or(false)
 }
 
+/// Returns the free bytes of a disk, and those of them that no copy may take.
+pub(in crate::worker) fn measure_disk(directory: &Path) -> io::Result<(u64, u64)> {
+    let disk = statvfs(directory)?;
+    let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE);
+    Ok((disk.f_bavail.saturating_mul(disk.f_frsize), reserve))
+}
+
 /// Fails if a copy of this size would fill the disk, which the running containers need.
 pub(in crate::worker) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
-    let disk = statvfs(directory)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let needed = bytes.saturating_add((disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE));
+    let (free, reserve) = measure_disk(directory)?;
+    let needed = bytes.saturating_add(reserve);
     if bytes == 0 || needed <= free {
         return Ok(());
     }
