@@ -53,12 +53,27 @@ async fn take_image(docker: &Docker, images: &Images, wanted: &AdoptedImage) -> 
     Ok(())
 }
 
-/// Gives Docker an image back that it has lost, if the node has one with this id.
-pub(super) async fn restore(docker: &Docker, images: &Images, id: &str) -> Result<()> {
+/// Gives Docker an image back that it has lost, if the node has it. Returns its present id in Docker.
+pub(super) async fn restore(docker: &Docker, images: &Images, id: &str) -> Result<String> {
+    // With containerd's store, an id is the digest of a manifest or an index, instead of the configuration.
+    // Only the manifest of this platform returns, so an image that had an index gets another id.
+    let local = images.local_images().into_iter().find(|image| {
+        let of_names = image.digests.iter().filter_map(ImageName::digest).map(|digest| digest.to_string());
+        let own = [image.record.manifest.digest.to_string(), image.record.target.to_string()];
+        of_names.chain(own).any(|digest| digest == id)
+    });
+    let (own_id, new_id) = match local {
+        Some(image) => (image.id().to_string(), image.record.manifest.digest.to_string()),
+        None => (id.to_owned(), id.to_owned()),
+    };
+    let path = format!("/images/{new_id}/json");
+    if docker.inspect(&path).await?.is_some() {
+        return Ok(new_id);
+    }
     // Protects the downloaded blobs from garbage collection until the archive was sent.
     let pins = images.new_pins();
     let mut collected = Vec::new();
-    let found = Box::pin(UserImages::new(images, "").collect(id)).await?;
+    let found = Box::pin(UserImages::new(images, "").collect(&own_id)).await?;
     for (name, image) in found {
         Box::pin(images.download_missing_blobs(&image, &pins)).await?;
         collected.push((name, image.manifest.clone()));
@@ -75,7 +90,7 @@ pub(super) async fn restore(docker: &Docker, images: &Images, id: &str) -> Resul
     // Docker reports the errors of a load in the body.
     let answer = response?.text().await?;
     saved?;
-    let is_loaded = docker.inspect(&format!("/images/{id}/json")).await?.is_some();
+    let is_loaded = docker.inspect(&path).await?.is_some();
     ensure!(is_loaded, "Docker answers: {}", answer.trim());
-    Ok(())
+    Ok(new_id)
 }

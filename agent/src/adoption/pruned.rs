@@ -54,13 +54,28 @@ pub(super) async fn restore_container(
     Ok(text(&current["Id"]).to_owned())
 }
 
+/// Gives Docker the image that [`restore_container`] will need, if it has to create the container.
+pub(super) async fn prepare_image(docker: &Docker, store: &Images, recorded: &Value) -> Result<()> {
+    for name in [text(&recorded["Id"]), container_name(recorded)] {
+        if docker.inspect_container(name).await?.is_some() {
+            return Ok(());
+        }
+    }
+    restore_image(docker, store, recorded).await.map(drop)
+}
+
 /// Returns the name of a container's image, or its id if the name refers to another image by now.
 async fn restore_image(docker: &Docker, store: &Images, container: &Value) -> Result<String> {
     let (id, name) = (text(&container["Image"]), text(&container["Config"]["Image"]));
     if docker.inspect(&format!("/images/{id}/json")).await?.is_none() {
         let restored = Box::pin(images::restore(docker, store, id)).await;
-        restored
-            .with_context(|| format!("Docker has lost the image {name} with the id {id}: pull or load it"))?;
+        return restored.with_context(|| {
+            format!(
+                "Docker has lost the image {name} with the id {id}: pull or load it, or create the container \
+                 {} yourself, without starting it",
+                container_name(container)
+            )
+        });
     }
     let named = docker.inspect(&format!("/images/{name}/json")).await?.unwrap_or_default();
     Ok(if text(&named["Id"]) == id { name } else { id }.to_owned())

@@ -47,6 +47,16 @@ impl Adoptions {
             return Ok(());
         }
         let docker = Docker::connect().await?;
+        // A lost image must stop the return while the stacks still run. Once it has begun, or after a failed
+        // adoption, one container must not keep the others down.
+        let mut adopted = records.clone();
+        adopted.retain(|record| record.phase() == AdoptionPhase::Adopted);
+        let recorded = list_in_order(&adopted).concat();
+        for container in &recorded {
+            if is_running(container) && !is_task(container) {
+                Box::pin(pruned::prepare_image(&docker, &self.images, container)).await?;
+            }
+        }
         let mut transfers = Vec::new();
         for record in &records {
             for volume in &record.volumes {

@@ -44,7 +44,7 @@ fn debian_12_revives_nothing_and_gets_pruned_containers_back() {
 
 #[test]
 fn containerds_store_revives_nothing_and_gets_pruned_containers_back() {
-    check_engine(Engine::ContainerdStore, "system prune --force --volumes");
+    check_engine(Engine::ContainerdStore, "system prune --force --volumes --all");
 }
 
 /// Adopts a project with a built image, an anonymous volume and a directory, and gives it back after `prune`.
