@@ -44,6 +44,18 @@ pub(super) fn list_absent_nodes<'a>(draft: &Draft<'a>) -> Vec<&'a str> {
     absent.map(|node| text(&node["Description"]["Hostname"])).collect()
 }
 
+/// Returns the name of a node on which Swarm may run a service, but which has none of its tasks.
+pub(super) fn find_unused_node<'a>(draft: &Draft<'a>, service: &Service<'_>) -> Option<&'a str> {
+    let mut rules = texts(&service.template()["Placement"]["Constraints"]);
+    rules.retain(|rule| !rule.trim().to_ascii_lowercase().starts_with("node.platform."));
+    let unused = draft.manager.swarm_nodes.iter().find(|node| {
+        node["Spec"]["Availability"] != "drain"
+            && rules.iter().all(|rule| is_met(rule, node))
+            && !service.tasks.iter().any(|task| task.host.info["Swarm"]["NodeID"] == node["ID"])
+    })?;
+    Some(text(&unused["Description"]["Hostname"]))
+}
+
 /// Returns the section `placement` of a service.
 pub(super) fn translate(draft: &mut Draft<'_>, service: &Service<'_>, mounts: &Mounts) -> Value {
     let name = &service.name;

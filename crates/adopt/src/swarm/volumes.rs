@@ -93,10 +93,14 @@ pub(super) fn check_way_back(draft: &mut Draft<'_>, service: &Service<'_>, mount
         nodes.extend(of_tasks.iter().copied());
     }
     match Vec::from_iter(nodes).as_slice() {
-        [] if mounts.has_binds && of_tasks.len() > 1 && service.replicas().is_some() => draft.warn(format!(
-            "after a return to Swarm, the tasks of {} may run on other nodes, with the files of these",
-            service.name
-        )),
+        [] if mounts.has_binds && of_tasks.len() > 1 && service.replicas().is_some() => {
+            if let Some(other) = super::placement::find_unused_node(draft, service) {
+                draft.refuse(format!(
+                    "{name} uses files of its nodes, and after a return Swarm could start a task on {other}, \
+                     with other files; give it a constraint that allows only the nodes of its tasks"
+                ));
+            }
+        }
         [] => {}
         [only] => {
             let host = survey.hosts.iter().find(|host| host.node == *only);

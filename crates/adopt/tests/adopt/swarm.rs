@@ -205,6 +205,20 @@ fn a_bind_mount_keeps_its_service_on_the_node() {
 }
 
 #[test]
+fn a_service_with_binds_on_several_nodes_cannot_return_to_another() {
+    let container = json!({"Mounts": [{"Type": "bind", "Source": "/srv/db", "Target": "/data"}]});
+    let mut survey = create_swarm(&container, &replicated(2));
+    run(&mut survey, 0, "1", &[]);
+    run(&mut survey, 1, "2", &[]);
+    assert_eq!(translate_one(&survey).refusals, [""; 0]);
+    survey.hosts[0].swarm_nodes.push(json!({"ID": "n3", "Description": {"Hostname": "three"}}));
+    assert!(translate_one(&survey).refusals[0].contains("could start a task on three"));
+    survey.hosts[0].services[0]["Spec"]["TaskTemplate"]["Placement"] =
+        json!({"Constraints": ["node.hostname != three"]});
+    assert_eq!(translate_one(&survey).refusals, [""; 0]);
+}
+
+#[test]
 fn secrets_come_from_a_running_task_and_configs_from_the_manager() {
     let file = |name: &str| json!({"Name": name, "UID": "70", "GID": "0", "Mode": 256});
     let container = json!({
