@@ -129,7 +129,7 @@ stop_programs() { systemctl disable --quiet --now "${@/#/wharf-}"; }
 
 # clean_up CLUSTER: removes the containers, identities and settings. Prints which data stays.
 clean_up() {
-    local user
+    local user own
     lock_machine
     # The reset can fail. The last controller of a cluster must still run then, so that the removal can be repeated.
     stop_programs agent
@@ -137,11 +137,16 @@ clean_up() {
         wharf-agent --log warn reset --yes --data-dir "$data/agent" --run-dir /run/wharf </dev/null
     fi
     stop_programs "${roles[@]}"
+    # A restored cluster has the id of its original, whose contexts must stay.
+    own=$(sed -n 's/.*--restore .*--advertise \([0-9.:]*\).*/\1/p' "$settings/controller.env" 2>/dev/null) || true
     # wharf-setup has given some of these users the rights of an admin. /etc/environment can give one the directory of another.
     for user in $(list_client_users); do
         runuser -u "$user" -- sh -c 'case ${XDG_CONFIG_HOME:-} in "$HOME"/*) ;; *) unset XDG_CONFIG_HOME ;; esac
-            cd / && if wharf context show default 2>/dev/null | grep -qx "cluster: $1"; then
-            wharf context rm default --yes; fi' sh "$1" </dev/null
+            cd / && for name in $(wharf context ls -o name 2>/dev/null | grep -xE "default|local-[0-9]+"); do
+                shown=$(wharf context show "$name" 2>/dev/null)
+                if echo "$shown" | grep -qx "cluster: $1" && echo "$shown" | grep -qE "^controllers: (.*,)?$2"; then
+                    wharf context rm "$name" --yes; fi
+            done' sh "$1" "$own" </dev/null
     done
     # The directory of a controller has the keys of the cluster. Only the identity tells of which one, so it goes last.
     ! has_joined controller || find "$data/controller/" -mindepth 1 -maxdepth 1 ! -name identity -exec rm -rf '{}' +
