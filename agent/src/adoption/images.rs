@@ -58,7 +58,7 @@ pub(super) async fn restore(docker: &Docker, images: &Images, id: &str) -> Resul
     // With containerd's store, an id is the digest of a manifest or an index, instead of the configuration.
     // Only the manifest of this platform returns, so an image that had an index gets another id.
     let local = images.local_images().into_iter().find(|image| {
-        let of_names = image.digests.iter().filter_map(ImageName::digest).map(|digest| digest.to_string());
+        let of_names = image.digests.iter().filter_map(ImageName::digest).map(ToString::to_string);
         let own = [image.record.manifest.digest.to_string(), image.record.target.to_string()];
         of_names.chain(own).any(|digest| digest == id)
     });
