@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, Progress, Release, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
+    model::{Commit, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
     state::State,
 };
 use wharf_proto::v1::Problem;
@@ -33,10 +33,8 @@ pub fn suspect_update(problem: &mut Problem, state: &State, service: &Service, n
 
 fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service: &Service, now: Timestamp) {
     // Taking back a restart would not help.
-    let mut releases =
-        stack.releases.iter().rev().skip_while(|release| release.origin == ReleaseOrigin::Restart);
-    let Some(release) = releases.next() else { return };
-    let Some(earlier) = releases.find(|release| release.outcome == ReleaseOutcome::Good) else { return };
+    let last = stack.releases.iter().rfind(|release| release.origin != ReleaseOrigin::Restart);
+    let Some((release, earlier)) = last.zip(stack.list_ways_back().next()) else { return };
     // A route also fails because of the services behind its own, such as an application behind nginx.
     let is_concerned =
         problem.kind() == Some(Kind::RouteErrors) || release.services.contains_key(&*service.name.service);
@@ -76,17 +74,12 @@ pub fn offer_way_back(problem: &mut Problem, state: &State, service: &Service) {
 }
 
 fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
-    let (undo, earlier) = stack.releases.split_last()?;
+    let undo = stack.releases.last()?;
     let has_failed = undo.origin == ReleaseOrigin::Undo && undo.outcome == ReleaseOutcome::Failed;
     if !has_failed || !undo.services.contains_key(service) {
         return None;
     }
-    earlier.iter().rfind(|release| has_worked(release)).map(|release| release.number)
-}
-
-fn has_worked(release: &Release) -> bool {
-    matches!(release.outcome, ReleaseOutcome::Good | ReleaseOutcome::Undone)
-        && release.services.values().all(|change| change.progress == Progress::Done)
+    stack.list_ways_back().next().map(|release| release.number)
 }
 
 /// Adds to the problem of an automatic rollback which release it took back, and what it has left as it is.
@@ -169,7 +162,7 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
 mod tests {
     use super::*;
     use std::{collections::BTreeMap, sync::Arc};
-    use wharf_cluster::model::ServiceChange;
+    use wharf_cluster::model::{Progress, Release, ServiceChange};
 
     #[test]
     fn a_failed_undo_leads_to_the_last_release_that_worked() {

@@ -194,6 +194,29 @@ impl Stack {
         self.releases.iter().map(Arc::as_ref).find(|release| release.number == number)
     }
 
+    /// Returns the releases before the last change that are known to work, newest first. An undo returns to
+    /// them by default, and advice names them. An undone release counts while its undo has not worked.
+    pub fn list_ways_back(&self) -> impl Iterator<Item = &Release> {
+        let is_unproven = |undo: &Release| {
+            undo.outcome == ReleaseOutcome::Open
+                || undo.services.values().any(|change| change.progress == Progress::Failed)
+        };
+        let releases = self.releases.iter().rev().map(Arc::as_ref);
+        // Taking back a restart would not help.
+        let earlier = releases.skip_while(|last: &&Release| last.origin == ReleaseOrigin::Restart).skip(1);
+        earlier.filter(move |release| match release.outcome {
+            ReleaseOutcome::Good => true,
+            ReleaseOutcome::Undone => {
+                release.services.values().all(|change| change.progress == Progress::Done)
+                    && self
+                        .releases
+                        .iter()
+                        .all(|undo| !undo.undoes.contains(&release.number) || is_unproven(undo))
+            }
+            _ => false,
+        })
+    }
+
     /// Returns the releases that have changed a service, newest first.
     pub fn list_changes<'a>(
         &'a self,

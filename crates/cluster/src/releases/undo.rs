@@ -10,7 +10,7 @@ use crate::{
     access::credit_template,
     command::{Command, Rollback},
     level::Level,
-    model::{ReleaseOrigin, ReleaseOutcome, Rollout, Service, ServiceName, ServiceSpec, Stack},
+    model::{ReleaseOrigin, Rollout, Service, ServiceName, ServiceSpec, Stack},
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
@@ -52,18 +52,14 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
         }
         Some(number) => vec![number],
         None => {
-            let mut changes =
-                stack.releases.iter().rev().skip_while(|last| last.origin == ReleaseOrigin::Restart);
-            if changes.next().is_some_and(|last| last.origin == ReleaseOrigin::Rollback) {
+            let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart);
+            if last.is_some_and(|last| last.origin == ReleaseOrigin::Rollback) {
                 return Err(Rejection::Precondition(format!(
                     "stack {name}: the last release failed and was rolled back automatically, so there is nothing to \
                      undo. To choose an older release: {history}"
                 )));
             }
-            changes
-                .filter(|release| release.outcome == ReleaseOutcome::Good)
-                .map(|release| release.number)
-                .collect()
+            stack.list_ways_back().map(|release| release.number).collect()
         }
     };
     let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {history}");

@@ -191,6 +191,18 @@ fn an_undo_skips_failed_releases_keeps_the_scaling_and_remembers_the_build() {
 }
 
 #[test]
+fn the_undo_of_a_failed_undo_returns_to_the_last_release_that_worked() {
+    let mut world = World::at_newest_level(1);
+    for image in ["app@1", "app@failing", "app@4", "app@5"] {
+        apply(&mut world, vec![("web", built(image))]);
+    }
+    undo(&mut world, Some(2));
+    assert_eq!(list_outcomes(&world), [Good, RolledBack, Undone, Undone, Undone, Failed]);
+    assert_eq!(undo(&mut world, None), 5);
+    assert_eq!(list_images(&world), "app@5");
+}
+
+#[test]
 fn a_first_release_that_fails_stays_and_is_good_once_it_works() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, vec![("web", server("failing:1"))]);

@@ -94,15 +94,9 @@ fn warn_of_target(target: &Release) -> Option<String> {
     Some(format!("warning: release {} {finding}{reason}", target.number))
 }
 
-/// Returns the line that names the last release that worked, unless the undo at the end has worked. `name`
-/// selects the stack on the command line.
-fn describe_way_back(releases: &[Release], name: &str) -> Option<String> {
-    let (undo, earlier) = releases.split_last()?;
-    if undo.origin != "undo" || undo.outcome == "good" {
-        return None;
-    }
-    let number = earlier.iter().rfind(|release| find_verdict(release) == "good")?.number;
-    Some(format!("\n  to return to the last release that worked: wharf rollout undo {name} --to {number}"))
+/// Returns whether the last release is an undo that has not worked.
+fn needs_way_back(releases: &[Release]) -> bool {
+    releases.last().is_some_and(|undo| undo.origin == "undo" && undo.outcome != "good")
 }
 
 /// Adds the way back to the error of an undo, which the cluster does not roll back. `name` is the argument
@@ -123,8 +117,14 @@ pub(crate) async fn add_way_back(
         }
     };
     // This is only advice, so errors are ignored.
-    if let Ok(Ok(releases)) = timeout(ADVICE_TIMEOUT, require_releases(client, stack)).await {
-        failure.message.push_str(&describe_way_back(&releases, &name).unwrap_or_default());
+    let request = PlanUndoRequest { stack: stack.to_owned(), ..Default::default() };
+    if let Ok(Ok(releases)) = timeout(ADVICE_TIMEOUT, require_releases(client, stack)).await
+        && needs_way_back(&releases)
+        && let Ok(Ok(UndoPlan { to, .. })) = timeout(ADVICE_TIMEOUT, plan_undo(client, &request)).await
+    {
+        let line =
+            format!("\n  to return to the last release that worked: wharf rollout undo {name} --to {to}");
+        failure.message.push_str(&line);
     }
     failure
 }
@@ -307,7 +307,7 @@ mod tests {
         let warning = "warning: release 3 has failed, and may fail again: exit code 1";
         assert_eq!(warn_of_target(&releases[1]).unwrap(), warning);
         assert_eq!(warn_of_target(&releases[2]), None);
-        assert!(describe_way_back(&releases, "shop").unwrap().ends_with("wharf rollout undo shop --to 4"));
-        assert_eq!(describe_way_back(&releases[..4], "shop"), None);
+        assert!(needs_way_back(&releases));
+        assert!(!needs_way_back(&releases[..4]));
     }
 }
