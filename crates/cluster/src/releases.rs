@@ -14,6 +14,7 @@ mod targets;
 mod undo;
 
 pub use builds::{RolledBackBuild, list_rolled_back_builds};
+pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};
 pub use plan::limit_restored_routes;
 pub use undo::{create_undo, plan_service_undo, plan_stack_undo};

@@ -9,12 +9,13 @@ use crate::{
     access::Rights,
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
-    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, Service, Stack},
-    state::State,
+    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service},
+    state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeSet;
 
-const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
+/// End of the reason of a failure that is not rolled back, because nothing before it has worked.
+pub const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
 
 /// Returns the command that follows the failure of a service's new tasks: a rollback, or else the verdict
 /// that its release has failed.
@@ -73,7 +74,7 @@ pub(crate) fn plan_automatic_rollback(
     let targets = scope.find_targets();
     if targets
         .iter()
-        .any(|(name, target)| target.reverted.is_some_and(|first| has_never_worked(stack, name, first)))
+        .any(|(name, target)| target.reverted.is_some_and(|first| has_never_worked(scope, name, first)))
     {
         return Err(NO_EARLIER_VERSION.to_owned());
     }
@@ -117,10 +118,20 @@ fn is_by_hand(release: &Release) -> bool {
 }
 
 /// Returns whether the version that a service had before the release `number` was its first one, and failed.
-fn has_never_worked(stack: &Stack, name: &str, number: u64) -> bool {
+/// A stack that has never had a good release does not return to a job that has never completed either.
+fn has_never_worked(scope: Scope<'_>, name: &str, number: u64) -> bool {
+    let Scope { state, stack, .. } = scope;
     let previous =
         stack.list_changes(name).find(|(release, change)| release.number < number && change.replaces_tasks);
-    previous.is_some_and(|(_, change)| change.before.is_none() && change.progress == Progress::Failed)
+    let is_job_of_new_stack = || {
+        scope.find_service(name).is_some_and(|service| is_one_shot(state, service))
+            && stack.releases.iter().all(|release| release.outcome != ReleaseOutcome::Good)
+    };
+    previous.is_some_and(|(_, change)| {
+        change.before.is_none()
+            && (change.progress == Progress::Failed
+                || (change.progress != Progress::Done && is_job_of_new_stack()))
+    })
 }
 
 /// Returns the rights of the users and the source that have made the releases. Specs of admins have no

@@ -203,6 +203,26 @@ fn the_undo_of_a_failed_undo_returns_to_the_last_release_that_worked() {
 }
 
 #[test]
+fn a_new_stack_does_not_return_to_a_migration_that_has_never_completed() {
+    let mut world = World::at_newest_level(1);
+    for image in ["slow:1", "failing:2"] {
+        let migrate = modify(from_file(list_migrations(image)[0].clone()), |spec| {
+            spec.template.restart.max_attempts = Some(0);
+        });
+        apply(
+            &mut world,
+            vec![
+                ("migrate", migrate),
+                ("web", add_dependency(server(image), "migrate", Condition::Completed)),
+            ],
+        );
+    }
+    let releases = list_releases(&world);
+    assert_eq!(releases.len(), 2, "{releases:#?}");
+    assert!(releases[1].reason.ends_with("there is no earlier version to return to"), "{releases:#?}");
+}
+
+#[test]
 fn a_first_release_that_fails_stays_and_is_good_once_it_works() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, vec![("web", server("failing:1"))]);

@@ -3,7 +3,10 @@
 use crate::output::sanitize;
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
-use wharf_cluster::model::{Availability, NodeState, RolloutState};
+use wharf_cluster::{
+    model::{Availability, NodeState, RolloutState},
+    releases::NO_EARLIER_VERSION,
+};
 use wharf_proto::v1::{Node, Rollout, Service};
 
 /// Maximum number of running services that are listed.
@@ -33,6 +36,7 @@ pub fn describe_next_steps(
         // already runs.
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
+                && !rollout.message.contains(NO_EARLIER_VERSION)
         };
         // The update waits after its canaries, and its message has their results.
         if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
@@ -121,6 +125,9 @@ mod tests {
   still running: shop/db 2/2, shop/web 2/2 (previous version)
   to return to the previous version: wharf rollout undo shop/web";
         assert_eq!(describe(vec![updated.clone(), service("shop/db", 2, 2)]), expected);
+        let mut first = updated.clone();
+        first.rollout.as_mut().unwrap().message = format!("exit code 1; {NO_EARLIER_VERSION}");
+        assert!(!describe(vec![first]).contains("undo"));
         let rolled_back = Service { rollout: rollout("rolled back"), ..updated };
         assert!(!describe(vec![rolled_back]).contains("undo"));
 
