@@ -13,7 +13,7 @@ mod scope;
 mod targets;
 mod undo;
 
-pub use builds::{RolledBackBuild, list_rolled_back_builds};
+pub use builds::{RolledBackBuild, find_rolled_back_build, list_rolled_back_builds};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};
 pub use plan::limit_restored_routes;

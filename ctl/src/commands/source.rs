@@ -320,6 +320,9 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
                 ));
             }
             Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
+                for warning in wanted.changes.iter().filter(|line| line.starts_with("warning on ")) {
+                    eprintln!("{}", sanitize(warning));
+                }
                 print_line(&format!("{} {commit}", wanted.state))?;
                 return queries::routes::print_stack_routes(client, name).await;
             }

@@ -42,7 +42,8 @@ use wharf_cluster::{
     access::find_image_store,
     command::{Command, DeploymentStep, Preparation, SourceChange},
     keywords::Keyword,
-    model::{Commit, Deployment, PullPolicy, Source, SourceStack},
+    model::{Commit, Deployment, PullPolicy, ServiceName, Source, SourceStack},
+    releases::find_rolled_back_build,
     sources::{plan_skip, separate_networks},
     state::State,
 };
@@ -149,11 +150,12 @@ impl Attempt<'_> {
         }
         // Step 3.
         self.pin_images(&client, &mut stack.spec).await?;
+        let build_notes = self.keep_builds(&mut stack.spec);
         let image_notes = client.keep_data_images(&mut stack.spec, &stack.outside_services).await;
         let image_notes = image_notes.map_err(|error| self.classify_failed_plan(error))?;
         let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
         let mut plan = plan.map_err(|error| self.classify_failed_plan(error))?;
-        plan.notes.extend(image_notes);
+        plan.notes.extend(build_notes.into_iter().chain(image_notes));
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
         if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
             let plan = core
@@ -173,6 +175,35 @@ impl Attempt<'_> {
         };
         let delegation = Delegation { enclose: Some(Box::new(enclose)), ..self.create_delegation(commit) };
         Ok(create_client(core, &source.author, delegation).apply_stack(stack.spec, plan.version).await?)
+    }
+
+    /// Lets services keep their images in place of builds that were rolled back, unless a user has requested
+    /// this deployment. Returns warnings for the plan.
+    fn keep_builds(&self, spec: &mut v1::StackSpec) -> Vec<v1::PlannedNote> {
+        if self.deployment.is_requested {
+            return Vec::new();
+        }
+        let state = self.core.published.state();
+        let commit = Some(self.deployment.commit.id.as_str());
+        // The cluster itself chooses the image of a service that follows new images.
+        let followers = spec.services.iter().filter(|(_, service)| service.image_policy.is_some());
+        let followers: BTreeSet<String> = followers.map(|(name, _)| name.clone()).collect();
+        let mut notes = Vec::new();
+        for Image { service, container } in images::list_images(spec) {
+            let name = ServiceName::new(self.name, service);
+            if !followers.contains(service)
+                && let Some(build) = find_rolled_back_build(&state, &name, &container.image, commit)
+            {
+                container.image = build.present;
+                let text = format!(
+                    "the commit's build was rolled back in release {}, so the present one stays; to take it again: \
+                     wharf source deploy {}",
+                    build.release, self.name
+                );
+                notes.push(v1::PlannedNote { service: name.to_string(), text, is_warning: true });
+            }
+        }
+        notes
     }
 
     /// Classifies the error of a plan. The refusal of a preview is transient while a commit of the main stack
@@ -262,12 +293,17 @@ impl Attempt<'_> {
 
     /// Returns the images that need no new build, by the digests of their inputs:
     ///
-    /// * Images of earlier deployments, if a template of a service still uses them. The registry keeps only
-    ///   those. A deployment that a user has requested reuses none of them.
+    /// * Images of earlier deployments, if a template or a listed release still uses them. The registry keeps
+    ///   only those. A deployment that a user has requested reuses none of them.
     /// * Images that this deployment has already built, because its plan may have been approved with them.
     fn list_earlier_builds(&self, state: &State) -> BTreeMap<String, String> {
         let templates = state.services_of(self.name).flat_map(|service| service.templates.values());
-        let in_use: BTreeSet<&String> = templates.map(|template| &template.spec.container.image).collect();
+        let mut in_use: BTreeSet<&String> =
+            templates.map(|template| &template.spec.container.image).collect();
+        // A second build of the same inputs might get another digest, and not be known as rolled back.
+        if let Some(stack) = state.stack(self.name) {
+            in_use.extend(stack.list_earlier_specs().map(|spec| &spec.template.container.image));
+        }
         let earlier =
             self.stack.deployments.iter().chain(&self.stack.running).flat_map(|earlier| &earlier.builds);
         let usable = earlier.filter(|(_, image)| in_use.contains(image) && !self.deployment.is_requested);

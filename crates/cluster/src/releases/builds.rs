@@ -21,24 +21,38 @@ pub struct RolledBackBuild {
 /// tag is the user's choice, and does not count.
 #[must_use]
 pub fn list_rolled_back_builds(state: &State, spec: &StackSpec) -> Vec<RolledBackBuild> {
-    let Some(stack) = state.stack(&spec.name) else { return Vec::new() };
     let builds = spec.services.iter().filter_map(|(name, wanted)| {
-        let service = state.service_named(&ServiceName::new(&spec.name, name))?;
-        let image = &wanted.template.container.image;
-        let present = &service.spec.template.container.image;
-        let (old, new) = (ImageParts::split(present), ImageParts::split(image));
-        if present == image || (old.repository, old.tag) != (new.repository, new.tag) {
-            return None;
-        }
-        // This is the release in which the service has last left the image.
-        let (release, _) = stack.list_changes(name).find(|(_, change)| {
-            change.before.as_ref().is_some_and(|before| before.template.container.image == *image)
-        })?;
-        release.origin.is_return().then(|| RolledBackBuild {
-            service: service.name.clone(),
-            release: release.number,
-            present: present.clone(),
-        })
+        let name = ServiceName::new(&spec.name, name);
+        find_rolled_back_build(state, &name, &wanted.template.container.image, /* commit */ None)
     });
     builds.collect()
+}
+
+/// Returns whether `image` is a build that an undo or a rollback has taken from a service. `commit` is the id
+/// of the commit that a source deploys. If that itself was taken back, another tag is no new choice.
+#[must_use]
+pub fn find_rolled_back_build(
+    state: &State,
+    name: &ServiceName,
+    image: &str,
+    commit: Option<&str>,
+) -> Option<RolledBackBuild> {
+    let stack = state.stack(&name.stack)?;
+    let present = &state.service_named(name)?.spec.template.container.image;
+    if present == image {
+        return None;
+    }
+    // This is the release in which the service has last left the image.
+    let (release, _) = stack.list_changes(&name.service).find(|(_, change)| {
+        change.before.as_ref().is_some_and(|before| before.template.container.image == image)
+    })?;
+    let mut undone = release.undoes.iter().filter_map(|number| stack.release(*number)?.commit.as_ref());
+    let is_same_commit = undone.any(|(undone, _)| Some(undone.id.as_str()) == commit);
+    let (old, new) = (ImageParts::split(present), ImageParts::split(image));
+    let is_same_tag = (old.repository, old.tag) == (new.repository, new.tag);
+    (release.origin.is_return() && (is_same_tag || is_same_commit)).then(|| RolledBackBuild {
+        service: name.clone(),
+        release: release.number,
+        present: present.clone(),
+    })
 }

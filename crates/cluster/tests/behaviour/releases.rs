@@ -19,7 +19,7 @@ use wharf_cluster::{
         RolloutState, ServiceSpec, SourceSpec, StackSpec,
     },
     orchestrator::{Scope, reconcile},
-    releases::{list_rolled_back_builds, plan_stack_undo},
+    releases::{find_rolled_back_build, list_rolled_back_builds, plan_stack_undo},
 };
 
 use ReleaseOutcome::{Failed, Good, Open, RolledBack, Undone};
@@ -220,6 +220,20 @@ fn a_new_stack_does_not_return_to_a_migration_that_has_never_completed() {
     let releases = list_releases(&world);
     assert_eq!(releases.len(), 2, "{releases:#?}");
     assert!(releases[1].reason.ends_with("there is no earlier version to return to"), "{releases:#?}");
+}
+
+#[test]
+fn the_image_of_an_undone_commit_counts_as_rolled_back_whatever_its_tag_is() {
+    let mut world = sources::start(SourceSpec::default());
+    sources::deploy(&mut world, '1', &[("web", server("app:1"))]);
+    sources::deploy(&mut world, '2', &[("web", server("app:2"))]);
+    undo(&mut world, None);
+    let find_kept = |digit: &str| {
+        let commit = digit.repeat(40);
+        find_rolled_back_build(&world.state, &"shop/web".parse().unwrap(), "app:2", Some(commit.as_str()))
+            .map(|build| build.present)
+    };
+    assert_eq!([find_kept("2"), find_kept("3")], [Some("app:1".to_owned()), None]);
 }
 
 #[test]
