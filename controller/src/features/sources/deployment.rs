@@ -42,7 +42,7 @@ use wharf_cluster::{
     access::find_image_store,
     command::{Command, DeploymentStep, Preparation, SourceChange},
     keywords::Keyword,
-    model::{Commit, Deployment, PullPolicy, ServiceName, Source, SourceStack},
+    model::{Commit, Deployment, DeploymentState, PullPolicy, ServiceName, Source, SourceStack},
     releases::find_rolled_back_build,
     sources::{plan_skip, separate_networks},
     state::State,
@@ -148,6 +148,7 @@ impl Attempt<'_> {
             let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
             return self.take_step(step).await;
         }
+        check_repetition(self.name, self.stack, deployment, &prepared.fingerprint)?;
         // Step 3.
         self.pin_images(&client, &mut stack.spec).await?;
         let build_notes = self.keep_builds(&mut stack.spec);
@@ -400,4 +401,53 @@ fn changes_default_rollback(state: &State, spec: &wharf_proto::v1::StackSpec) ->
         let wanted = spec.services.get(&*service.name.service);
         (has_hints || is_default) && wanted.is_some_and(|wanted| wanted.rolls_back_by_default != is_default)
     })
+}
+
+/// Fails if `deployment` would only repeat the last one that was applied, and that one is not known to work.
+/// Each change of the source's settings begins a deployment, also if it does not concern the stack.
+fn check_repetition(
+    name: &str,
+    stack: &SourceStack,
+    deployment: &Deployment,
+    fingerprint: &str,
+) -> Result<(), AttemptError> {
+    let mut earlier = stack.deployments.iter();
+    let last = earlier.rfind(|last| last.applied.is_some() || last.state == DeploymentState::Deploying);
+    let repeated = last.filter(|last| {
+        !deployment.is_requested && last.commit.id == deployment.commit.id && last.fingerprint == fingerprint
+    });
+    let Some(repeated) = repeated else { return Ok(()) };
+    match repeated.state {
+        DeploymentState::Deploying => Err(AttemptError::Transient(
+            "the same commit is still being deployed, and gives the same stack".to_owned(),
+        )),
+        DeploymentState::RolledBack | DeploymentState::Failed => Err(AttemptError::Permanent(format!(
+            "nothing was deployed, because the commit has failed before; to try it again: wharf source deploy \
+             {name}\n{}",
+            repeated.message
+        ))),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_commit_is_repeated_only_on_request_or_with_another_result() {
+        let check = |state: DeploymentState, is_requested: bool, fingerprint: &str| {
+            let applied = Some(wharf_cluster::ids::Timestamp(1));
+            let last = Deployment { state, applied, fingerprint: "a".to_owned(), ..Deployment::default() };
+            let next = Arc::new(Deployment { is_requested, ..Deployment::default() });
+            let stack =
+                SourceStack { deployments: vec![Arc::new(last), next.clone()], ..SourceStack::default() };
+            check_repetition("shop", &stack, &next, fingerprint)
+        };
+        assert!(matches!(check(DeploymentState::Deploying, false, "a"), Err(AttemptError::Transient(_))));
+        assert!(matches!(check(DeploymentState::RolledBack, false, "a"), Err(AttemptError::Permanent(_))));
+        assert!(check(DeploymentState::RolledBack, true, "a").is_ok());
+        assert!(check(DeploymentState::RolledBack, false, "b").is_ok());
+        assert!(check(DeploymentState::Deployed, false, "a").is_ok());
+    }
 }
