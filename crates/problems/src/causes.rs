@@ -79,6 +79,11 @@ impl<'a> CauseFinder<'a> {
                         .dependencies
                         .iter()
                         .find_map(|name| self.find_first(&[Kind::ServiceFailing], name))
+                })
+                // A rollback stays listed for long, but explains errors only while it replaces the tasks.
+                .or_else(|| {
+                    self.find_first(&[Kind::UpdateRolledBack], &problem.service)
+                        .filter(|_| problem.planned == crate::Work::Rollout.name())
                 }),
             // A failed update belongs to the automatic image update or the Git commit that has started it.
             (Kind::UpdateStopped | Kind::UpdateRolledBack, _) => self

@@ -115,9 +115,10 @@ pub fn describe_missing_proxy(route: &Route, port: u16, owner: Option<&str>) -> 
 pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) -> Option<Problem> {
     let Traffic { counts, outcomes, replaced, is_listed } = traffic;
     // Failures of tasks that have since been replaced do not start a problem. A listed problem ends once the
-    // new tasks have had no failure for a while, so that a quiet site needs no visit.
+    // new tasks have answered, or have had no failure for a while, so that a quiet site needs no visit.
     let failed_before_replacement = outcomes.last_failure > 0 && outcomes.last_failure < replaced;
-    if failed_before_replacement && (!is_listed || Timestamp(replaced).plus(RECOVERY_TIME) <= now) {
+    let is_repaired = outcomes.streak.is_empty() || Timestamp(replaced).plus(RECOVERY_TIME) <= now;
+    if failed_before_replacement && (!is_listed || is_repaired) {
         return None;
     }
     let has_full_streak = outcomes.streak.len() >= FAILURE_STREAK;

@@ -16,7 +16,7 @@ use wharf_cluster::{
     ids::{ServiceId, Timestamp},
     model::{Activity, NodeState, Service, ServiceName, TaskState},
     routing::{Routing, certificates::list_entrances, describe_shadow},
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 use wharf_problems::{
     Traffic, Work, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
@@ -234,7 +234,10 @@ fn list_dependencies<'a>(state: &'a State, route: &Route) -> Vec<&'a Service> {
             }
         }
     }
-    let is_server = |service: &&Service| !service.spec.mode.is_job() && !has_completed(state, service);
+    // After a rollback, the newest task of a migration may be the one that has failed.
+    let is_server = |service: &&Service| {
+        !service.spec.mode.is_job() && !is_one_shot(state, service) && !has_completed(state, service)
+    };
     found.into_iter().skip(backends).filter(is_server).collect()
 }
 

@@ -81,6 +81,7 @@ fn no_problem_begins_after_a_repair_and_a_listed_one_ends_a_minute_later() {
     assert!(!is_problem(fail(0, MINUTE), 0, true));
     assert!(!is_problem(fail(5, MINUTE), NOW, false), "nobody has visited the new tasks");
     assert!(is_problem(fail(5, MINUTE), NOW, true));
+    assert!(!is_problem(fail(0, 20_000), NOW, true), "the new tasks have answered");
     assert!(!is_problem(fail(5, HOUR), NOW - MINUTE, true), "a quiet site needs no visit");
     assert!(is_problem(fail(5, 0), NOW - MINUTE, true), "the new tasks fail, too");
 }
