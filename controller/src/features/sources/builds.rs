@@ -347,9 +347,32 @@ impl Builder<'_> {
         };
         tokio::select! {
             Err(error) = upload.run(request, missing) => Err(AttemptError::transient(error)),
-            built = receive_result(frames, missing_sender, self.log) => built,
+            built = receive_result(frames, missing_sender, self.log) => built.map_err(|error| {
+                explain_short_names(error, &used, self.state.default_registry(), find_image_store(self.state))
+            }),
         }
     }
+}
+
+/// Adds the next step to an error about the `default` registry, if the user may have meant the cluster's
+/// `store`: a client looks for the images that a build has `used` in the registry of its context first.
+fn explain_short_names<'a>(
+    mut error: AttemptError,
+    used: impl IntoIterator<Item = &'a String>,
+    default: &str,
+    store: Option<&str>,
+) -> AttemptError {
+    let (AttemptError::Transient(message) | AttemptError::Permanent(message)) = &mut error;
+    if let Some(store) = store.filter(|store| *store != default && message.contains(default))
+        && let Some(image) = used.into_iter().find(|image| explicit_registry(image).is_none())
+    {
+        *message = format!(
+            "{}\na source looks for a base image such as {image} in {default}; if it is in {store}, write its full \
+             name, or run: wharf registry set {store} --default",
+            message.trim_end()
+        );
+    }
+    error
 }
 
 /// Follows a build to its end, and returns the digest of its image. The error of a failed build has the last
@@ -473,4 +496,20 @@ fn list_context(
         }
     }
     Ok(ContextFiles { name, root, manifest })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_base_image_names_the_setting_of_the_default_registry() {
+        let explain = |message: &str, image: &str| {
+            let error = AttemptError::Transient(message.to_owned());
+            explain_short_names(error, &[image.to_owned()], "docker.io", Some("own:5000")).to_string()
+        };
+        assert!(explain("docker.io is down", "python:3").ends_with("wharf registry set own:5000 --default"));
+        assert!(!explain("docker.io is down", "docker.io/library/python:3").contains("--default"));
+        assert!(!explain("exit code 1", "python:3").contains("--default"));
+    }
 }
