@@ -69,14 +69,36 @@ async fn require_releases(client: &Client, stack: &str) -> Result<Vec<Release>> 
 /// Describes why a release has its outcome, what stays, and its changes in about `limit` characters.
 fn describe_release(release: &Release, limit: usize) -> String {
     let mut changes = Vec::from_iter(release.commit.iter().map(|commit| commit.subject.clone()));
-    changes.extend(release.services.iter().map(describe_change));
+    // Usually all services get another build, which would fill the row before it names them.
+    let is_brief = limit < usize::MAX;
+    let is_build = |difference: &String| is_brief && difference.starts_with("image: another build of ");
+    let rebuilt = release.services.iter().filter(|change| change.differences.iter().any(is_build));
+    let rebuilt = Vec::from_iter(rebuilt.map(get_short_name));
+    if !rebuilt.is_empty() {
+        changes.push(format!("another build of {}", rebuilt.join(", ")));
+    }
+    for change in &release.services {
+        let mut rest = change.clone();
+        rest.differences.retain(|difference| !is_build(difference));
+        if change.differences.is_empty() || !rest.differences.is_empty() {
+            changes.push(describe_change(&rest));
+        }
+    }
     changes.extend(release.objects.iter().cloned());
     let mut changes = changes.join("; ");
     if let Some((end, _)) = changes.char_indices().nth(limit) {
         changes.truncate(end);
         changes.push_str("... (see -o wide)");
     }
-    let mut parts = vec![release.reason.clone()];
+    // The reason of a rollback is that of the release which has failed.
+    let is_bystander =
+        release.outcome == "rolled back" && release.services.iter().all(|change| change.progress != "failed");
+    let reason = if is_bystander {
+        "taken back together with a release that has failed"
+    } else {
+        release.reason.as_str()
+    };
+    let mut parts = vec![reason.to_owned()];
     parts.extend(release.kept.iter().map(describe_kept));
     parts.push(changes);
     parts.retain(|part| !part.is_empty());
@@ -129,8 +151,12 @@ pub(crate) async fn add_way_back(
     failure
 }
 
+fn get_short_name(change: &ReleaseService) -> &str {
+    change.name.split_once('/').map_or(change.name.as_str(), |(_, name)| name)
+}
+
 fn describe_change(change: &ReleaseService) -> String {
-    let name = change.name.split_once('/').map_or(change.name.as_str(), |(_, name)| name);
+    let name = get_short_name(change);
     if matches!(change.action.as_str(), "create" | "remove") || change.differences.is_empty() {
         return format!("{} {name}", change.action);
     }
@@ -299,6 +325,18 @@ mod tests {
         assert_eq!(describe_origin(&releases, &partial), "undo of 4, 6");
         assert_eq!(describe_release(&releases[1], usize::MAX), "exit code 1; update web");
         assert_eq!(describe_release(&releases[1], 6), "exit code 1; update... (see -o wide)");
+    }
+
+    #[test]
+    fn a_row_names_builds_briefly_and_no_failure_of_another_release() {
+        let mut release =
+            Release { reason: "exit code 1".to_owned(), ..create_release(6, "rolled back", "started") };
+        release.services[0].differences =
+            vec!["image: another build of app".to_owned(), "user: a -> b".to_owned()];
+        assert_eq!(
+            describe_release(&release, MAX_CHANGES_WIDTH),
+            "taken back together with a release that has failed; another build of web; web (user: a -> b)"
+        );
     }
 
     #[test]
