@@ -29,10 +29,7 @@ fn one_service_is_changed_and_the_rest_of_the_stack_stays() {
     let cluster = start_shop_cluster();
     cluster.run(&["update", "web", "--image", "web:2"]).expect_failure(2, &["Apply these changes?", "--yes"]);
     assert!(
-        cluster
-            .run(&["update", "web", "--env", "B=2", "--plan"])
-            .expect_success()
-            .starts_with("Stack shop, version 3:")
+        cluster.run(&["update", "web", "--env", "B=2", "--plan"]).expect_success().starts_with("Stack shop:")
     );
     assert_eq!(cluster.script.writes(), []);
     let output =

@@ -105,7 +105,7 @@ pub fn print_plan(stack: &str, plan: &PlanStackResponse) -> Result<()> {
 fn format_plan(style: Style, stack: &str, plan: &PlanStackResponse) -> String {
     let mut text = match plan.version {
         0 => format!("Stack {stack} is new.\n"),
-        version => format!("Stack {stack}, version {version}:\n"),
+        _ => format!("Stack {stack}:\n"),
     };
     let (harmful, others): (Vec<Remark>, Vec<Remark>) =
         list_remarks(plan).into_iter().partition(|remark| remark.kind.is_harmful());
@@ -287,7 +287,7 @@ mod tests {
             objects: vec![object("network", "update"), object("volume", "create")],
         };
         let expected = "\
-Stack shop, version 3:
+Stack shop:
 No node for 1 task of shop/web: 2 of 2 nodes: not enough memory
   ~ update     shop/api  replaces 1 task
         image: a:1 -> a:2
@@ -345,7 +345,7 @@ Not started yet: 1 task of shop/db, waiting for seed to complete
             ..PlanStackResponse::default()
         };
         assert!(!has_changes(&plan));
-        let expected = "Stack shop, version 1:\n    unchanged  shop/web\nNothing changes.\n";
+        let expected = "Stack shop:\n    unchanged  shop/web\nNothing changes.\n";
         assert_eq!(format_plan(Style::default(), "shop", &plan), expected);
         let plan = PlanStackResponse { objects: vec![object("network", "remove")], ..plan };
         assert!(has_changes(&plan));
