@@ -45,6 +45,16 @@ const WATCHED_KINDS: [Kind; 3] = [Kind::Stack, Kind::Service, Kind::Task];
 /// Maximum number of reasons in an error message.
 const MAX_REASONS: usize = 10;
 
+/// Returns whether a starting task fails its health check unexpectedly. A `start_period` announces failures,
+/// so then only the agent's verdict counts.
+fn is_worth_a_warning(service: &Service, task: &Task) -> bool {
+    let check = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
+    task.unhealthy_start || (task.fails_first_checks() && check.is_none_or(|check| check.start_period == 0))
+}
+
 /// Change while a wait lasts.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
@@ -474,7 +484,7 @@ impl RolloutWatcher<'_> {
             report(Progress::Status(&service, &status));
             // A task of an earlier version says nothing about this change.
             let is_unhealthy = |task: &&Task| {
-                task.fails_first_checks() && !task.must_stop() && task.template == service.template
+                is_worth_a_warning(&service, task) && !task.must_stop() && task.template == service.template
             };
             if let Some(task) = tasks.iter().copied().find(is_unhealthy)
                 && self.unhealthy_services.insert(service.name.clone())
