@@ -364,11 +364,14 @@ impl Zone {
         let slot: u32 = slot.parse().ok()?;
         let services = match self.find_services(service_name, &is_visible) {
             Some(services) => services,
-            // `shop-web-2`, the name of a container in Docker Compose. It works only within the stack `shop`.
-            None => {
-                let without_stack = service_name.strip_prefix(&stack?.to_lowercase())?.strip_prefix('-')?;
-                self.find_services(without_stack, &is_visible)?
-            }
+            // `shop-web-2`, the name of a container in Docker Compose. Both names may contain hyphens.
+            None => service_name.match_indices('-').find_map(|(at, _)| {
+                let (owner, service) = (&service_name[..at], &service_name[at + 1..]);
+                let is_named = |found: &NamedService| {
+                    is_visible(found) && local_name(&found.stack).eq_ignore_ascii_case(owner)
+                };
+                self.find_services(service, &is_named)
+            })?,
         };
         if let Some(own) = own
             && own.task.slot == slot

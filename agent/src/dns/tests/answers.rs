@@ -96,6 +96,9 @@ fn names_resolve_to_services_and_tasks_in_the_networks_of_the_client() {
         (SHOP, A, "shop-web-3", "no records"),
         (SHOP, A, "shop-web-2", "10.64.2.3"),
         (SHOP, A, "other-3", "forwarded"),
+        // As under Compose, other stacks in a common network know these names, too.
+        (SHOP, A, "blog-web-7", "no records"),
+        (SHOP, A, "blog-db-1", "forwarded"),
         (SHOP, AAAA, "db", "no records"),
         (SHOP, MX, "db", "no records"),
         // SRV queries name the published port or the container port, and the answer contains the container
