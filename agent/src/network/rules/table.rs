@@ -7,7 +7,7 @@
 //! | `filter_connections` to `container_to_node` | isolate networks, and enforce allowed sources |
 //! | `forward` to `mark_output` | reject connections without a target, and handle packet marks |
 //! | `published_ports` to `output` | destination NAT for virtual IPs, published ports and DNS |
-//! | `postrouting` to `udp_from_node` | source NAT |
+//! | `within_cluster` to `udp_from_node` | source NAT |
 
 use wharf_cluster::access::{MetadataService, list_metadata_services};
 
@@ -358,8 +358,8 @@ fn render_source_nat(bridge: &BridgeConfig) -> String {
     let gateway = bridge.subnet.gateway();
     let gateway6 = ipv6_of(gateway);
     format!(
-        "  chain postrouting {{
-    type nat hook postrouting priority srcnat; policy accept;
+        "  chain within_cluster {{
+    type nat hook postrouting priority srcnat - 1; policy accept;
     oifgroup {group} goto to_container
     oifgroup {tunnels} ct status dnat meta l4proto {{ tcp, udp }} jump record_target
     oifgroup {tunnels} ip saddr 127.0.0.0/8 masquerade
@@ -367,7 +367,16 @@ fn render_source_nat(bridge: &BridgeConfig) -> String {
     # another container there, appears with the address of this node.
     oifgroup {tunnels} ip saddr . ip daddr @hairpin_clients masquerade
     oifgroup {tunnels} ip6 saddr . ip6 daddr @hairpin_clients6 masquerade
-    oifgroup {tunnels} accept
+    oifgroup {tunnels} goto keep_source
+  }}
+  # Only the first translation of a connection counts. This one changes nothing, and so keeps later chains from masquerading.
+  # Docker's would, as long as it has a network with the same subnet, such as that of an adopted project.
+  chain keep_source {{
+    ip saddr @container_subnets snat ip to ip saddr
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+    oifgroup {{ {group}, {tunnels} }} accept
     ip saddr @container_subnets ip daddr != @container_subnets masquerade
     ip6 saddr {IPV6_NETWORK} ip6 daddr != {IPV6_NETWORK} masquerade
   }}
@@ -386,6 +395,7 @@ fn render_source_nat(bridge: &BridgeConfig) -> String {
   chain from_fixed_address {{
     snat ip to ip saddr map @fixed_sources
     snat ip6 to ip6 saddr map @fixed_sources6
+    goto keep_source
   }}
   # A server on all addresses answers a UDP packet from the address that its route to the client has. If the client is a
   # container that uses a published port, this can be another address than the one that got the packet. So the client
