@@ -359,7 +359,7 @@ fn reduce_networks(draft: &Draft<'_>, document: &Value, name: &str, container: &
     networks
 }
 
-/// Returns whether something may use a container's generated name, such as `shop-web-1`: the settings of a
+/// Returns whether something may use a container's generated name, such as `shop_web_1`: the settings of a
 /// container contain it, or a proxy that moves as a service may have it in its data.
 fn is_name_needed(draft: &Draft<'_>, container: &Value) -> bool {
     let (host, name) = (draft.context.host, docker::name(container));

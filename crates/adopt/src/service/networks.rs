@@ -191,9 +191,14 @@ fn list_aliases(
             && !names.contains(alias)
             && !is_numbered(alias)
     });
-    if names.len() > 1 {
-        draft.note(format!("the replicas of {} lose their own names, such as {}", service.name, names[0]));
-    } else if has_generated_name(service.container) {
+    // Wharf's name server knows the names that Compose 2 and later generate.
+    let is_known = |name: &str| {
+        (1..=names.len()).any(|slot| name == format!("{}-{}-{slot}", draft.stack.name, service.name))
+    };
+    let lost = names.iter().copied().find(|name| !is_known(name));
+    if let Some(lost) = lost.filter(|_| names.len() > 1) {
+        draft.note(format!("the replicas of {} lose their own names, such as {lost}", service.name));
+    } else if lost.is_some() && has_generated_name(service.container) {
         aliases.extend(names.iter().copied().filter(|name| name.len() <= 63));
     }
     aliases.sort_unstable();

@@ -175,7 +175,15 @@ fn the_settings_of_the_image_and_of_compose_are_left_out() {
     for key in ["labels", "user", "command", "entrypoint", "healthcheck", "hostname", "shm_size", "cgroup"] {
         assert!(web[key].is_null(), "{key} in {web:#}");
     }
-    assert_eq!(web["networks"]["default"]["aliases"], json!(["shop-web-1"]));
+    assert!(web["networks"]["default"]["aliases"].is_null(), "{web:#}");
+}
+
+#[test]
+fn a_name_that_compose_1_has_generated_becomes_an_alias() {
+    let old = container("shop", "web", json!({"Name": "/shop_web_1"}));
+    let written = load_written(&plan_stack(&host(vec![old])));
+    let aliases = &written["services"]["web"]["networks"]["default"]["aliases"];
+    assert!(aliases.as_array().unwrap().contains(&json!("shop_web_1")), "{written:#}");
 }
 
 #[test]
@@ -310,7 +318,7 @@ fn links_and_fixed_addresses_come_along() {
     host.networks[0]["IPAM"] = json!({"Config": [{"Subnet": "172.30.1.0/24"}]});
     host.networks[0]["Options"] = json!({"com.docker.network.driver.mtu": "1300"});
     let written = load_written(&plan_stack(&host));
-    let expected = json!({"aliases": ["database", "shop-db-1"], "ipv4_address": "172.30.1.200"});
+    let expected = json!({"aliases": ["database"], "ipv4_address": "172.30.1.200"});
     assert_eq!(written["services"]["db"]["networks"]["default"], expected);
     assert_eq!(written["networks"]["default"]["driver_opts"]["com.docker.network.driver.mtu"], "1300");
 }
