@@ -69,7 +69,7 @@ pub(crate) async fn run<'a>(
             transfer::push_from_local_store(client, &args.name, args.target.as_deref(), &args.registry).await
         }
         ImageCommand::Pull(args) => match args.nodes.selected() {
-            Some(nodes) => nodes::pull(open_client()?, nodes, &args.name).await,
+            Some(nodes) => nodes::pull(open_client()?, nodes, &args.name, /* prints_digests */ true).await,
             None => transfer::pull(client, &args.name, args.platform.as_deref(), &args.registry).await,
         },
         ImageCommand::Ls(args) => match args.nodes.selected() {

@@ -60,12 +60,14 @@ fn check_engine(engine: Engine, prune: &str) {
         assert!(server.read(0, 8000, "/built").starts_with("FROM"));
     };
 
+    let container = server.dockerds[0].run_line("ps --quiet");
     let printed = server.expect("adopt --yes", 0, &["copies the anonymous volume", "/shop/data in place"]);
     server.check_files_change_nothing(&printed, 1);
     // dockerd answers only after it has started the containers that restart always.
     server.dockerds[0].reboot();
     server.expect_shop_on_wharf(&writer);
-    let state = server.dockerds[0].run_line("inspect -f {{.HostConfig.RestartPolicy.Name}} shop-web-1");
+    let line = format!("inspect -f {{{{.HostConfig.RestartPolicy.Name}}}} {}", container.trim());
+    let state = server.dockerds[0].run_line(&line);
     assert_eq!(state.trim(), "no");
     assert_eq!(server.find_problem("docker-revived"), None, "the agent had to stop the container");
     check_mounts(&server, &writer);
@@ -86,8 +88,16 @@ fn a_revived_container_is_stopped_and_is_a_critical_problem() {
     server.expect("adopt --yes", 0, &["jobs: adopted"]);
     let task = server.cluster.wait_for_running("jobs/worker", 1, 30).remove(0);
 
-    // A cron job would do this. Compose may notice that the agent stops its container.
-    let _ = server.compose("jobs", "up --detach --force-recreate");
+    // A cron job would do this. Docker itself refuses, so there is no second writer even for a moment.
+    for line in ["up --detach", "up --detach --force-recreate", "down", "up --detach"] {
+        let output = server.compose("jobs", line);
+        assert_eq!(output.status.success(), line == "down", "{line}: {output:?}");
+    }
+    assert_eq!(server.find_problem("docker-revived"), None);
+
+    // A prune removes those barriers. Compose may notice that the agent stops its container.
+    server.dockerds[0].run_line("container prune --force");
+    let _ = server.compose("jobs", "up --detach");
     let problem = wait_for("the revival is a problem", 30, || server.find_problem("docker-revived"));
     assert_eq!(problem["severity"], "critical", "{problem}");
     assert!(problem["reason"].to_string().contains("docker rm jobs-worker-1"), "{problem}");

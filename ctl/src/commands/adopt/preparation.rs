@@ -93,7 +93,7 @@ async fn pull_images(client: &Client, stack: &TriedStack) -> Result<()> {
     for (image, targets) in wanted {
         // No nodes would mean all.
         if !targets.is_empty() {
-            nodes::pull(client, &Vec::from_iter(targets), &image).await?;
+            nodes::pull(client, &Vec::from_iter(targets), &image, /* prints_digests */ false).await?;
         }
     }
     Ok(())

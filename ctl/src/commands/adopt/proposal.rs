@@ -185,8 +185,10 @@ impl Trial<'_> {
         }
 
         let pushed = sources.values().filter(|source| source.digest.is_none());
-        let pushed =
-            pushed.map(|source| format!("the image {} is pushed as {}", source.image.name, source.name));
+        let pushed = pushed.map(|source| match &source.image.name {
+            name if *name == source.name => format!("the image {name} is pushed to its registry"),
+            name => format!("the image {name} is pushed as {}", source.name),
+        });
         let mut notes = Vec::from_iter(BTreeSet::from_iter(pushed));
         if let KeptFiles::New { directory, .. } = &kept {
             notes.push(format!("its new files go to {}", directory.display()));

@@ -113,7 +113,7 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
 ///
 /// # Errors
 /// If no controller responds, or a node cannot pull the image.
-pub(crate) async fn pull(client: &Client, nodes: &[String], name: &str) -> Result<()> {
+pub(crate) async fn pull(client: &Client, nodes: &[String], name: &str, prints_digests: bool) -> Result<()> {
     // The name is parsed to reject an invalid one before the request.
     let name =
         super::parse_name(&Registries::fetch(client).await?.resolve_image(client, name).await?)?.to_string();
@@ -122,7 +122,7 @@ pub(crate) async fn pull(client: &Client, nodes: &[String], name: &str) -> Resul
             eprintln!("{node}: {}", sanitize(&text));
             Ok(())
         }
-        Reply::Pulled(image) => {
+        Reply::Pulled(image) if prints_digests => {
             print_line(&format!("{node}: {} {}", sanitize(&image.name), sanitize(&image.digest)))
         }
         _ => Ok(()),

@@ -46,6 +46,7 @@ impl Server {
     pub fn start_with(options: Options, engines: &[Engine]) -> Self {
         let agents = u8::try_from(engines.len()).expect("few nodes");
         let cluster = Cluster::start_with(Options { agents, ..options });
+        cluster.run_line("proxy set --acme off");
         let mut server = Server { dockerds: Vec::new(), cluster, commands: Cell::new(0) };
         for (node, engine) in engines.iter().enumerate() {
             let dockerd = Dockerd::start_on_node(&server.cluster, node, *engine);
