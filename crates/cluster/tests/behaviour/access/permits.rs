@@ -208,6 +208,8 @@ fn one_refusal_names_all_permits_that_a_stack_lacks() {
         container.ports.push(host_port(22));
     });
     web.labels.insert("wharf.route".to_owned(), "shop.test:80".to_owned());
+    // The API adds this mark to the specs of users.
+    web.labels.insert(wharf_routes::labels::LIMITED_LABEL.to_owned(), "true".to_owned());
     web.template.placement.priority = 5;
     let mut stack = create_stack("shop", web);
     stack.services.insert("db".to_owned(), create_service(|container| container.isolation.privileged = true));
