@@ -5,6 +5,7 @@ use super::{
     visibility::{is_visible, may_read_service, shows_values},
 };
 use crate::core::Core;
+use std::collections::BTreeSet;
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
     csi::plan_volume,
@@ -36,6 +37,7 @@ impl View for v1::Volume {
             spec.mask_passwords();
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
+        self.companions.retain(|name| is_visible(state, rights, Subject::Volume(name)));
         is_visible(state, rights, subject)
     }
 }
@@ -71,7 +73,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         all_copies: state.list_copies(volume).iter().map(convert_copy).collect(),
         conflicts: state.list_conflicts(volume),
         inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
-        companions: list_companions(state, volume).iter().map(|other| other.name.to_string()).collect(),
+        companions: list_tied_volumes(state, volume),
         standby: convert_standby(state, volume).map(Box::new),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
@@ -80,6 +82,53 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
         ..convert_backups(state, volume)
     }
+}
+
+/// Returns the other volumes that have to be on the node of a volume: the directories around or within it,
+/// the volumes that a task mounts together with it, and in turn those that are tied to these.
+fn list_tied_volumes(state: &State, volume: &model::Volume) -> Vec<String> {
+    // The volumes of a standby unit are handed over together, so they need not follow each other.
+    let moves_alone = |volume: &model::Volume| {
+        volume.nodes.len() == 1
+            && volume.spec.is_directory()
+            && volume.standby.is_none()
+            && !volume.removing
+            && !state.is_csi_volume(volume)
+    };
+    let mut tied = BTreeSet::from([&*volume.name]);
+    let mut unvisited = vec![volume];
+    while let Some(next) = unvisited.pop() {
+        let mut found = list_companions(state, next);
+        if moves_alone(next) {
+            for name in list_mounted_with(state, &next.name) {
+                let Some(other) = state.volume(&name) else { continue };
+                if moves_alone(other) {
+                    found.push(other);
+                }
+            }
+        }
+        unvisited.extend(found.into_iter().filter(|other| tied.insert(&*other.name)));
+    }
+    tied.into_iter().filter(|name| **name != *volume.name).map(String::from).collect()
+}
+
+/// Returns the names of all volumes of the tasks that mount the volume `name`.
+fn list_mounted_with(state: &State, name: &str) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for user in state.services_using_volume(name) {
+        let Some(service) = state.service_named(&user) else { continue };
+        // A one-off container must not join the volumes of services.
+        if service.spec.run.is_some() {
+            continue;
+        }
+        // A stopped service has only its template. Only tasks have the volumes of slots and of images.
+        let declared = Vec::from_iter(service.spec.template.container.volume_names().map(String::from));
+        let tasks = state.tasks_of(service.id).filter(|task| task.is_wanted());
+        let mounted = tasks.map(|task| Vec::from_iter(state.volumes_of(task).into_iter().map(String::from)));
+        let groups = mounted.chain([declared]);
+        names.extend(groups.filter(|group| group.iter().any(|other| other == name)).flatten());
+    }
+    names
 }
 
 fn convert_copy(copy: &KnownCopy<'_>) -> v1::VolumeCopy {

@@ -1,9 +1,9 @@
 //! Moves volumes to another node.
 //!
 //! Volumes for bind mounts can lie within each other, such as `./data` and `./data/db`, and must then be on
-//! the same node. They are each other's *companions*. The companions that are not on the target node yet (the
-//! *followers*) move after the named volume, one after the other. If one move fails, the volumes that have
-//! already moved are moved back.
+//! the same node. So must the volumes that one task mounts. They are each other's *companions*. Those that
+//! are not on the target node yet (the *followers*) move after the named volume, one after the other. If one
+//! move fails, the volumes that have already moved are moved back.
 //!
 //! The `homes` of a volume are the nodes that have its data.
 
@@ -49,6 +49,12 @@ pub(super) async fn move_volume(
     // The node to which the volumes return after a failure.
     let from = affected.iter().flat_map(|volume| &volume.homes).find(|home| home.node != to);
     let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
+    if !names.is_empty() {
+        eprintln!(
+            "{}",
+            sanitize(&format!("also moving {}, which tasks need together with {name}", names.join(", ")))
+        );
+    }
     // If an earlier run was interrupted after moving the named volume, only its followers remain.
     let has_arrived =
         named.iter().flat_map(|volume| &volume.homes).any(|home| home.node == to || home.node_id == to);
