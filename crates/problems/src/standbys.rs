@@ -17,7 +17,7 @@ use std::time::Duration;
 use wharf_cluster::{
     access::quote,
     ids::{NodeId, Timestamp},
-    model::{Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
+    model::{CopyRole, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
         LEASE, Unit, find_abandoned_writes, find_failover_obstacle, find_former_epoch, find_lasting_user,
         format_kept_snapshot_name, is_loss_allowed, list_limits, list_uncopied_writes,
@@ -85,6 +85,29 @@ fn fails_over(state: &State, unit: &Unit<'_>) -> bool {
     unit.check_promotable(state).is_ok() && (unit.record.is_forced || !waits)
 }
 
+/// Returns the data that a writer has left last, unless that is `abandoned`. A volume that no longer has a
+/// standby leaves its data in place, and without an epoch.
+fn find_later_left_data<'a>(
+    state: &'a State,
+    volume: &'a Volume,
+    abandoned: &KnownCopy<'_>,
+) -> Option<KnownCopy<'a>> {
+    let later = state.list_copies(volume).into_iter().filter(|copy| {
+        let has_had_role =
+            copy.node.id == abandoned.node.id || volume.standby_history.former_nodes.contains(&copy.node.id);
+        let is_later = if copy.snapshot.is_empty() {
+            // A lost writer has its data in place, too, however old that is.
+            copy.node.status.state == NodeState::Ready
+        } else {
+            let epoch = find_former_epoch(copy.snapshot);
+            epoch > find_former_epoch(abandoned.snapshot)
+                && epoch.is_some_and(|epoch| format_kept_snapshot_name(epoch) == copy.snapshot)
+        };
+        copy.role == CopyRole::Former && has_had_role && is_later
+    });
+    later.max_by_key(|copy| (copy.snapshot.is_empty(), find_former_epoch(copy.snapshot)))
+}
+
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let name = &volume.name;
     let Failover { from, to, snapshot, .. } = failover;
@@ -106,11 +129,24 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
     let subject = format!("{name}/{snapshot}");
     if let Some(copy) = find_abandoned_writes(state, volume, failover) {
         let title = format!("Volume {name} is back on {from} after a failover to {to}");
-        let reason = format!(
+        let mut reason = format!(
             "{to} keeps the writes that it got after the failover as the snapshot {}.",
             copy.snapshot
         );
-        let remedies = offer(&copy, "To return to it, and put the present data aside:");
+        let mut remedies = offer(&copy, "To return to it, and put the present data aside:");
+        if let Some(last) = find_later_left_data(state, volume, &copy) {
+            let (kind, text) = match last.snapshot {
+                "" => ("other data", "To return to the data that was left last, stop its services, and run:"),
+                snapshot => {
+                    (snapshot, "To return to the data that was left last, and put the present data aside:")
+                }
+            };
+            reason = format!("{reason} The data that was left last is on {} ({kind}).", last.node.name);
+            remedies = vec![
+                advise(text, format!("{} --force", last.format_command(name))),
+                advise("See all copies of the volume:", "wharf volume ls -o wide"),
+            ];
+        }
         let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
         return Problem { since: failover.at.0, ..problem };
     }

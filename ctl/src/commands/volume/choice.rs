@@ -103,8 +103,52 @@ pub(super) async fn use_copy(
             format!("volume {name} is now on {node}")
         })?;
     }
+    for before in volumes.iter().filter(|volume| names.contains(&volume.name)) {
+        report_left_data(before, &node)?;
+    }
+    warn_of_separation(client, &name).await;
     copies::report_backup_trouble(client, &names).await;
     Ok(())
+}
+
+/// Tells the user where a volume without a standby has left its data. `before` is from before the change.
+fn report_left_data(before: &Volume, node: &str) -> Result<()> {
+    let is_left = |copy: &&VolumeCopy| {
+        copy.role == CopyRole::Live.as_str() && copy.node != node && copy.node_id != node
+    };
+    if before.standby.is_none() {
+        for copy in before.all_copies.iter().filter(is_left) {
+            print_line(&sanitize(&format!(
+                "{0} keeps the previous data of {1} as other data; to return to it, stop the volume's services \
+                 and run: wharf volume use {1} --node {0}",
+                copy.node, before.name
+            )))?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints a warning for each volume that tasks need together with `name`, and that is now on another node.
+async fn warn_of_separation(client: &Client, name: &str) {
+    // An error is ignored, because the choice has been made, and `wharf status` reports the waiting tasks.
+    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
+    let Some(volume) = volumes.iter().find(|volume| volume.name == name) else { return };
+    let Some(home) = volume.homes.first() else { return };
+    let node = &home.node;
+    for other in volumes.iter().filter(|other| volume.companions.contains(&other.name)) {
+        let Some(place) = other.homes.iter().find(|place| place.node_id != home.node_id) else { continue };
+        // A move never replaces other data.
+        let remedy = if other.copies.iter().any(|copy| copy.node_id == home.node_id) {
+            format!("to use its other data on {node}: wharf volume use {} --node {node}", other.name)
+        } else {
+            format!("to move it: wharf volume move {} --to {node}", other.name)
+        };
+        let warning = format!(
+            "warning: tasks need {name} together with {}, which is on {}, so they cannot start; {remedy}",
+            other.name, place.node
+        );
+        eprintln!("{}", sanitize(&warning));
+    }
 }
 
 /// Returns a sentence for each former copy that the removal of these volumes would delete.
