@@ -31,7 +31,10 @@ services:
     pre_stop: [{{command: [sh, -c, "touch /data/stopping; until [ -e /data/go ]; do sleep 0.1; done"]}}]
   each: {{<<: *idle, deploy: {{mode: global}}, volumes: [local:/local]}}
   other: {{<<: *idle, volumes: [cache:/cache, slot:/slot]}}
+  pair: {{<<: *idle, volumes: [left:/left, right:/right]}}
 volumes:
+  left:
+  right:
   data: {{x-wharf-backup: {{repository: {repository}, secrets: {{password: word}}}}}}
   local:
   cache: {{driver_opts: {{type: tmpfs, device: tmpfs}}}}
@@ -48,6 +51,7 @@ secrets: {{word: {{file: ./word}}}}
     check_cancelled_move(&cluster);
     check_copy_by_hand(&cluster);
     check_what_moves_leave_out(&cluster);
+    check_volumes_of_one_task(&cluster);
 
     // A snapshot is removed with its volume.
     cluster.run_line("volume snapshot shop_data --name one");
@@ -95,6 +99,47 @@ fn check_copy_by_hand(cluster: &Cluster) {
     cluster.expect_refusal("volume backup shop_data", "are paused");
     cluster.run_line("volume backup shop_data --resume");
     assert!(!cluster.run_line("volume ls").contains("paused"));
+}
+
+/// Moves two volumes of one task, separates them, and follows the advice back to the newest data.
+fn check_volumes_of_one_task(cluster: &Cluster) {
+    // A command is refused while a node still deletes what has moved away, or while a task stops.
+    let run = |line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        let output = wait_until(line, 60, || cluster.run(&words), |output| output.status.success());
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let expect = |line: &str, text: &str| {
+        let printed = run(line);
+        assert!(printed.contains(text), "{line}: {printed}");
+    };
+    let find_node = || cluster.wait_for_running("shop/pair", 1, 60)[0].node.clone();
+    let first = find_node();
+    let second = if first == "a1" { "a2" } else { "a1" };
+    cluster.run_line("volume snapshot shop_left --name early");
+    cluster.run_line("exec shop/pair -- touch /left/late");
+    expect(&format!("volume move shop_left --to {second}"), "also moving shop_right");
+    assert_eq!(find_node(), second);
+
+    let printed = run(&format!("volume use shop_left --node {first} --snapshot early --force"));
+    let (join, go_back) =
+        (format!("volume move shop_right --to {first}"), format!("volume use shop_left --node {second}"));
+    assert!(printed.contains(&join) && printed.contains(&go_back), "{printed}");
+    run(&join);
+    assert_eq!(find_node(), first);
+    let other_data = format!("{second} (other data)");
+    let is_in_both_columns = |list: &String| {
+        list.lines().any(|line| line.starts_with("shop_left") && line.matches(&other_data).count() == 2)
+    };
+    wait_until("the other data is listed", 60, || cluster.run_line("volume ls -o wide"), is_in_both_columns);
+
+    cluster.expect_refusal(&go_back, "wharf scale shop/pair=0");
+    cluster.run_line("scale shop/pair=0");
+    run(&go_back);
+    run(&format!("volume move shop_right --to {second}"));
+    cluster.run_line("scale shop/pair=1");
+    assert_eq!(find_node(), second);
+    cluster.run_line("exec shop/pair -- test -e /left/late");
 }
 
 /// Moves the volume back to a1.
