@@ -13,6 +13,9 @@ use wharf_cluster::model::{
     CopyRole, LOCAL_DRIVER, NodeState, find_size_limit, mask_mount_flags, mask_volume_options,
 };
 
+/// Largest number of former copies that the column `NODES` names. It only counts more of them.
+const MAX_NAMED_FORMER_COPIES: usize = 2;
+
 pub(super) const VOLUMES: Description = Description {
     rm_refusal: Some("to remove volumes, use: wharf volume rm"),
     ..Description::new(Kind::Volume, "volume", "volumes", &["volume", "vol"])
@@ -87,26 +90,38 @@ fn format_nodes(volume: &Volume) -> String {
     Vec::from_iter(homes.chain(standby).chain(copies)).join(",")
 }
 
-/// Lists the former copies as `NODE:SNAPSHOT`, in the order of the column `NODES`.
-fn format_former_copies(volume: &Volume) -> String {
-    let kept = volume.all_copies.iter().filter(|copy| !copy.snapshot.is_empty());
-    let former = kept.filter(|copy| copy.role == CopyRole::Former.as_str());
-    Vec::from_iter(former.map(|copy| format!("{}:{}", copy.node, copy.snapshot))).join(",")
+/// Lists the former copies as `NODE:SNAPSHOT` with their ages, and the nodes that have other data.
+fn format_former_copies(volume: &Volume) -> Value {
+    let former = volume.all_copies.iter().filter(|copy| copy.role == CopyRole::Former.as_str());
+    let items: Vec<Vec<Value>> = Vec::from_iter(former.map(|copy| {
+        if copy.snapshot.is_empty() {
+            vec![format!("{} (other data)", copy.node).into()]
+        } else {
+            vec![format!("{}:{} (", copy.node, copy.snapshot).into(), Value::Age(copy.time), " old)".into()]
+        }
+    }));
+    if items.is_empty() { String::new().into() } else { Value::Joined(items.join(&Value::from(","))) }
 }
 
-/// Adds to the list of a volume's `nodes` its former copies with their ages, and the other nodes that have
-/// snapshots.
+/// Adds to the list of a volume's `nodes` its former copies with their ages, or their number, and the other
+/// nodes that have snapshots.
 fn add_kept_copies(nodes: String, volume: &Volume) -> Value {
     let mut items: Vec<Vec<Value>> = Vec::new();
+    let mut former: Vec<Vec<Value>> = Vec::new();
     let mut with_snapshots = BTreeSet::new();
     for copy in volume.all_copies.iter().filter(|copy| !copy.snapshot.is_empty()) {
         let node = &copy.node;
         if copy.role == CopyRole::Former.as_str() {
-            items.push(vec![format!("{node} (former, ").into(), Value::Age(copy.time), " old)".into()]);
+            former.push(vec![format!("{node} (former, ").into(), Value::Age(copy.time), " old)".into()]);
         } else if volume.homes.iter().all(|home| home.node != *node) && with_snapshots.insert(node) {
             items.push(vec![format!("{node} (snapshots)").into()]);
         }
     }
+    if former.len() > MAX_NAMED_FORMER_COPIES {
+        former = vec![vec![format!("{} former", former.len()).into()]];
+    }
+    former.append(&mut items);
+    let mut items = former;
     if items.is_empty() {
         return nodes.into();
     }

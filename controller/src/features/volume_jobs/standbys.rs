@@ -105,8 +105,9 @@ pub(super) fn report_former_nodes(job: &Job, volume: &JobVolume) {
     let others = copies.iter().filter(|copy| copy.node.id != volume.node && !copy.snapshot.is_empty());
     for node in BTreeSet::from_iter(others.map(|copy| &copy.node.name)) {
         job.send_note(format!(
-            "{node} has snapshots of {0}, too: wharf volume snapshots {0} --node {node}",
-            volume.name
+            "looking only on {1}; to see the snapshots on {node}: wharf volume snapshots {0} --node {node}",
+            volume.name,
+            state.node_name(volume.node)
         ));
     }
 }
