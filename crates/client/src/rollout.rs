@@ -25,8 +25,8 @@ use monitor::TaskMonitor;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
 use status::{
-    explain_exhausted_attempts, explain_later_failures, monitor_time, released_status, scheduled_job_status,
-    service_status,
+    describe_state, explain_exhausted_attempts, explain_later_failures, is_worth_a_warning, monitor_time,
+    released_status, scheduled_job_status, service_status,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,6 +34,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{timeout, timeout_at};
+pub use verdict::describe_reason;
 use verdict::{EarlierReleases, Verdicts, is_pending, list_failed};
 use wharf_cluster::model::{ReleaseOutcome, RolloutState, TaskState};
 use wharf_proto::v1::{GetRequest, Kind, Object, Release, Service, Stack, StackSpec, Task, object};
@@ -44,16 +45,6 @@ const MAX_BATCH: usize = 1024;
 const WATCHED_KINDS: [Kind; 3] = [Kind::Stack, Kind::Service, Kind::Task];
 /// Maximum number of reasons in an error message.
 const MAX_REASONS: usize = 10;
-
-/// Returns whether a starting task fails its health check unexpectedly. A `start_period` announces failures,
-/// so then only the agent's verdict counts.
-fn is_worth_a_warning(service: &Service, task: &Task) -> bool {
-    let check = service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
-    task.unhealthy_start || (task.fails_first_checks() && check.is_none_or(|check| check.start_period == 0))
-}
 
 /// Change while a wait lasts.
 #[derive(Clone, Copy, Debug)]
@@ -475,7 +466,13 @@ impl RolloutWatcher<'_> {
                     }
                 }
             } else {
-                service_status(&service, &tasks, |task| self.before.ended.contains(&task.id))
+                let status = service_status(&service, &tasks, |task| self.before.ended.contains(&task.id));
+                // The delay between restarts grows, so waiting for further failures could take many minutes.
+                let is_stuck =
+                    matches!((self.scope, &status), (Scope::Stack { .. }, ServiceStatus::Pending(_)))
+                        && count_reached(&service) < service.desired;
+                let reason = verdicts.explain_earlier_failure(&service.name, &tasks).filter(|_| is_stuck);
+                reason.map_or(status, ServiceStatus::Failed)
             };
             // `monitor_time` is `None` for jobs, and for updates that the cluster monitors itself.
             if let (ServiceStatus::Done, None, Some(period)) = (&status, change, monitor_time(&service)) {
@@ -558,9 +555,12 @@ impl RolloutWatcher<'_> {
         let has_no_restarts_left = |task: &Task| {
             self.services.get(service_name).is_some_and(|service| service.given_up.contains(&task.id))
         };
+        let still_fails =
+            self.list_verdicts(self.stacks.values()).find_earlier_failure(service_name).is_some();
         let failed = started.filter(|task| {
-            // A task that had ended before the change only matters if it used up the restart attempts.
-            let is_relevant = !self.before.ended.contains(&task.id) || has_no_restarts_left(task);
+            // A task that had ended before the change only matters if its failure lasts.
+            let is_relevant =
+                still_fails || !self.before.ended.contains(&task.id) || has_no_restarts_left(task);
             let has_ended = matches!(task.state(), Some(TaskState::Failed | TaskState::Complete));
             is_relevant && (has_ended || task.unhealthy_start)
         });
@@ -620,14 +620,6 @@ fn monitor_new_tasks(
         ServiceStatus::Pending(String::new())
     } else {
         ServiceStatus::Done
-    }
-}
-
-/// Describes the state of a task in a sentence about it: `failed`, or `is pending`.
-fn describe_state(task: &Task) -> String {
-    match task.state() {
-        Some(TaskState::Failed | TaskState::Rejected) => task.state.clone(),
-        _ => format!("is {}", task.state),
     }
 }
 

@@ -280,6 +280,24 @@ pub(super) fn describe_rollout(service: &Service, rollout: &Rollout) -> String {
     }
 }
 
+/// Returns whether a starting task fails its health check unexpectedly. A `start_period` announces failures,
+/// so then only the agent's verdict counts.
+pub(super) fn is_worth_a_warning(service: &Service, task: &Task) -> bool {
+    let check = service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.template.as_ref()?.container.as_ref()?.healthcheck.as_ref());
+    task.unhealthy_start || (task.fails_first_checks() && check.is_none_or(|check| check.start_period == 0))
+}
+
+/// Describes the state of a task in a sentence about it: `failed`, or `is pending`.
+pub(super) fn describe_state(task: &Task) -> String {
+    match task.state() {
+        Some(TaskState::Failed | TaskState::Rejected) => task.state.clone(),
+        _ => format!("is {}", task.state),
+    }
+}
+
 /// Returns whether a task has ended.
 pub fn is_final(task: &Task) -> bool {
     task.state().is_some_and(TaskState::is_final)

@@ -1,10 +1,11 @@
 //! Reads the leader's verdicts on the releases that a command waits for.
 
+use super::status::is_final;
 use std::collections::BTreeMap;
-use wharf_cluster::model::{Progress, ReleaseOrigin, ReleaseOutcome};
+use wharf_cluster::model::{Progress, ReleaseOrigin, ReleaseOutcome, TaskState};
 use wharf_proto::{
     display::describe_kept,
-    v1::{Release, ReleaseService, Stack},
+    v1::{Release, ReleaseService, Stack, Task},
 };
 
 /// Releases that existed before a change, and whether each was still open.
@@ -40,6 +41,8 @@ pub(super) struct Verdicts<'a> {
     releases: Vec<(&'a Stack, &'a Release)>,
     /// Newest release that creates or replaces the tasks of each service, with that change.
     changes: BTreeMap<&'a str, (&'a Release, &'a ReleaseService)>,
+    /// Services whose last change has failed before the command, each with the number of that release.
+    earlier_failures: BTreeMap<&'a str, u64>,
 }
 
 /// Release that has failed, or was taken back.
@@ -56,8 +59,19 @@ impl<'a> Verdicts<'a> {
         earlier: &EarlierReleases,
         is_selected: impl Fn(&str) -> bool,
     ) -> Self {
-        let mut verdicts = Verdicts { releases: Vec::new(), changes: BTreeMap::new() };
+        let mut verdicts =
+            Verdicts { releases: Vec::new(), changes: BTreeMap::new(), earlier_failures: BTreeMap::new() };
         for stack in stacks {
+            for release in stack.releases.iter().filter(|release| !earlier.is_current(stack, release)) {
+                let has_failed = release.outcome() == Some(ReleaseOutcome::Failed);
+                for change in release.services.iter().filter(|change| change.action != "configure") {
+                    if has_failed && change.progress() == Some(Progress::Failed) {
+                        verdicts.earlier_failures.insert(change.name.as_str(), release.number);
+                    } else {
+                        verdicts.earlier_failures.remove(change.name.as_str());
+                    }
+                }
+            }
             for release in stack.releases.iter().filter(|release| earlier.is_current(stack, release)) {
                 // A failure that is not rolled back says nothing about the services that have started.
                 let has_failed = release.outcome() == Some(ReleaseOutcome::Failed);
@@ -80,6 +94,22 @@ impl<'a> Verdicts<'a> {
     /// Returns the newest release that creates or replaces the tasks of a service, with that change.
     pub(super) fn find_change(&self, service: &str) -> Option<(&'a Release, &'a ReleaseService)> {
         self.changes.get(service).copied()
+    }
+
+    /// Returns the number of the release in which a service has failed before the command, if it has not
+    /// worked since. A current release may remove the cause, also by changing another service.
+    pub(super) fn find_earlier_failure(&self, service: &str) -> Option<u64> {
+        self.earlier_failures.get(service).copied().filter(|_| self.releases.is_empty())
+    }
+
+    /// Returns the reason for such a failure, if the latest attempt has ended with an error of the program.
+    pub(super) fn explain_earlier_failure(&self, service: &str, tasks: &[&Task]) -> Option<String> {
+        let number = self.find_earlier_failure(service)?;
+        let attempts = tasks.iter().copied().filter(|task| is_final(task) || task.started.is_some());
+        let last = attempts.max_by_key(|task| task.since)?;
+        (last.state() == Some(TaskState::Failed) && last.exit_code.is_some()).then(|| {
+            format!("it has not worked since release {number}: {} failed: {}", last.name, last.message)
+        })
     }
 
     /// Returns the oldest release that has failed, unless later ones have replaced its failed services.
@@ -122,6 +152,17 @@ impl FailedRelease<'_> {
             }
         }
         text
+    }
+}
+
+/// Returns the reason for the outcome of a release. A rollback stores the reason of the release that has
+/// failed in all that it takes back, but the others are not to blame.
+#[must_use]
+pub fn describe_reason(release: &Release) -> &str {
+    if release.outcome() == Some(ReleaseOutcome::RolledBack) && list_failed(release).next().is_none() {
+        "taken back together with a release that has failed"
+    } else {
+        &release.reason
     }
 }
 
@@ -187,6 +228,31 @@ mod tests {
         let earlier = EarlierReleases::default();
         assert!(Verdicts::select([&stack], &earlier, |name| name == "shop/web").find_failure().is_none());
         assert!(Verdicts::select([&stack], &earlier, |_| true).find_failure().is_some());
+    }
+
+    #[test]
+    fn an_earlier_failure_lasts_until_something_changes() {
+        let failed = create_release(1, "failed", "failed");
+        let mut earlier = EarlierReleases::default();
+        earlier.record(&Stack { releases: vec![failed.clone()], ..Stack::default() });
+        let explain = |releases: Vec<Release>, tasks: &[&Task]| {
+            let stack = Stack { releases, ..Stack::default() };
+            Verdicts::select([&stack], &earlier, |_| true).explain_earlier_failure("shop/web", tasks)
+        };
+        let crash = Task {
+            name: "shop/web.1".to_owned(),
+            state: "failed".to_owned(),
+            message: "exit code 3".to_owned(),
+            exit_code: Some(3),
+            ..Task::default()
+        };
+        let waiting = Task { state: "ready".to_owned(), since: 1, ..Task::default() };
+        let reason = explain(vec![failed.clone()], &[&crash, &waiting]).unwrap();
+        assert_eq!(reason, "it has not worked since release 1: shop/web.1 failed: exit code 3");
+        let retry = Task { state: "complete".to_owned(), since: 1, ..Task::default() };
+        assert_eq!(explain(vec![failed.clone()], &[&crash, &retry]), None);
+        assert_eq!(explain(vec![create_release(1, "failed", "done")], &[&crash]), None);
+        assert_eq!(explain(vec![failed, create_release(2, "open", "waiting")], &[&crash]), None);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The releases on the page of a stack, and the plan for the return to one of them.
 
 use maud::{Markup, html};
+use wharf_client::rollout::describe_reason;
 use wharf_cluster::{
     access::{Action, Rights},
     model::ReleaseOutcome,
@@ -60,6 +61,7 @@ fn render_release(
     let number = release.number;
     let is_current = releases.last().is_some_and(|last| last.number == number);
     let has_worked = find_verdict(release) == "good";
+    let reason = describe_reason(release);
     let may_deploy = rights.allows(Action::Deploy, stack);
     let logged = release.services.iter().filter(|change| !change.task.is_empty()).take(MAX_SERVICES);
     html! {
@@ -70,7 +72,7 @@ fn render_release(
                 span .muted { " · " (describe_origin(releases, release)) " · " (render_age(release.created)) }
                 @if let Some(commit) = &release.commit { small { (commit.subject) } }
             }
-            @if !release.reason.is_empty() { code .excerpt { (release.reason) } }
+            @if !reason.is_empty() { code .excerpt { (reason) } }
             @for kept in &release.kept { p { (describe_kept(kept)) } }
             @if !release.services.is_empty() || !release.objects.is_empty() {
                 details {

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
+use wharf_client::rollout::describe_reason;
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome, find_verdict, shorten_image_digest},
     v1::{GetRequest, Kind, PlanUndoRequest, Release, ReleaseService, Stack, UndoPlan, UndoRolloutRequest},
@@ -90,15 +91,7 @@ fn describe_release(release: &Release, limit: usize) -> String {
         changes.truncate(end);
         changes.push_str("... (see -o wide)");
     }
-    // The reason of a rollback is that of the release which has failed.
-    let is_bystander =
-        release.outcome == "rolled back" && release.services.iter().all(|change| change.progress != "failed");
-    let reason = if is_bystander {
-        "taken back together with a release that has failed"
-    } else {
-        release.reason.as_str()
-    };
-    let mut parts = vec![reason.to_owned()];
+    let mut parts = vec![describe_reason(release).to_owned()];
     parts.extend(release.kept.iter().map(describe_kept));
     parts.push(changes);
     parts.retain(|part| !part.is_empty());
@@ -112,7 +105,8 @@ fn warn_of_target(target: &Release) -> Option<String> {
         "failed" | "rolled back" => "has failed, and may fail again",
         _ => "is not known to work",
     };
-    let reason = if target.reason.is_empty() { String::new() } else { format!(": {}", target.reason) };
+    let reason = describe_reason(target);
+    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     Some(format!("warning: release {} {finding}{reason}", target.number))
 }
 
