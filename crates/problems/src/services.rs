@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
+use wharf_cluster::releases::NO_EARLIER_VERSION;
 use wharf_proto::{
     display::{format_bytes, format_ports},
     v1::{Event, Problem, Remedy, Rollout, Service, Task},
@@ -202,7 +203,9 @@ fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pro
 /// work, for which no alert is sent.
 fn explain_rollout(service: &Service, mut problem: Problem) -> Problem {
     let Some(rollout) = &service.rollout else { return problem };
-    if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused)) {
+    if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
+        && !rollout.message.contains(NO_EARLIER_VERSION)
+    {
         problem
             .remedies
             .insert(0, offer_rollback("Return to the previous version:", &service.name, rollout.from));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
+    model::{Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
     state::State,
 };
 use wharf_proto::v1::Problem;
@@ -80,6 +80,21 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
         return None;
     }
     stack.list_ways_back().next().map(|release| release.number)
+}
+
+/// Removes the advice to return to a version of the service that has failed.
+pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
+    let Some(stack) = state.stack(&service.name.stack) else { return };
+    problem.remedies.retain(|remedy| {
+        let template = service.templates.get(&remedy.version).filter(|_| remedy.action == "roll-back");
+        template.is_none_or(|template| !has_version_failed(stack, &service.name.service, template.created))
+    });
+}
+
+/// One command makes a version and its release, so both have the time `created`.
+fn has_version_failed(stack: &Stack, service: &str, created: Timestamp) -> bool {
+    let mut changes = stack.list_changes(service);
+    changes.any(|(release, change)| release.created == created && change.progress == Progress::Failed)
 }
 
 /// Adds to the problem of an automatic rollback which release it took back, and what it has left as it is.
@@ -162,7 +177,7 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
 mod tests {
     use super::*;
     use std::{collections::BTreeMap, sync::Arc};
-    use wharf_cluster::model::{Progress, Release, ServiceChange};
+    use wharf_cluster::model::{Release, ServiceChange};
 
     #[test]
     fn a_failed_undo_leads_to_the_last_release_that_worked() {
@@ -185,6 +200,9 @@ mod tests {
         };
         assert_eq!(find_way_back(&stack, "web"), Some(1));
         assert_eq!(find_way_back(&stack, "db"), None);
+        assert!(has_version_failed(&stack, "web", Timestamp::default()));
+        assert!(!has_version_failed(&stack, "web", Timestamp(1)));
+        assert!(!has_version_failed(&stack, "db", Timestamp::default()));
         stack.releases.push(create(4, ReleaseOutcome::Good, Progress::Done));
         assert_eq!(find_way_back(&stack, "web"), None);
     }

@@ -128,6 +128,9 @@ pub(super) fn examine_service(
         }
         _ => {}
     }
+    if let Some(problem) = &mut problem {
+        wharf_problems::drop_failed_versions(problem, state, service);
+    }
     // `None` unless the service is updated automatically when its image changes.
     let image_update = assess(state, service, now);
     let deadlines = [

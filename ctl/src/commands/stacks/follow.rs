@@ -17,8 +17,8 @@ pub use wharf_client::rollout::{
 use wharf_client::{apply::ApplyError, rollout};
 use wharf_proto::v1::Kind;
 
-/// Timeout of the request for the nodes after a failure.
-const NODES_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of the requests for advice after a failure.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Records the state of the stacks that these services belong to, before a change.
 ///
@@ -58,11 +58,16 @@ pub(crate) async fn wait_until_running(
         Err(other) => return Err(Failure::failed(other.to_string())),
     };
     error.message += &task_logs::read_last_lines(client, &error.failed_tasks).await;
-    if !error.failed_services.is_empty() {
-        // The nodes are only needed for a suggestion, so errors are ignored.
-        let nodes = timeout(NODES_TIMEOUT, client.list(&list_request(Kind::Node))).await;
+    if let Some(service) = error.failed_services.first() {
+        // Nodes and releases are only needed for suggestions, so errors are ignored.
+        let nodes = timeout(ADVICE_TIMEOUT, client.list(&list_request(Kind::Node))).await;
         let nodes = nodes.ok().and_then(std::result::Result::ok).unwrap_or_default();
-        error.message += &next_steps::describe_next_steps(&error.services, &error.failed_services, &nodes);
+        let stack = service.split_once('/').unwrap_or_default().0;
+        let releases = timeout(ADVICE_TIMEOUT, rollout::list_releases(client, stack)).await;
+        let releases = releases.ok().and_then(std::result::Result::ok).unwrap_or_default();
+        error.message +=
+            &next_steps::describe_next_steps(&error.services, &error.failed_services, &nodes, &releases);
+        error.message += &next_steps::describe_retries(&error.services, &error.failed_tasks);
     }
     Err(Failure::failed(error.message))
 }

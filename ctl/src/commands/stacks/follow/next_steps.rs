@@ -4,10 +4,14 @@ use crate::output::sanitize;
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_cluster::{
-    model::{Availability, NodeState, RolloutState},
+    keywords::Keyword,
+    model::{Availability, NodeState, RestartCondition, RolloutState, TaskState},
     releases::NO_EARLIER_VERSION,
 };
-use wharf_proto::v1::{Node, Rollout, Service};
+use wharf_proto::{
+    display::find_release_of,
+    v1::{Node, Release, Rollout, Service, Task},
+};
 
 /// Maximum number of running services that are listed.
 const MAX_RUNNING: usize = 6;
@@ -15,11 +19,12 @@ const MAX_RUNNING: usize = 6;
 const LABEL_PREFIX: &str = "node.labels.";
 
 /// Returns the lines that follow the reason of a failure. `failed` are the services that did not reach their
-/// desired state.
+/// desired state, and `releases` those of their stack.
 pub fn describe_next_steps(
     services: &BTreeMap<String, Service>,
     failed: &[String],
     nodes: &[Node],
+    releases: &[Release],
 ) -> String {
     let mut lines = Vec::new();
     let running: Vec<String> = services.values().filter_map(describe_running).collect();
@@ -37,6 +42,7 @@ pub fn describe_next_steps(
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
                 && !rollout.message.contains(NO_EARLIER_VERSION)
+                && !has_version_failed(service, rollout.from, releases)
         };
         // The update waits after its canaries, and its message has their results.
         if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
@@ -53,6 +59,43 @@ pub fn describe_next_steps(
         }
     }
     lines.iter().map(|line| format!("\n  {line}")).collect()
+}
+
+fn has_version_failed(service: &Service, number: u64, releases: &[Release]) -> bool {
+    let version = service.history.iter().find(|version| version.version == number);
+    let found = version.and_then(|version| find_release_of(releases, &service.name, version));
+    found.is_some_and(|(_, change)| change.progress == "failed")
+}
+
+/// Returns the lines for services that the cluster keeps restarting in the version of their `failed_tasks`.
+pub fn describe_retries(services: &BTreeMap<String, Service>, failed_tasks: &[Task]) -> String {
+    let retried = failed_tasks
+        .iter()
+        .filter_map(|task| services.get(&task.service).filter(|service| is_retried(service, task)));
+    let mut lines = Vec::from_iter(retried.map(|Service { name, .. }| {
+        format!(
+            "the cluster keeps retrying {name}, with growing delays; to try at once: wharf restart {name}"
+        )
+    }));
+    if !lines.is_empty() {
+        lines.push("if the Compose file is the cause, correct it, and run: wharf apply".to_owned());
+    }
+    lines.iter().flat_map(|line| ["\n  ", line.as_str()]).collect()
+}
+
+fn is_retried(service: &Service, task: &Task) -> bool {
+    let restart = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
+    // Other rollouts have their own advice.
+    let has_no_way_back = service.rollout.as_ref().is_none_or(|rollout| {
+        rollout.state() == Some(RolloutState::Completed) || rollout.message.contains(NO_EARLIER_VERSION)
+    });
+    task.state() == Some(TaskState::Failed)
+        && task.template == service.template
+        && has_no_way_back
+        && service.given_up.is_empty()
+        && !service.removing
+        && !service.has_runs()
+        && restart.is_none_or(|restart| restart.condition != RestartCondition::None.keyword())
 }
 
 /// Describes the running tasks of a service, if it has any.
@@ -98,7 +141,7 @@ fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_proto::v1::{Placement, ServiceSpec, TaskTemplate};
+    use wharf_proto::v1::{Placement, ReleaseService, ServiceSpec, TaskTemplate, TemplateVersion};
 
     fn service(name: &str, running: u32, up_to_date: u32) -> Service {
         Service { name: name.to_owned(), running, up_to_date, desired: 2, template: 3, ..Service::default() }
@@ -114,7 +157,35 @@ mod tests {
         };
         let failed = [services[0].name.clone()];
         let services = services.into_iter().map(|service| (service.name.clone(), service)).collect();
-        describe_next_steps(&services, &failed, &[node])
+        let change = ReleaseService {
+            name: "shop/web".to_owned(),
+            progress: "failed".to_owned(),
+            ..ReleaseService::default()
+        };
+        describe_next_steps(
+            &services,
+            &failed,
+            &[node],
+            &[Release { services: vec![change], ..Release::default() }],
+        )
+    }
+
+    #[test]
+    fn a_failure_says_whether_the_cluster_retries() {
+        let task = Task {
+            service: "shop/migrate".to_owned(),
+            state: "failed".to_owned(),
+            template: 3,
+            ..Task::default()
+        };
+        let retries = |service: Service| {
+            describe_retries(&BTreeMap::from([(service.name.clone(), service)]), std::slice::from_ref(&task))
+        };
+        let migrate = service("shop/migrate", 0, 0);
+        let text = retries(migrate.clone());
+        assert!(text.contains("keeps retrying shop/migrate") && text.ends_with("wharf apply"), "{text}");
+        assert_eq!(retries(Service { template: 2, ..migrate.clone() }), "");
+        assert_eq!(retries(Service { given_up: vec!["1".to_owned()], ..migrate }), "");
     }
 
     #[test]
@@ -128,6 +199,8 @@ mod tests {
         let mut first = updated.clone();
         first.rollout.as_mut().unwrap().message = format!("exit code 1; {NO_EARLIER_VERSION}");
         assert!(!describe(vec![first]).contains("undo"));
+        let after_failure = Service { history: vec![TemplateVersion::default()], ..updated.clone() };
+        assert!(!describe(vec![after_failure]).contains("undo"));
         let rolled_back = Service { rollout: rollout("rolled back"), ..updated };
         assert!(!describe(vec![rolled_back]).contains("undo"));
 
