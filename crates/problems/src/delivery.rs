@@ -7,7 +7,10 @@ use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
     image_updates::{Assessment, Stage},
-    model::{Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, TaskState},
+    model::{
+        Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, SourceStack,
+        TaskState,
+    },
     state::State,
 };
 use wharf_proto::v1::{Problem, Remedy};
@@ -32,11 +35,40 @@ pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
             create_problem(Kind::SourceFailing, name, Severity::Warning, title, &error.message, remedies);
         Problem { stack: name.to_owned(), since: error.since.0, ..problem }
     });
-    let stack_problems = source
-        .stacks
-        .iter()
-        .filter_map(|(name, stack)| judge_deployment(state, &source.name, name, stack.deployments.last()?));
+    let stack_problems = source.stacks.iter().filter_map(|(name, stack)| {
+        let last: &Deployment = stack.deployments.last()?;
+        judge_deployment(state, &source.name, name, find_repeated_deployment(stack, last).unwrap_or(last))
+    });
     repository_problem.into_iter().chain(stack_problems).collect()
+}
+
+/// Message of a deployment that waits, because it would only repeat the one that is on trial.
+pub const REPEATS_TRIAL: &str = "the same commit is still being deployed, and gives the same stack";
+/// Beginning of the message of a deployment that was refused, because it would only repeat a failed one.
+pub const REPEATS_FAILURE: &str = "nothing was deployed, because the commit has failed before";
+
+/// Returns the earlier deployment that `deployment` would only have repeated. Each change of a source's
+/// settings begins a deployment. If that does nothing, the earlier state and reason still hold.
+#[must_use]
+pub fn find_repeated_deployment<'a>(
+    stack: &'a SourceStack,
+    deployment: &Deployment,
+) -> Option<&'a Deployment> {
+    if deployment.message != REPEATS_TRIAL && !deployment.message.starts_with(REPEATS_FAILURE) {
+        return None;
+    }
+    let mut all = stack.deployments.iter().map(|earlier| &**earlier);
+    let repeated = all.rfind(|earlier| {
+        earlier.number < deployment.number
+            && (earlier.applied.is_some() || earlier.state == DeploymentState::Deploying)
+    })?;
+    let has_failed = matches!(repeated.state, DeploymentState::RolledBack | DeploymentState::Failed);
+    let holds = match deployment.state {
+        DeploymentState::Preparing => has_failed || repeated.state == DeploymentState::Deploying,
+        DeploymentState::Failed => has_failed,
+        _ => false,
+    };
+    (holds && repeated.commit.id == deployment.commit.id).then_some(repeated)
 }
 
 /// Returns a problem if the deployment of a commit to a stack has failed or is delayed.

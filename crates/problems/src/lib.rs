@@ -57,7 +57,10 @@ pub use backups::{
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
 pub use crash_loops::is_settled;
-pub use delivery::{find_image_problem, find_source_problems, find_target_problem};
+pub use delivery::{
+    REPEATS_FAILURE, REPEATS_TRIAL, find_image_problem, find_repeated_deployment, find_source_problems,
+    find_target_problem,
+};
 pub use directories::{
     describe_hidden_volume, describe_split_path, describe_superseded_data, explain_busy_volume,
     explain_parted_volumes, find_conflict_problem, find_split_problem,
@@ -88,5 +91,7 @@ pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
 pub use state_backups::{describe_failed_registry_backup, find_state_backup_problem};
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
-pub use updates::{explain_rollback, find_removed_service, offer_way_back, suspect_update};
+pub use updates::{
+    drop_failed_versions, explain_rollback, find_removed_service, offer_way_back, suspect_update,
+};
 pub use volume_copies::advise_spare_copy;

@@ -292,6 +292,17 @@ async fn remove(client: &Client, name: String) -> Result<()> {
     Ok(())
 }
 
+/// Returns whether the newest deployment has done nothing, and only shows the result of an earlier one. That
+/// follows a change of settings which do not concern the stack.
+fn repeats_failure(stack: &SourceStack) -> bool {
+    let Some((wanted, earlier)) = stack.deployments.split_first() else { return false };
+    let last = earlier.iter().find(|last| last.applied != 0);
+    wanted.applied == 0
+        && last.is_some_and(|last| {
+            last.commit == wanted.commit && last.state == wanted.state && last.message == wanted.message
+        })
+}
+
 /// Prints the states of a stack's newest deployment, until it has ended or waits for approval. Deployments
 /// before `min_number` are ignored.
 async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
@@ -312,6 +323,13 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
         let message = sanitize_lines(&wanted.message);
         let line = match wanted.state() {
             Some(DeploymentState::Failed | DeploymentState::RolledBack) => {
+                if find_stack(&source, name).is_some_and(repeats_failure) {
+                    return print_line(&format!(
+                        "The stack stays as it is, because commit {} has failed before; to try it again: wharf \
+                         source deploy {name}",
+                        wanted.short_commit()
+                    ));
+                }
                 return Err(Failure::failed(format!("{} {commit}\n{message}", wanted.state)));
             }
             Some(DeploymentState::Waiting) => {
@@ -324,6 +342,10 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
                     eprintln!("{}", sanitize(warning));
                 }
                 print_line(&format!("{} {commit}", wanted.state))?;
+                // It names builds that are held back.
+                if !message.is_empty() {
+                    print_line(&format!("but {message}"))?;
+                }
                 return queries::routes::print_stack_routes(client, name).await;
             }
             // In the remaining states, the command keeps following. A message then means trouble: while the

@@ -7,9 +7,11 @@ use wharf_cluster::{
     access::{Action, Rights},
     event::Event,
     model::{self, FormerPreview, SourceSecret},
+    releases::find_rolled_back_build,
     sources::list_changes_by_hand,
     state::State,
 };
+use wharf_problems::find_repeated_deployment;
 use wharf_proto::v1;
 
 impl View for v1::Source {
@@ -54,14 +56,59 @@ impl View for v1::Source {
     }
 }
 
+/// Converts a deployment of the stack `name`, with the state and the reason that hold for its commit.
+fn convert_deployment(
+    state: &State,
+    name: &str,
+    stack: &model::SourceStack,
+    deployment: &model::Deployment,
+) -> v1::SourceDeployment {
+    let mut converted = v1::SourceDeployment::from(deployment);
+    if let Some(repeated) = find_repeated_deployment(stack, deployment) {
+        converted.state = repeated.state.to_string();
+        converted.message.clone_from(&repeated.message);
+    }
+    let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
+    if is_running && converted.message.is_empty() {
+        converted.message = describe_held_builds(state, name, deployment);
+    }
+    converted
+}
+
+/// Names the services that lack their build of a commit, because that was rolled back. Returns an empty text
+/// if there are none.
+fn describe_held_builds(state: &State, name: &str, deployment: &model::Deployment) -> String {
+    let commit = Some(deployment.commit.id.as_str());
+    let mut held: Vec<&str> = Vec::new();
+    for service in state.services_of(name) {
+        let mut images = deployment.builds.values();
+        if images.any(|image| find_rolled_back_build(state, &service.name, image, commit).is_some()) {
+            held.push(&service.name.service);
+        }
+    }
+    if held.is_empty() {
+        return String::new();
+    }
+    format!(
+        "the commit's build of {} is held back after a rollback, so an earlier one runs; to deploy it: wharf \
+         source deploy {name}",
+        held.join(", ")
+    )
+}
+
 /// Converts a source, without its secrets.
 fn convert_source(state: &State, source: &model::Source) -> v1::Source {
     // The name of the main stack is a prefix of the names of its previews, so the sorted map yields it first.
     let stacks = source.stacks.iter().map(|(name, stack)| v1::SourceStack {
         name: name.to_string(),
         is_preview: *name != source.name,
-        deployments: stack.deployments.iter().rev().map(|deployment| (&**deployment).into()).collect(),
-        running: stack.running.as_deref().map(Into::into),
+        deployments: stack
+            .deployments
+            .iter()
+            .rev()
+            .map(|deployment| convert_deployment(state, name, stack, deployment))
+            .collect(),
+        running: stack.running.as_deref().map(|running| convert_deployment(state, name, stack, running)),
         changes_by_hand: list_changes_by_hand(state, name, stack),
     });
     // Removed previews are listed only while their volumes are kept.

@@ -47,6 +47,7 @@ use wharf_cluster::{
     sources::{plan_skip, separate_networks},
     state::State,
 };
+use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
     plans::has_changes,
     v1::{self, PlanStackResponse},
@@ -418,12 +419,9 @@ fn check_repetition(
     });
     let Some(repeated) = repeated else { return Ok(()) };
     match repeated.state {
-        DeploymentState::Deploying => Err(AttemptError::Transient(
-            "the same commit is still being deployed, and gives the same stack".to_owned(),
-        )),
+        DeploymentState::Deploying => Err(AttemptError::Transient(REPEATS_TRIAL.to_owned())),
         DeploymentState::RolledBack | DeploymentState::Failed => Err(AttemptError::Permanent(format!(
-            "nothing was deployed, because the commit has failed before; to try it again: wharf source deploy \
-             {name}\n{}",
+            "{REPEATS_FAILURE}; to try it again: wharf source deploy {name}\n{}",
             repeated.message
         ))),
         _ => Ok(()),
@@ -449,5 +447,17 @@ mod tests {
         assert!(check(DeploymentState::RolledBack, true, "a").is_ok());
         assert!(check(DeploymentState::RolledBack, false, "b").is_ok());
         assert!(check(DeploymentState::Deployed, false, "a").is_ok());
+    }
+
+    #[test]
+    fn a_refused_repetition_stands_for_the_deployment_that_has_failed() {
+        let applied = Some(wharf_cluster::ids::Timestamp(1));
+        let last = Deployment { state: DeploymentState::RolledBack, applied, ..Deployment::default() };
+        let stack = SourceStack { deployments: vec![Arc::new(last.clone())], ..SourceStack::default() };
+        let next = Deployment { number: 1, state: DeploymentState::Failed, ..Deployment::default() };
+        assert_eq!(wharf_problems::find_repeated_deployment(&stack, &next), None);
+        let message = check_repetition("shop", &stack, &next, "").unwrap_err().to_string();
+        let refused = Deployment { message, ..next };
+        assert_eq!(wharf_problems::find_repeated_deployment(&stack, &refused), Some(&last));
     }
 }
