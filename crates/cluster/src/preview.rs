@@ -186,6 +186,9 @@ fn preview_command(
     }
     let mut warnings = splits::create_warnings(&after, &spec.name);
     warnings.extend(standbys::create_warnings(state, &after, &spec.name));
+    for service in after.services_of(&spec.name) {
+        warnings.extend(notes::explain_left_volume(state, service).map(|text| (service.name.clone(), text)));
+    }
     notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
     Ok(Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),

@@ -75,6 +75,23 @@ fn the_data_at_a_path_of_the_image_belongs_to_its_slot() {
     check_reboot(&mut cluster);
     check_drain(&cluster);
     check_down(&cluster, &image);
+    check_lost_mount(&cluster, &image);
+}
+
+/// Checks that a volume that began as a mount of the file, as after `wharf adopt`, outlives that mount.
+fn check_lost_mount(cluster: &Cluster, image: &str) {
+    let create = |keys: &str| {
+        format!(
+            "name: old\nservices: {{db: {{image: '{image}', command: [sleep, '9999'], stop_signal: SIGKILL{keys}}}}}\n"
+        )
+    };
+    cluster.apply(&create(", volumes: [/srv/db]"));
+    let first = find_task(cluster, "old/db");
+    write(cluster, "old/db.1", "of-the-mount");
+    cluster.apply(&create(""));
+    wait_for_successor(cluster, "old/db", &first);
+    assert_eq!(find_task(cluster, "old/db").node, first.node);
+    expect_rows(cluster, "old/db.1", "of-the-mount");
 }
 
 /// Checks that the data of a task without marks, as an older agent leaves it, becomes a volume without a

@@ -10,6 +10,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
+mod anonymous_volumes;
 pub(super) mod canaries;
 pub(super) mod changes;
 pub(super) mod containers;

@@ -7,7 +7,12 @@
 use super::{ContainerSpec, Service, ServiceName, Slot, Task, is_default};
 use crate::ids::TaskId;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Write, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    fmt::Write,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Largest number of image volumes of a slot.
 pub const MAX_IMAGE_VOLUMES: usize = 16;
@@ -34,7 +39,8 @@ pub struct ImageMount {
     pub slot: Slot,
     /// Path in the container.
     pub path: String,
-    /// Task whose directory has become the volume. Older tasks of the slot do not use it.
+    /// Task whose directory has become the volume, or the last one that had it as an anonymous volume (0 if
+    /// that is gone). Older tasks of the slot do not use it.
     pub first_task: TaskId,
     /// Last image that was found not to declare the path. Any other image is assumed to declare it, so that a
     /// rollback finds the data.
@@ -59,6 +65,17 @@ impl ContainerSpec {
 }
 
 impl Service {
+    /// Returns the normalized paths of the service's writable mounts without a source (`- /data`).
+    pub(crate) fn list_anonymous_paths(&self) -> BTreeSet<String> {
+        let ServiceName { stack, service } = &self.name;
+        let mounts = self.spec.template.container.mounts.iter().filter(|mount| {
+            let usual = format_slot_volume_name(stack, service, &mount.target, "{{.Task.Slot}}");
+            !mount.read_only && mount.volume_name() == Some(usual.as_str())
+        });
+        let paths = mounts.map(|mount| Path::new(&mount.target).components().collect::<PathBuf>());
+        paths.map(|path| path.display().to_string()).collect()
+    }
+
     /// Returns the image volumes that a new task with `container` gets in a slot, each with its name.
     pub fn list_image_volumes<'a>(
         &'a self,

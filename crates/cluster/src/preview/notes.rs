@@ -5,7 +5,9 @@
 use crate::{
     canary,
     image_updates::list_preceding_jobs,
-    model::{ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, Task},
+    model::{
+        ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, Task, format_slot_volume_name,
+    },
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
     state::{State, services::canaries::list_versions_to_compare},
@@ -180,6 +182,36 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
         "the data in {path}, which its image declares, is in volume {name}, so its task waits if {node} is lost; if the data \
          is disposable, add tmpfs: [{path}]"
     ))
+}
+
+/// Returns a warning if a slot leaves its data behind, because a mount without a source comes or goes.
+pub(super) fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
+    let previous = before.service(service.id).filter(|previous| before.follows_compose(previous))?;
+    let (old, new) = (&previous.spec.template.container, &service.spec.template.container);
+    let (old_paths, new_paths) = (previous.list_anonymous_paths(), service.list_anonymous_paths());
+    let format_name = |path: &str, slot: Slot| {
+        format_slot_volume_name(&service.name.stack, &service.name.service, path, &slot.to_string())
+    };
+    for (name, mount) in previous.list_all_image_volumes(old) {
+        let path = &mount.path;
+        if new_paths.contains(path) && **name != *format_name(path, mount.slot) {
+            return Some(format!(
+                "its data in {path} stays behind in volume {name}; to keep it, mount that volume, or nothing, there"
+            ));
+        }
+    }
+    for path in old_paths.iter().filter(|path| !service.removing && !new.has_mount_at(path)) {
+        for task in before.tasks_of(service.id).filter(|task| task.status.has_started()) {
+            let name = format_name(path, task.slot);
+            let mut kept = service.image_volumes.get(&task.slot).into_iter().flatten();
+            if before.volume(&name).is_some() && !kept.any(|(kept, _)| **kept == *name) {
+                return Some(format!(
+                    "its data in {path} stays behind in volume {name}; to keep it, add {path} to its volumes"
+                ));
+            }
+        }
+    }
+    None
 }
 
 /// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of

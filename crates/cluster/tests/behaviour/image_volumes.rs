@@ -107,6 +107,55 @@ fn the_volume_outlives_updates_scaling_and_its_service() {
     check(&world);
 }
 
+fn with_anonymous_volume(replicas: u32) -> ServiceSpec {
+    let mount = Mount { target: "/data".to_owned(), ..volume_mount("shop_db_data-{{.Task.Slot}}") };
+    modify(replicated("db:1", replicas), |spec| spec.template.container.mounts = vec![mount])
+}
+
+fn list_warnings(world: &World, spec: ServiceSpec) -> String {
+    let services = [("db".to_owned(), spec)].into();
+    let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+    format!("{:?}", preview(&world.state, &spec).expect("the spec is valid").warnings)
+}
+
+#[test]
+fn slots_keep_their_anonymous_volumes_when_only_the_image_declares_the_path() {
+    let list_places = |world: &World| {
+        let tasks = world.running(DB);
+        let places = tasks.iter().map(|task| (task.slot, task.node, world.state.volumes_of(task).join(" ")));
+        let mut places = Vec::from_iter(places);
+        places.sort();
+        places
+    };
+    for (replicas, is_removed) in [(1, false), (2, false), (1, true)] {
+        let mut world = start(with_anonymous_volume(replicas));
+        let before = list_places(&world);
+        assert_eq!(before[0].2, VOLUME);
+        assert!(!list_warnings(&world, replicated("db:1", replicas)).contains("stays behind"));
+        if is_removed {
+            world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+            world.run_for(60_000);
+        }
+        apply(&mut world, replicated("db:1", replicas));
+        write(&mut world, &["/data"]);
+        assert_eq!(list_places(&world), before);
+        world.recreate_replica();
+        apply(&mut world, with_anonymous_volume(replicas));
+        assert_eq!(list_places(&world), before);
+    }
+}
+
+#[test]
+fn the_plan_warns_if_an_anonymous_volume_hides_other_data() {
+    let mut world = start(replicated("db:1", 1));
+    // The name of the image volume gets a suffix.
+    let node = world.running(DB)[0].node.unwrap();
+    world.propose(Command::ReportVolumes { node, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    write(&mut world, &["/data"]);
+    let warnings = list_warnings(&world, with_anonymous_volume(1));
+    assert!(warnings.contains("stays behind in volume shop_db_data-1."), "{warnings}");
+}
+
 #[test]
 fn a_write_during_the_stop_brings_the_successor_back() {
     let mut world = start(replicated("db:1", 1));

@@ -3,6 +3,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
+use super::anonymous_volumes;
 use crate::{
     access::{Action, User, check_adopted_volumes, check_existing_ids},
     audit::list_secrets,
@@ -90,6 +91,9 @@ pub(crate) fn derive_contents(state: &State, spec: &StackSpec, update: Update) -
     let undeclared = find_declared_services(state, &spec.name)
         .filter(|service| !spec.services.contains_key(&*service.name.service));
     events.extend(undeclared.map(derive_service_removal));
+    for service in find_declared_services(state, &spec.name) {
+        events.extend(anonymous_volumes::keep(state, service, spec.services.get(&*service.name.service)));
+    }
     Ok(events)
 }
 
@@ -221,6 +225,9 @@ pub(crate) fn remove(name: &str) -> Handler<'_> {
         let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
         let mut events: Vec<Event> =
             find_declared_services(state, name).map(derive_service_removal).collect();
+        for service in find_declared_services(state, name) {
+            events.extend(anonymous_volumes::keep(state, service, /* wanted */ None));
+        }
         events.extend(files::derive_stack_removal(state, name));
         events.extend(networks::derive_stack_removal(state, name));
         events.push(Event::StackRemoved { stack: stack.name.as_str().into() });
