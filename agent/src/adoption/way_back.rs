@@ -178,8 +178,8 @@ impl Adoptions {
                 let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
                 let kept = directory.with_file_name(format!("before-wharf-{time}"));
                 replies.note(format!(
-                    "returned volume {}; its older data is in {}",
-                    volume.source,
+                    "returned volume {}; Docker's older data is in {}",
+                    volume.target,
                     kept.display()
                 ));
                 run_blocking(move || {

@@ -4,7 +4,7 @@
 //! 2. `proposal` tries that plan on the cluster, with `files` and `images`. Nothing is changed yet.
 //! 3. After one question, `preparation` writes the files, and brings images and certificates to Wharf.
 //! 4. `takeover` copies the data, stops Docker's containers, and applies the stacks.
-//! 5. `way_back` serves `--undo`, and any failure of the steps 3 and 4.
+//! 5. `way_back` serves `--undo` with a `return_plan`, and any failure of the steps 3 and 4.
 //!
 //! The client leads, but remembers nothing: the nodes keep the `records`, from which any client continues.
 //! `steps` has the calls of the nodes.
@@ -14,17 +14,18 @@ mod images;
 mod preparation;
 mod proposal;
 mod records;
+mod return_plan;
 mod steps;
 mod survey;
 mod takeover;
 mod way_back;
 
-use super::confirm;
+use super::{confirm, stacks::follow::list_stack_services};
 use crate::{
     cli::Adopt,
     client::{Client, list_request},
     failure::{Failure, Result, UNREACHABLE},
-    output::print_line,
+    output::{print_line, sanitize},
 };
 use records::{Adoption, Stage};
 use std::time::Duration;
@@ -53,8 +54,12 @@ pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Dur
             && (args.projects.is_empty() || args.projects.iter().any(|name| adoption.has_project(name)))
     };
     let selected = Vec::from_iter(known.iter().filter(is_selected));
+    // Such a node may have what the others lack.
+    let silence = (nodes.iter())
+        .find(|other| node.is_none() && !answering.contains(&other.name))
+        .map(|other| format!("node {} does not answer; see: wharf status", other.name));
     if args.undo {
-        return way_back::undo(client, &selected, args, wait_timeout).await;
+        return way_back::undo(client, &selected, args, silence.as_deref(), wait_timeout).await;
     }
 
     let begun = Vec::from_iter(selected.into_iter().filter(|adoption| adoption.stage() != Stage::Copying));
@@ -68,7 +73,7 @@ pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Dur
     let is_surveyed =
         |other: &&Node| answering.contains(&other.name) && node.is_none_or(|node| node == other.name);
     let surveyed = Vec::from_iter(nodes.iter().filter(is_surveyed));
-    let survey = survey::read(client, &surveyed, nodes.len(), &known).await?;
+    let survey = survey::read(client, &surveyed, nodes.len(), &known, silence.as_deref()).await?;
     let choices = Choices { projects, volumes: args.volumes.iter().cloned().collect() };
     let proposal = proposal::create(client, &survey, &choices, &known).await?;
     proposal.print()?;
@@ -111,6 +116,15 @@ async fn continue_all(
                     steps::run_on_all(client, &adoption.parts, Step::Confirm).await?;
                 }
                 print_line(&format!("{names}: adopted already"))?;
+                for spec in adoption.list_specs() {
+                    if list_stack_services(client, &spec.name).await?.is_empty() {
+                        print_line(&format!(
+                            "{name} runs nowhere, because its stack was removed; to run it on Wharf: wharf \
+                             apply; in Docker: wharf adopt --undo {name}",
+                            name = sanitize(&spec.name)
+                        ))?;
+                    }
+                }
             }
             _ if only_plans => print_line(&format!("{names}: interrupted; to continue: wharf adopt"))?,
             Stage::Returning => {

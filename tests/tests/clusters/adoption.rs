@@ -38,6 +38,43 @@ fn a_project_moves_with_its_volume_and_back() {
 }
 
 #[test]
+fn the_way_back_knows_what_has_become_of_the_data() {
+    let mut server = Server::start(Engine::Debian13);
+    let text =
+        "services: {web: {image: 'ledger:1', restart: always, volumes: [/data, ./data:/data-bound]}}\n";
+    server.up("shop", text);
+    server.expect("adopt --yes", 0, &["shop: adopted", "keeps its files"]);
+    let line = "the anonymous volume of shop/web at /data on a1 gets the data of shop_web_data-1";
+    server.expect("adopt --undo --plan", 0, &[line]);
+
+    // The registry has this image already, under the name in the file.
+    server.up("kv", "services: {web: {image: 'ledger:1', restart: always}}\n");
+    server.expect("adopt kv --plan", 0, &["keeps its files"]);
+
+    let apply = |text: &str| {
+        server.write("shop/compose.yaml", text);
+        server.run_in("shop", "apply --yes --timeout 60s")
+    };
+    let (code, printed) = apply(&format!("{text}volumes: {{dir.data: {{x-wharf-standby: {{}}}}}}\n"));
+    assert!(code != 0 && printed.contains("is used in place, so it cannot have"), "{printed}");
+    let (code, printed) = apply(&(text.replace("[/data,", "[new:/data,") + "volumes: {new: {}}\n"));
+    assert_eq!(code, 0, "{printed}");
+    server.expect("adopt --undo --yes", 1, &["shop/web now has the data of shop_new at /data"]);
+
+    server.expect("down shop --yes", 0, &["kept volumes", "shop_web_data-1"]);
+    server.expect("adopt shop", 0, &["shop runs nowhere", "wharf adopt --undo shop"]);
+    server.expect("adopt --undo --yes", 1, &["shop_new stays in Wharf", "--yes does not accept"]);
+    server.expect("volume rm shop_web_data-1 --yes", 0, &[]);
+    server.expect("adopt --undo --plan", 0, &["shop_web_data-1 no longer exists"]);
+
+    server.cluster.kill_agent(0);
+    let names_node =
+        |line: &str| server.run_in(".", line).1.contains("node a1 does not answer").then_some(());
+    wait_for("the node is down", 120, || names_node("adopt --undo shop --plan"));
+    assert!(names_node("adopt --plan").is_some());
+}
+
+#[test]
 fn debian_12_revives_nothing_and_gets_pruned_containers_back() {
     check_engine(Engine::Debian12, "system prune --force --volumes --all");
 }

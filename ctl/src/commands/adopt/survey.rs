@@ -27,17 +27,20 @@ const MAX_ROUNDS: usize = 16;
 const FILES_PER_REQUEST: usize = 64;
 
 /// Surveys `nodes`, of `cluster_nodes` in all. The result lacks what `adoptions` have stopped.
+/// `silence` is a clause on a node that is left out.
 pub(super) async fn read(
     client: &Client,
     nodes: &[&Node],
     cluster_nodes: usize,
     adoptions: &[Adoption],
+    silence: Option<&str>,
 ) -> Result<Survey> {
     let hosts = try_join_all(nodes.iter().map(|node| read_host(client, node, adoptions))).await?;
     let hosts = Vec::from_iter(hosts.into_iter().flatten());
     if hosts.is_empty() {
         return Err(Failure::failed(
-            "no node has found Docker; start it, or add its machine with: wharf machine add",
+            silence
+                .unwrap_or("no node has found Docker; start it, or add its machine with: wharf machine add"),
         ));
     }
     let proxy_settings = fetch_proxy(client).await?.settings;

@@ -3,6 +3,7 @@
 
 use super::{
     records::{Adoption, Stage},
+    return_plan::{ReturnPlan, find_device},
     steps,
 };
 use crate::{
@@ -20,7 +21,11 @@ use crate::{
     failure::{Failure, NOT_FOUND, Result, UNREACHABLE},
     output::{print_line, sanitize, service_image},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io::{IsTerminal, stdin},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 use wharf_cluster::model::ImageParts;
 use wharf_proto::{
@@ -34,15 +39,21 @@ const WEB_PORTS: [u32; 2] = [80, 443];
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs `wharf adopt --undo`.
+/// Runs `wharf adopt --undo`. `silence` is a clause on a node whose records are unknown.
 pub(super) async fn undo(
     client: &Client,
     adoptions: &[&Adoption],
     args: &Adopt,
+    silence: Option<&str>,
     wait_timeout: Duration,
 ) -> Result<()> {
     let is_unknown = |name: &&String| !adoptions.iter().any(|adoption| adoption.has_project(name));
-    if let Some(name) = args.projects.iter().find(is_unknown) {
+    let unknown = args.projects.iter().find(is_unknown);
+    if let Some(silence) = silence.filter(|_| unknown.is_some() || adoptions.is_empty()) {
+        let what = unknown.map_or("a project", String::as_str);
+        return Err(Failure::failed(format!("cannot tell whether {what} is adopted, because {silence}")));
+    }
+    if let Some(name) = unknown {
         return Err(Failure::not_found(format!(
             "{name} is not adopted; to list the adopted projects: wharf adopt --undo --plan"
         )));
@@ -50,18 +61,41 @@ pub(super) async fn undo(
     if adoptions.is_empty() {
         return print_line("No project is adopted.");
     }
+    let services: Vec<Service> = client.list(&list_request(Kind::Service)).await?;
+    let volumes: Vec<Volume> = client.list(&list_request(Kind::Volume)).await?;
+    let mut removed = Vec::new();
     for adoption in adoptions {
         adoption.check_nodes()?;
-        print_line(&describe_return(client, adoption).await?)?;
-        if adoption.stage() != Stage::Returning {
+        let plan = ReturnPlan { adoption, services: &services, volumes: &volumes };
+        plan.check_places()?;
+        if matches!(adoption.stage(), Stage::Switching | Stage::Adopted) {
+            plan.check_mounts()?;
             check_images(client, adoption).await?;
             check_ports(client, adoption, adoptions).await?;
         }
+        if adoption.stage() == Stage::Adopted {
+            removed.extend(plan.list_removed_writers());
+        }
+        print_line(&describe_return(&plan))?;
+    }
+    let is_sure = removed.is_empty();
+    if !is_sure {
+        print_line(&format!(
+            "Take care: the images of removed services are unknown: {}. If one has had a newer image, \
+             Docker's old program may damage the data.",
+            sanitize(&removed.join(", "))
+        ))?;
     }
     if args.plan {
         return Ok(());
     }
-    confirm("Remove these stacks from Wharf, and run them in Docker?", args.yes).await?;
+    if !is_sure && !stdin().is_terminal() {
+        return Err(Failure::failed(
+            "--yes does not accept that risk; answer the question in a terminal, or first apply the files \
+             that you have used last, so that the images can be compared\nnothing was changed",
+        ));
+    }
+    confirm("Remove these stacks from Wharf, and run them in Docker?", args.yes && is_sure).await?;
     for adoption in adoptions {
         let names = adoption.describe();
         give_back(client, adoption, wait_timeout).await.map_err(|failure| Failure {
@@ -74,33 +108,24 @@ pub(super) async fn undo(
 }
 
 /// Returns the part of the plan for one group.
-async fn describe_return(client: &Client, adoption: &Adoption) -> Result<String> {
-    let mut lines = vec![format!("Back to Docker, with the settings from before: {}", adoption.describe())];
+fn describe_return(plan: &ReturnPlan<'_>) -> String {
+    let adoption = plan.adoption;
+    let heading = format!("Back to Docker, with the settings from before: {}", adoption.describe());
     if adoption.stage() == Stage::Copying {
-        lines.push(
-            "  The containers have never stopped, so only the unfinished copies are deleted.".to_owned(),
-        );
-        return Ok(lines.join("\n"));
-    }
-    for part in &adoption.parts {
-        for volume in &part.record.volumes {
-            let line = format!("{} on {} gets the data of {}", volume.source, part.node, volume.target);
-            lines.push(format!("  {}", sanitize(&line)));
-        }
-    }
-    if lines.len() > 1 {
-        lines.push(
-            "  Docker's former data stays beside them. Wharf's volumes go, with their snapshots.".to_owned(),
+        return format!(
+            "{heading}\n  The containers have never stopped, so only the unfinished copies are deleted."
         );
     }
+    let mut lines = plan.describe_volumes();
     for spec in adoption.list_specs() {
-        for service in follow::list_stack_services(client, &spec.name).await? {
-            if find_adopted_image(spec, &service).is_none() {
-                lines.push(format!("  {} is new, so Docker will not run it.", service.name));
+        for service in plan.services.iter().filter(|service| service.stack == spec.name) {
+            if find_adopted_image(spec, service).is_none() {
+                lines.push(format!("{} is new, so Docker will not run it.", service.name));
             }
         }
     }
-    Ok(lines.join("\n"))
+    let lines = lines.iter().map(|line| format!("  {}", sanitize(line)));
+    Vec::from_iter(std::iter::once(heading).chain(lines)).join("\n")
 }
 
 /// Returns the image with which a service was adopted.
@@ -215,8 +240,7 @@ async fn remove_leftovers(client: &Client, adoption: &Adoption) -> Result<Vec<St
     let mut removed = Vec::new();
     for volume in volumes {
         let is_own = adoption.has_project(&volume.stack) && volume.used_by.is_empty();
-        let is_in_place =
-            volume.spec.is_some_and(|spec| spec.directory.is_some() && spec.options.contains_key("device"));
+        let is_in_place = find_device(&volume).is_some();
         if delivered.contains(volume.name.as_str()) || (is_own && is_in_place) {
             removed.push(volume.name.clone());
             let request =
