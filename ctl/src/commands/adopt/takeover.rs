@@ -17,6 +17,7 @@ use crate::{
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use wharf_cluster::model::expand::may_expand_to;
 use wharf_proto::v1::{
     AdoptionPhase, CreateNetworkRequest, Kind, Network, Node, ProxyNode, Route, StackSpec,
     adoption_request::Step,
@@ -48,7 +49,7 @@ pub(super) async fn take_over(client: &Client, adoption: &Adoption, wait_timeout
 
     // All stacks start before any is awaited, because one may need a service of another.
     for spec in &specs {
-        apply(client, spec).await?;
+        apply(client, &declare_copies(spec, adoption)).await?;
     }
     for spec in &specs {
         follow::wait_until_running(client, &Scope::for_stack(spec), &before, wait_timeout).await?;
@@ -67,6 +68,19 @@ async fn create_networks(client: &Client, adoption: &Adoption) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Adds the volumes of slots to a spec, which makes them the stack's own. Usually the task that creates such
+/// a volume does so, but these exist already. They remain its own when a later apply omits them.
+fn declare_copies(spec: &StackSpec, adoption: &Adoption) -> StackSpec {
+    let mut declaring = spec.clone();
+    let parts = adoption.parts.iter().filter(|part| part.record.stack == spec.name);
+    for copy in parts.flat_map(|part| &part.record.volumes) {
+        if !spec.volumes.keys().any(|name| may_expand_to(name, &copy.target, /* allow_empty */ false)) {
+            declaring.volumes.entry(copy.target.clone()).or_default();
+        }
+    }
+    declaring
 }
 
 /// Applies a stack, unless an earlier attempt has done so: the user may have corrected it since.
