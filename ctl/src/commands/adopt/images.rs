@@ -1,7 +1,10 @@
 //! Finds a place in a registry for each image that Docker runs, so that the stacks run exactly these images,
 //! and a later `wharf apply` chooses them too.
 
-use super::steps;
+use super::{
+    records::{Adoption, TakenImage},
+    steps,
+};
 use crate::{
     cli::ResolveImage,
     client::{Client, list_request},
@@ -43,17 +46,25 @@ pub(super) struct Finder<'a> {
     used: Vec<String>,
     /// Docker's ids of all images of the plan, by their names.
     ids: BTreeMap<String, BTreeSet<String>>,
+    /// Images of earlier adoptions.
+    taken: Vec<TakenImage>,
 }
 
 impl<'a> Finder<'a> {
-    pub(super) async fn new(client: &'a Client, registries: &'a Registries, plan: &Plan) -> Result<Self> {
+    pub(super) async fn new(
+        client: &'a Client,
+        registries: &'a Registries,
+        plan: &Plan,
+        adoptions: &[Adoption],
+    ) -> Result<Self> {
         let services: Vec<Service> = client.list(&list_request(Kind::Service)).await?;
         let mut ids: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let stacks = plan.groups.iter().flat_map(|group| &group.stacks);
         for image in stacks.flat_map(|stack| stack.images.values()) {
             ids.entry(format_with_tag(&image.name)).or_default().insert(image.id.clone());
         }
-        Ok(Finder { client, registries, used: services.iter().map(service_image).collect(), ids })
+        let taken = adoptions.iter().flat_map(|adoption| adoption.intent.images.clone()).collect();
+        Ok(Finder { client, registries, used: services.iter().map(service_image).collect(), ids, taken })
     }
 
     /// Prefers the registry from which Docker has pulled the image, so that the service can follow its tag.
@@ -86,9 +97,18 @@ impl<'a> Finder<'a> {
         }
         // The name in the file stays, unless it would hide or replace an image that others expect there.
         let name = format_in_registry(&image.name, registry);
-        let keeps_name = is_only_in_docker
+        let leads_there = is_only_in_docker
             && given_digest.is_none()
-            && explicit_registry(&image.name).is_none_or(|host| host == registry)
+            && explicit_registry(&image.name).is_none_or(|host| host == registry);
+        let taken = Vec::from_iter(self.taken.iter().filter(|known| known.id == image.id));
+        if leads_there
+            && !taken.is_empty()
+            && let Ok(digest) = resolve(self.client, &name).await
+            && taken.iter().any(|known| known.digest == digest)
+        {
+            return Ok(Source { image: image.clone(), name, digest: Some(digest), new_name: None });
+        }
+        let keeps_name = leads_there
             && self.ids.get(&format_with_tag(&image.name)).is_none_or(|ids| ids.len() == 1)
             && !self.used.iter().any(|used| format_with_tag(used) == name);
         if keeps_name {

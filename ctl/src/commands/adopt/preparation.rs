@@ -4,7 +4,7 @@
 use super::{
     files, images,
     proposal::{KeptFiles, Proposal, TriedStack, create_network_spec},
-    records::{Adoption, Intent, Part, Place, Stage},
+    records::{Adoption, Intent, Part, Place, Stage, TakenImage},
     steps, way_back,
 };
 use crate::{
@@ -20,6 +20,7 @@ use std::{
 };
 use wharf_adopt::{Group, Proxy, Stack, Survey};
 use wharf_client::images::list_images;
+use wharf_cluster::model::ImageParts;
 use wharf_proto::v1::{
     AddSiteCertificateRequest, AdoptedContainer, AdoptedService, AdoptedVolume, AdoptionRecord,
     AdoptionRecords, CreateNetworkRequest, SetProxyRequest, adoption_request::Step,
@@ -169,11 +170,28 @@ fn create_adoption(survey: &Survey, proposal: &Proposal, group: &Group) -> Adopt
         networks: networks.collect(),
         proxy_nodes: replaced().map(|proxy| proxy.node.clone()).collect(),
         hosts: replaced().flat_map(|proxy| proxy.hosts.clone()).collect(),
+        images: list_taken_images(proposal, group),
     };
     for part in &mut parts {
         part.record.plan = Intent { spec: part.spec.clone(), ..intent.clone() }.encode_to_vec().into();
     }
     Adoption { parts, intent, silent_nodes: BTreeSet::new() }
+}
+
+/// Returns the images to which the stacks of a group are pinned.
+fn list_taken_images(proposal: &Proposal, group: &Group) -> Vec<TakenImage> {
+    let mut taken = Vec::new();
+    for stack in group.stacks.iter().filter_map(|stack| proposal.stacks.get(&stack.name)) {
+        let mut spec = stack.spec.clone();
+        for image in list_images(&mut spec) {
+            if let Some(source) = stack.sources.get(image.service)
+                && let Some(digest) = ImageParts::split(&image.container.image).digest
+            {
+                taken.push(TakenImage { id: source.image.id.clone(), digest: digest.to_owned() });
+            }
+        }
+    }
+    taken
 }
 
 /// Returns the containers, volumes and services of a stack, by their node.

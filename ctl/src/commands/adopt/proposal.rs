@@ -81,7 +81,7 @@ pub(super) async fn create(
     plan.refusals.extend(taken);
     let mut stacks = BTreeMap::new();
     if plan.refusals.is_empty() {
-        let finder = Finder::new(client, &registries, &plan).await?;
+        let finder = Finder::new(client, &registries, &plan, adoptions).await?;
         let trial = Trial { client, survey, finder, networks: &networks };
         for group in &mut plan.groups {
             match trial.try_group(group).await {
@@ -221,7 +221,8 @@ impl Trial<'_> {
                     let is_in_registry = sources.get(service).is_some_and(|source| source.digest.is_some());
                     if !is_in_registry || !keeps_image(&loaded, service) {
                         return Err(Failure::failed(format!(
-                            "{service}: the name of its image does not lead to the one that runs, which is {name}"
+                            "{service}: with these files, Wharf might pull another image than the one that runs, \
+                             so the new file names that one as {name}"
                         )));
                     }
                 }

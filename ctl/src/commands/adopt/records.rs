@@ -35,6 +35,18 @@ pub(super) struct Intent {
     /// Host names that the replaced proxies have served.
     #[prost(string, repeated, tag = "5")]
     pub(super) hosts: Vec<String>,
+    /// Images of the stacks.
+    #[prost(message, repeated, tag = "6")]
+    pub(super) images: Vec<TakenImage>,
+}
+
+/// Docker's id of an image, and its digest in the registry. Neither can be derived from the other.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TakenImage {
+    #[prost(string, tag = "1")]
+    pub(super) id: String,
+    #[prost(string, tag = "2")]
+    pub(super) digest: String,
 }
 
 /// Node and name of a record.
