@@ -174,6 +174,14 @@ impl<'a> Staging<'a> {
         for (name, directory) in arrangement.list_volumes().filter(|(_, directory)| directory.node.is_some())
         {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
+            if declared.standby.is_some() {
+                return Err(Status::failed_precondition(format!(
+                    "volumes: {} is used in place, so it cannot have x-wharf-standby; to upload its data to a \
+                     volume that can, remove the stack and the volume {name}, which deletes no file, and apply \
+                     these files on that node; nothing was changed",
+                    directory.path
+                )));
+            }
             if !declared.options.is_empty() {
                 return Err(Status::failed_precondition(format!(
                     "volumes: {name} is a directory that its node has had before, so it cannot have driver_opts; \
