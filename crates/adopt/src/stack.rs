@@ -14,6 +14,9 @@ use crate::projects::{Project, is_of_compose};
 use crate::service::{self, Service};
 use crate::written;
 
+/// Missing network with which a node keeps adopted containers from starting.
+const BARRIER_NETWORK: &str = "adopted-by-wharf";
+
 /// `depends_on` of each service.
 type Dependencies<'a> = BTreeMap<&'a str, Map<String, Value>>;
 
@@ -105,7 +108,10 @@ fn translate_services(
         let mut conditions = dependencies.values().filter_map(|wanted| wanted.get(name));
         let is_awaited =
             conditions.any(|wanted| text(&wanted["condition"]) == "service_completed_successfully");
-        let has_succeeded = replicas[0]["State"]["ExitCode"].as_i64() == Some(0);
+        let state = &replicas[0]["State"];
+        // A start that was refused during an earlier adoption has replaced the code of the last run.
+        let has_succeeded =
+            state["ExitCode"].as_i64() == Some(0) || text(&state["Error"]).contains(BARRIER_NETWORK);
         !context.is_replaced(replicas[0]) && (is_running(replicas[0]) || (is_awaited && has_succeeded))
     };
     // A task that fails its check never counts as started, so the adoption would be undone.
@@ -130,6 +136,9 @@ fn translate_services(
             put(&mut settings, "scale", replicas.len());
         }
         let mut wanted = dependencies.get(name.as_str()).cloned().unwrap_or_default();
+        for other in wanted.keys().filter(|other| !starts(other)) {
+            draft.note(format!("{name} loses its depends_on for {other}, which will not run"));
+        }
         wanted.retain(|other, _| starts(other));
         for (other, dependency) in &mut wanted {
             if is_unhealthy(other) && text(&dependency["condition"]) == "service_healthy" {

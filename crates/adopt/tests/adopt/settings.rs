@@ -309,6 +309,26 @@ fn dependents_stop_first_and_only_an_awaited_service_runs_again() {
 }
 
 #[test]
+fn a_refused_start_is_no_failure_and_a_lost_dependency_is_named() {
+    let plan = |error: &str| {
+        let label = "migrate:service_completed_successfully:false";
+        let state = json!({"Running": false, "ExitCode": 128, "Error": error});
+        plan_stack(&host(vec![
+            container("shop", "web", json!({"Config": {"Labels": {"com.docker.compose.depends_on": label}}})),
+            container(
+                "shop",
+                "migrate",
+                json!({"State": state, "HostConfig": {"RestartPolicy": {"Name": "no"}}}),
+            ),
+        ]))
+    };
+    let services = &load_written(&plan("network adopted-by-wharf not found"))["services"];
+    assert_eq!(services["migrate"]["deploy"]["replicas"], 1);
+    assert_eq!(services["web"]["depends_on"]["migrate"]["condition"], "service_completed_successfully");
+    assert_mentions(&plan("").notes, "web loses its depends_on for migrate");
+}
+
+#[test]
 fn links_and_fixed_addresses_come_along() {
     let endpoint = |fields: Value| json!({"NetworkSettings": {"Networks": {"shop_default": fields}}});
     let mut host = host(vec![
