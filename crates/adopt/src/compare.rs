@@ -4,7 +4,7 @@
 //! Docker records, without what its image says anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use wharf_cluster::model::{RestartCondition, Seccomp};
@@ -145,6 +145,21 @@ pub(crate) fn list_uploaded_directories<'a>(host: &Host, own: &'a OwnFiles) -> V
     sources.filter(|source| host.directories.contains(*source) && is_read(source)).collect()
 }
 
+/// Returns the sources of Docker's bind mounts of which an apply of the user's files stores a copy.
+pub(crate) fn list_uploads(host: &Host, own: &OwnFiles) -> Vec<PathBuf> {
+    let mut uploads = own_files::list_stored_files(&own.loaded);
+    for mount in entries(&own.document["services"]).flat_map(|(_, service)| items(&service["volumes"])) {
+        let source = text(&mount["source"]);
+        if own.loaded.relative_mounts.contains_key(source)
+            && text(&mount["x-wharf-from"]) != "node"
+            && list_users(host, source).iter().all(|(_, is_writable)| !is_writable)
+        {
+            uploads.push(source.into());
+        }
+    }
+    uploads
+}
+
 /// Returns the keys of the user's files that Docker does not record, and that the written file lacks.
 pub(crate) fn list_lost_keys(own: &OwnFiles, running: &Loaded) -> Vec<String> {
     let new = written::to_document(&running.project).unwrap_or_default();
@@ -200,7 +215,7 @@ fn describe(service: &str, wanted: &Value, found: &Value, differences: &mut Vec<
         };
         for (what, wanted, found) in parts {
             differences.push(if HIDDEN.contains(&key.as_str()) {
-                format!("{service}: {what} differs")
+                format!("{service}: {what} differs, and the running value wins")
             } else if wanted.is_null() && text(found) == ANONYMOUS {
                 // Wharf keeps the data of an image's `VOLUME`, but only a mount can begin with a copy.
                 let path = what.trim_start_matches("volumes ");

@@ -178,6 +178,8 @@ pub struct Stack {
     pub volumes: Vec<VolumeCopy>,
     /// Paths and devices whose data stays where it is.
     pub in_place: Vec<String>,
+    /// Paths that are uploaded instead, if the stack has [`Files::Own`].
+    pub uploads: Vec<PathBuf>,
     /// Reasons why the project's own files are not used.
     pub file_differences: Vec<String>,
     /// Sentences on what can lose data, break a service or expose something. The plan begins with them.

@@ -1,6 +1,7 @@
 //! Prints a plan for the user.
 
 use std::fmt;
+use std::path::Path;
 
 use crate::model::{Files, Group, Plan, Stack};
 
@@ -47,7 +48,10 @@ fn list(heading: &str, indent: &str, items: impl Iterator<Item = String>) -> Vec
 
 fn describe_stack(stack: &Stack) -> Vec<String> {
     let mut lines = vec![match &stack.files {
-        Files::None => format!("Project {} stops, and needs no stack", stack.name),
+        Files::None => format!(
+            "Project {} needs no stack: it has only Traefik, which Wharf's proxy replaces",
+            stack.name
+        ),
         Files::Own { .. } | Files::Written(_) => {
             format!("Stack {}: {}", stack.name, stack.services.join(", "))
         }
@@ -73,7 +77,15 @@ fn describe_stack(stack: &Stack) -> Vec<String> {
             format!("  copies the volume {} ({size}) on {node} to {}", copy.source, copy.name)
         });
     }
-    lines.extend(stack.in_place.iter().map(|place| format!("  uses {place} in place")));
+    for place in &stack.in_place {
+        let is_uploaded = matches!(stack.files, Files::Own { .. })
+            && stack.uploads.iter().any(|path| path.as_path() == Path::new(place));
+        lines.push(if is_uploaded {
+            format!("  uploads {place}, so later changes need an apply")
+        } else {
+            format!("  uses {place} in place")
+        });
+    }
     lines.extend(list("  differences:", "    ", stack.notes.iter().cloned()));
     lines
 }

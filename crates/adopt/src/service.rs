@@ -6,6 +6,8 @@ mod mounts;
 mod networks;
 mod process;
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use crate::docker::{self, is_set, items, text};
@@ -77,6 +79,8 @@ fn report_layers(draft: &mut Draft<'_>, service: &Service<'_>) {
     targets.extend(docker::entries(&service.container["HostConfig"]["Tmpfs"]).map(|(path, _)| path.as_str()));
     targets.extend(["/sbin/docker-init", "/usr/sbin/docker-init"]);
     let is_below = |path: &str, directory: &str| std::path::Path::new(path).starts_with(directory);
+    let mut written = BTreeSet::new();
+    let mut bytes = 0_u64;
     for replica in service.replicas.iter().copied() {
         let Some(layer) = host.layers.get(text(&replica["Id"])) else { continue };
         let name = docker::name(replica);
@@ -90,13 +94,17 @@ fn report_layers(draft: &mut Draft<'_>, service: &Service<'_>) {
         }
         paths.retain(|path| !TEMPORARY.iter().any(|directory| is_below(path, directory)));
         if !paths.is_empty() {
-            let more = if paths.len() > 3 { " and more" } else { "" };
-            paths.truncate(3);
-            draft.warn(format!(
-                "{name} has written {} outside of its volumes, which stays in Docker: {}{more}",
-                crate::print::format_size(layer.bytes),
-                paths.join(", ")
-            ));
+            bytes = bytes.saturating_add(layer.bytes);
+            written.extend(paths);
         }
+    }
+    if !written.is_empty() {
+        let more = if written.len() > 3 { " and more" } else { "" };
+        draft.warn(format!(
+            "{} has written {} outside of its volumes, which stays in Docker: {}{more}",
+            service.name,
+            crate::print::format_size(bytes),
+            Vec::from_iter(written.into_iter().take(3)).join(", ")
+        ));
     }
 }

@@ -80,6 +80,7 @@ fn choose_files(draft: &mut Draft<'_>, own: Result<&OwnFiles, &String>, running:
             draft.warn(format!("{source} is uploaded, so later changes in it need an apply"));
         }
         draft.stack.files = Files::Own { node: host.node.clone(), input: own.input.clone() };
+        draft.stack.uploads = compare::list_uploads(host, own);
         draft.stack.fallback = files;
     } else {
         if own.is_err() && draft.project.services.values().flatten().copied().any(is_of_compose) {

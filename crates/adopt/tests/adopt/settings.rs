@@ -193,7 +193,7 @@ fn a_difference_is_named_without_its_secret_and_the_new_file_keeps_what_docker_d
     add_file(&mut host, FILE, &(format_file(keys) + "secrets: {word: {environment: WORD}}\n"));
     add_file(&mut host, "/srv/shop/.env", "WORD=hidden\n");
     let stack = plan_stack(&host);
-    assert_eq!(stack.file_differences, ["web: environment PASSWORD differs"]);
+    assert_eq!(stack.file_differences, ["web: environment PASSWORD differs, and the running value wins"]);
     let web = &load_written(&stack)["services"]["web"];
     assert_eq!(web["environment"]["PASSWORD"], "running");
     assert_eq!(web["post_start"][0]["command"], json!(["/hook"]));
@@ -234,6 +234,8 @@ fn a_relative_path_never_becomes_a_copy() {
     let stack = plan_stack(&host);
     assert!(matches!(stack.files, Files::Own { .. }), "{:?}", stack.file_differences);
     assert_mentions(&stack.warnings, "/srv/shop/data is uploaded");
+    let text = plan_named(&host, &[]).to_string();
+    assert!(text.contains("uploads /srv/shop/data") && !text.contains("in place"), "{text}");
 }
 
 #[test]
@@ -280,6 +282,10 @@ fn everything_that_is_lost_is_named() {
     for part in ["CgroupParent", "FutureSetting", "stays in Docker: /app/uploads/a.png", "post_start"] {
         assert_mentions(&notes, part);
     }
+    let second = json!({"Id": "second", "Config": {"Labels": {"com.docker.compose.container-number": "2"}}});
+    host.containers.push(container("shop", "web", second));
+    host.layers.insert("second".to_owned(), layer("/app/uploads/a.png"));
+    assert_mentions(&plan_stack(&host).warnings, "web has written 8KiB");
     host.layers.insert("shop-web-1".to_owned(), layer("/run/secrets/word"));
     assert_mentions(&plan_named(&host, &[]).refusals, "has the secret /run/secrets/word");
 }
