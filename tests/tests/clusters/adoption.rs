@@ -68,10 +68,11 @@ fn the_way_back_knows_what_has_become_of_the_data() {
     server.expect("adopt --undo --plan", 0, &["shop_web_data-1 no longer exists"]);
 
     server.cluster.kill_agent(0);
-    let names_node =
-        |line: &str| server.run_in(".", line).1.contains("node a1 does not answer").then_some(());
-    wait_for("the node is down", 120, || names_node("adopt --undo shop --plan"));
-    assert!(names_node("adopt --plan").is_some());
+    let is_down = || server.cluster.run_line("get nodes").contains("down").then_some(());
+    wait_for("the node is down", 60, is_down);
+    for line in ["adopt --undo shop --plan", "adopt --plan"] {
+        server.expect(line, 1, &["node a1 does not answer"]);
+    }
 }
 
 #[test]
