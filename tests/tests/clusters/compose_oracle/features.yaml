@@ -105,13 +105,13 @@ volumes: {data: {name: data@N, driver: local}}
 services: {db: {volumes: ["data:/volume"]},
   web: {links: [db], volumes: [{type: volume, source: data, target: /volume, volume: {subpath: part}}]}}
 volumes: {data: {}}
---- # volumes-from 5 volume image
+--- # volumes-from 5 volume image inherited
 services: {db: {volumes: ["data:/volume"]}, web: {volumes_from: [db]}}
 volumes: {data: {}}
 --- # tmpfs 1 scratch
 services: {@ANY: {tmpfs: [/scratch]}}
---- # tmpfs-mount 4 scratch steps
-# Compose fails to pass such a mount on to a step of `pre_start`.
+--- # tmpfs-mount 4 scratch steps inherited
+# Docker fails to pass such a mount on through `volumes_from`, and so to a step of `pre_start`.
 # The images lack the target, because runc before 1.1.8 would prefer its mode.
 services: {@ANY: {volumes: [{type: tmpfs, target: /scratch, tmpfs: {size: 1m, mode: 0750}}]}}
 --- # project-files 1 project
