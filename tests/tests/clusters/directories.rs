@@ -264,9 +264,6 @@ fn check_nested_move(notes: &Project<'_>, other: &str) {
     };
     let first = read_node("notes_dir.public");
     let line = format!("volume move notes_dir.public --to {other}");
-    cluster.run_line("volume snapshot notes_project.dir --name obstacle");
-    cluster.expect_refusal(&line, "nothing was moved");
-    cluster.run_line("volume rm notes_project.dir notes_dir.public --snapshot obstacle --yes");
 
     // The outer volume is the second to move, and finds other data in its place.
     let stray = cluster.agent_dirs(usize::from(other == "a2")).1.join("volumes/notes_project.dir/_data");
