@@ -117,6 +117,7 @@ fn check_volumes_of_one_task(cluster: &Cluster) {
     let first = find_node();
     let second = if first == "a1" { "a2" } else { "a1" };
     cluster.run_line("volume snapshot shop_left --name early");
+    cluster.run_line("volume snapshot shop_right --name no-obstacle");
     cluster.run_line("exec shop/pair -- touch /left/late");
     expect(&format!("volume move shop_left --to {second}"), "also moving shop_right");
     assert_eq!(find_node(), second);
