@@ -51,7 +51,9 @@ secrets:
 fn read_hint(cluster: &Cluster) -> String {
     let output =
         wait_until("there is no problem", 90, || cluster.run(&["status"]), |output| output.status.success());
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    // The hint on the single controller comes only once the list of problems is complete.
+    let hints = String::from_utf8_lossy(&output.stderr);
+    Vec::from_iter(hints.lines().filter(|line| !line.starts_with("the loss of"))).join("\n")
 }
 
 /// Destroys the controller and the node with all their data. Their hosts then stand for new machines.
