@@ -11,7 +11,7 @@ use super::{
     restart::{self, SlotResult},
 };
 use crate::{
-    model::{DesiredState, Execution, RestartCondition, Slot, Task, TaskState},
+    model::{DesiredState, Execution, RestartCondition, RolloutState, Slot, Task, TaskState},
     planted_bugs::{self, Bug},
 };
 
@@ -74,7 +74,16 @@ fn reconcile_slot(
     // An unplaced task of an older template, or for a node that can get no task, may never be placed. It
     // would block all later executions, and the new template may be the user's correction. So it is stopped.
     let is_outdated = |task: &Task| task.template_version != service.template_version || !can_get_task;
-    if let Some(task) = slot.wanted().find(|task| task.node.is_none() && is_outdated(task)) {
+    // A task that is only prepared, such as the next attempt, must not start a version that was rolled back.
+    let rollout = service.rollout.as_ref().map(|rollout| rollout.state);
+    let is_given_up = |task: &Task| {
+        matches!(rollout, Some(RolloutState::RollingBack | RolloutState::RolledBack))
+            && task.desired == DesiredState::Ready
+            && task.template_version != service.template_version
+    };
+    if let Some(task) =
+        slot.wanted().find(|task| (task.node.is_none() && is_outdated(task)) || is_given_up(task))
+    {
         changes.set_desired(task, DesiredState::Shutdown);
         return Progress::Active;
     }

@@ -438,7 +438,8 @@ impl<'a> Group<'a> {
     /// Returns why the tasks wait for another service: a condition of `depends_on`, a service that has to
     /// wake from zero tasks, or a service that they must be near. They also wait for `pre_start`.
     pub(super) fn find_wait(&self) -> Option<String> {
-        self.find_unmet_dependency()
+        dependency::find_wait_of_run(self.state, self.service, self.version)
+            .or_else(|| self.find_unmet_dependency())
             .or_else(|| sleep::find_wait(self.state, self.service))
             .or_else(|| neighbours::find_wait(self))
             .or_else(|| {

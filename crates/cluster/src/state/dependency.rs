@@ -58,6 +58,30 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
         .find_map(|(short_name, dependency)| find_wait_for(state, service, version, short_name, *dependency))
 }
 
+/// Returns why a run of a job cannot start with this template version, even if earlier runs have started.
+pub(crate) fn find_wait_of_run(state: &State, job: &Service, version: u64) -> Option<String> {
+    if !job.spec.has_runs() {
+        return None;
+    }
+    // The orchestrator is about to give the run a task of the current version, unless the rollout is paused.
+    // The replaced version must not start meanwhile: its migration may have failed, or may still run.
+    if version != job.template_version && !job.is_paused() {
+        return Some("waiting for the current version of the job".to_owned());
+    }
+    // A rollback lets a migration finish. Servers return at once, but a run can wait for its end.
+    let mut awaited = job.spec.depends_on.iter().filter(|(_, entry)| entry.condition == Condition::Completed);
+    awaited.find_map(|(short_name, _)| {
+        let other = state.service_named(&ServiceName::new(&job.name.stack, short_name))?;
+        let is_finishing = |task: &Arc<Task>| {
+            task.is_wanted()
+                && task.node.is_some()
+                && !other.has_equivalent_templates(task.template_version, other.template_version)
+        };
+        (is_one_shot(state, other) && state.tasks_of(other.id).any(is_finishing))
+            .then(|| format!("waiting for {short_name} to end: a replaced version still runs"))
+    })
+}
+
 /// Returns why this template version of `service` waits for one dependency, the service `short_name` of its
 /// stack.
 fn find_wait_for(

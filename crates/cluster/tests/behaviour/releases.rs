@@ -7,7 +7,7 @@ use crate::{
     sources,
     world::{
         World,
-        spec::{modify, replicated, with_volume},
+        spec::{job, modify, replicated, restart_policy, with_volume},
     },
 };
 use wharf_cluster::{
@@ -15,8 +15,8 @@ use wharf_cluster::{
     ids::Millis,
     level::Level,
     model::{
-        Condition, FailureAction, Mode, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestartCondition,
-        RolloutState, ServiceSpec, SourceSpec, StackSpec,
+        Condition, ExecutionState, FailureAction, Mode, Progress, Release, ReleaseOrigin, ReleaseOutcome,
+        RestartCondition, RolloutState, Schedule, ServiceSpec, SourceSpec, StackSpec, TaskState,
     },
     orchestrator::{Scope, reconcile},
     releases::{find_rolled_back_build, list_rolled_back_builds, plan_stack_undo},
@@ -168,6 +168,83 @@ fn a_migration_is_updating_until_its_run_ends_and_is_rolled_back_if_that_fails_l
         assert_eq!(list_images(&world), "web:1");
         assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "slow:2"]);
     }
+}
+
+/// Returns a job that runs each minute, or one that runs on request.
+fn create_report(image: &str, is_scheduled: bool) -> ServiceSpec {
+    modify(from_file(job(image, 1, 1)), |spec| {
+        spec.template.restart.condition = RestartCondition::None;
+        if is_scheduled {
+            spec.schedule = Some(Schedule { cron: "* * * * *".to_owned(), ..Schedule::default() });
+        } else {
+            spec.parameters.insert("FILE".to_owned());
+        }
+    })
+}
+
+fn request_report(world: &mut World) {
+    let values = [("FILE".to_owned(), "a".to_owned())].into();
+    world.request(Command::QueueRun { service: "shop/report".parse().unwrap(), values }).unwrap();
+}
+
+#[test]
+fn a_waiting_run_starts_the_restored_version_after_the_migration_has_ended() {
+    for (is_scheduled, fails) in [(false, false), (false, true), (true, false), (true, true)] {
+        let case = format!("scheduled: {is_scheduled}, migration fails: {fails}");
+        let create_stack = |migration: &str, report: &str| {
+            let migrate = modify(from_file(list_migrations(migration)[0].clone()), |spec| {
+                spec.template.restart.max_attempts = Some(0);
+            });
+            let report = add_dependency(create_report(report, is_scheduled), "migrate", Condition::Completed);
+            vec![("migrate", migrate), ("report", report)]
+        };
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, create_stack("job:1", "job:1"));
+        let earlier = list_started_images(&world, "shop/report").len();
+        apply(&mut world, create_stack("slow:2", "job:2"));
+        if !is_scheduled {
+            request_report(&mut world);
+        }
+        world.run_for(MINUTE);
+        assert!(world.unplaced_reason("shop/report").contains("waiting for migrate"), "{case}");
+
+        let task = world.running("shop/migrate").remove(0);
+        if fails {
+            let now = world.now;
+            world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
+        } else {
+            let (_, rollback) = plan_stack_undo(&world.state, "shop", None).unwrap();
+            world.request(Command::RollBack { rollback: Box::new(rollback) }).unwrap();
+            // The scheduler sees the rollback before the orchestrator does.
+            world.schedule();
+            world.run_for(MINUTE);
+            assert_eq!(list_started_images(&world, "shop/report").len(), earlier, "{case}");
+            let now = world.now;
+            world.agents.get_mut(&task.node.unwrap()).unwrap().set_state(task.id, TaskState::Complete, now);
+        }
+        world.run_for(MINUTE);
+        let started = list_started_images(&world, "shop/report").split_off(earlier);
+        assert!(!started.is_empty() && started.iter().all(|image| image == "job:1"), "{case}: {started:?}");
+        let runs = &world.service("shop/report").executions;
+        assert!(runs.iter().all(|run| run.state != ExecutionState::Failed), "{case}: {runs:#?}");
+    }
+}
+
+#[test]
+fn the_next_attempt_of_a_run_gets_the_restored_version() {
+    let mut world = World::at_newest_level(1);
+    for image in ["job:1", "failing:2"] {
+        let report = modify(create_report(image, false), |spec| {
+            spec.template.restart = restart_policy(RestartCondition::OnFailure, 10 * MINUTE, None);
+        });
+        apply(&mut world, vec![("report", report)]);
+    }
+    request_report(&mut world);
+    world.run_for(MINUTE);
+    assert_eq!(world.service("shop/report").executions[0].state, ExecutionState::Running);
+    undo(&mut world, None);
+    let state = world.service("shop/report").executions[0].state;
+    assert_eq!(state, ExecutionState::Complete, "{:#?}", world.tasks("shop/report"));
 }
 
 #[test]
