@@ -39,7 +39,8 @@ fn a_project_moves_with_its_volume_and_back() {
 
 #[test]
 fn the_way_back_knows_what_has_become_of_the_data() {
-    let mut server = Server::start_with(Options { controllers: 1, ..Options::with_real_timeouts() }, &[Engine::Debian13]);
+    let mut server =
+        Server::start_with(Options { controllers: 1, ..Options::with_real_timeouts() }, &[Engine::Debian13]);
     let text =
         "services: {web: {image: 'ledger:1', restart: always, volumes: [/data, ./data:/data-bound]}}\n";
     server.up("shop", text);
