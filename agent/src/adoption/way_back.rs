@@ -28,7 +28,7 @@ use crate::network::machine_routes::restore_link_routes;
 /// Longest wait for the removal of a network of Wharf that has the subnet of one of Docker's.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is left to do for a volume.
+/// Remaining step of the return of a volume.
 enum Need {
     /// Docker's directory has the newest data.
     Nothing,
