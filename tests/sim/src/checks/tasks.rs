@@ -7,7 +7,7 @@ use wharf_cluster::{
     event::Event,
     feasibility::{Candidate, check_eligibility},
     ids::{NodeId, TaskId},
-    model::{DesiredState, Distance, Protocol, Reservation, TaskState},
+    model::{DesiredState, Distance, PortMode, Protocol, Reservation, TaskState},
     state::State,
 };
 
@@ -149,7 +149,7 @@ fn check_placement(state: &State, id: TaskId, node: NodeId, later: &BTreeSet<Tas
 }
 
 /// Checks the reserved resources and ports of a node. The sums in the state may be wrong, so they are
-/// calculated again. The simulated services publish ports only on the nodes of their tasks.
+/// calculated again. A port with the mode `ingress` belongs to its service, whose tasks may share a node.
 fn check_capacity(state: &State, id: NodeId) -> Checked {
     let Some(node) = state.node(id) else { return Ok(()) };
     let mut reserved = Reservation::default();
@@ -158,7 +158,7 @@ fn check_capacity(state: &State, id: NodeId) -> Checked {
         let Some(template) = state.template_of(task) else { continue };
         reserved.memory += template.resources.reservations.memory;
         reserved.nano_cpus += template.resources.reservations.nano_cpus;
-        for port in &template.container.ports {
+        for port in template.container.ports.iter().filter(|port| port.mode == PortMode::Host) {
             let free = port.published.is_none_or(|published| ports.insert((published, port.protocol)));
             ensure(free, Check::BadPlacement, || format!("two tasks use the same port of node {id}"))?;
         }
