@@ -11,9 +11,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use serde_json::{Value, json};
+use wharf_adopt::{is_running, items, text};
 
-use super::containers::{HOLDER_LABEL, is_running, is_successor};
-use super::docker::{Docker, container_name, if_found, items, text};
+use super::containers::{HOLDER_LABEL, is_successor};
+use super::docker::{Docker, container_name, if_found};
 
 /// Docker names it in its refusal. It is never created.
 const MISSING_NETWORK: &str = "adopted-by-wharf";

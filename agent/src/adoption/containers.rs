@@ -8,10 +8,11 @@ use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use wharf_adopt::{is_running, items, text};
 use wharf_cluster::model::Protocol;
 use wharf_proto::v1::AdoptionRecord;
 
-use super::docker::{Docker, container_name, if_found, items, parse, send, text};
+use super::docker::{Docker, container_name, if_found, parse, send};
 use super::swarm::SERVICE_LABEL;
 use crate::error::format_error;
 use crate::network::ports::NodePort;
@@ -41,10 +42,6 @@ pub(super) fn list_in_order(records: &[AdoptionRecord]) -> Vec<Vec<Value>> {
 /// Returns whether Swarm starts and stops a container.
 pub(super) fn is_task(container: &Value) -> bool {
     !container["Config"]["Labels"][SERVICE_LABEL].is_null()
-}
-
-pub(super) fn is_running(container: &Value) -> bool {
-    container["State"]["Running"] == true
 }
 
 /// Returns whether an entry of Docker's list is the recorded container, or one that has replaced it.

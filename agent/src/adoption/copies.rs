@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Bytes;
+use wharf_adopt::text;
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_units::format_bytes;
 
-use super::docker::text;
 use super::replies::Replies;
 use super::run_blocking;
 use crate::volumes::mirror::{Replica, Scanner};

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 use thiserror::Error;
+use wharf_adopt::text;
 use wharf_tls::http::prepare_client;
 
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
@@ -159,16 +160,6 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 /// Parses a stored inspection. All fields of an invalid one are null.
 pub(super) fn parse(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_default()
-}
-
-/// Returns a string, or an empty one for other types.
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// Returns the items of a list. Docker writes an empty list as null.
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Sets the field at a path, and creates the objects on the way. Unlike indexing, it never panics.

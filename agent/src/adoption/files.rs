@@ -8,11 +8,12 @@ use std::path::Path;
 use anyhow::Result;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
+use wharf_adopt::text;
 use wharf_image::rootfs::file_copy::{FileHandle, Root};
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptionFiles, ContainerFile, NodeFile};
 
-use super::docker::{Docker, check_name, text};
+use super::docker::{Docker, check_name};
 use super::replies::Replies;
 use super::run_blocking;
 

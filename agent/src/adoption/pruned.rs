@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
+use wharf_adopt::{items, text};
 use wharf_image::Images;
 
-use super::docker::{Docker, container_name, items, set, text};
+use super::docker::{Docker, container_name, set};
 use super::images;
 
 /// Returns whether a name refers to a network that every Docker has.

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use serde_json::Value;
+use wharf_adopt::{items, text};
 use wharf_proto::v1::adoption_reply::Reply;
 use wharf_proto::v1::{AdoptionSpace, DockerObject};
 
 use super::containers::HOLDER_LABEL;
 use super::copies::{examine, locate_data};
-use super::docker::{Docker, items, text};
+use super::docker::Docker;
 use super::replies::Replies;
 use super::run_blocking;
 use crate::worker::{Worker, list_volumes_with_data, measure_room};

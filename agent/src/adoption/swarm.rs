@@ -3,9 +3,10 @@
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use wharf_adopt::{items, text};
 use wharf_proto::v1::AdoptedService;
 
-use super::docker::{Docker, items, parse, set, text};
+use super::docker::{Docker, parse, set};
 
 pub(super) const SERVICE_LABEL: &str = "com.docker.swarm.service.id";
 /// Constraint that no node meets. A global service cannot be scaled, and cannot change its mode.

@@ -9,11 +9,12 @@ use anyhow::Result;
 use reqwest::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
+use wharf_adopt::{items, text};
 use wharf_proto::adoption::{REVIVED_TOPIC, STALLED_TOPIC};
 use wharf_proto::v1::{AdoptionPhase, AdoptionRecord};
 
 use super::containers::{self, is_successor};
-use super::docker::{self, Docker, container_name, items, parse, send, text};
+use super::docker::{self, Docker, container_name, parse, send};
 use super::way_back::is_with_wharf;
 use super::{Adoptions, barriers, run_blocking, swarm};
 use crate::error::format_error;

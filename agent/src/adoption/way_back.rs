@@ -12,12 +12,13 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use wharf_adopt::{is_running, text};
 use wharf_files::sync_parent;
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
 
-use super::containers::{self, POLL_INTERVAL, is_running, is_task, list_in_order};
+use super::containers::{self, POLL_INTERVAL, is_task, list_in_order};
 use super::copies::{Transfer, examine, identify, locate_data};
-use super::docker::{Docker, container_name, parse, text};
+use super::docker::{Docker, container_name, parse};
 use super::records::advance;
 use super::replies::Replies;
 use super::way_in::wait_until_unused;

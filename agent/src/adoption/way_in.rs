@@ -10,11 +10,12 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::time::sleep;
+use wharf_adopt::{is_running, items, text};
 use wharf_proto::v1::{AdoptedVolume, AdoptionPhase, AdoptionRecord};
 
-use super::containers::{self, POLL_INTERVAL, is_running, is_successor, is_task, list_in_order};
+use super::containers::{self, POLL_INTERVAL, is_successor, is_task, list_in_order};
 use super::copies::{Transfer, examine, identify, locate_data};
-use super::docker::{Docker, check_name, container_name, items, parse, text};
+use super::docker::{Docker, check_name, container_name, parse};
 use super::pruned::is_builtin_network;
 use super::records::advance;
 use super::replies::Replies;

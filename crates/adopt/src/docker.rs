@@ -18,11 +18,15 @@ const MANAGERS: [(&str, &str); 10] = [
     ("moby/buildkit", "BuildKit"),
 ];
 
-pub(crate) fn text(value: &Value) -> &str {
+/// Returns a string of Docker's JSON, or an empty one for other types.
+#[must_use]
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub(crate) fn items(value: &Value) -> &[Value] {
+/// Returns the items of a list in Docker's JSON. Docker writes an empty list as null.
+#[must_use]
+pub fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
@@ -71,7 +75,9 @@ pub(crate) fn name(container: &Value) -> &str {
     text(&container["Name"]).trim_start_matches('/')
 }
 
-pub(crate) fn is_running(container: &Value) -> bool {
+/// Returns whether the inspection of a container says that it runs.
+#[must_use]
+pub fn is_running(container: &Value) -> bool {
     is_set(&container["State"]["Running"])
 }
 

@@ -20,6 +20,7 @@ mod written;
 
 use std::path::PathBuf;
 
+pub use docker::{is_running, items, text};
 pub use model::*;
 
 /// Returns the files of the node that the plan needs, and that are not yet in [`Host::files`]. A file can

@@ -32,7 +32,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "controller",
         "build client cluster codec compose console engine identity image metrics notify problems proto routes traces",
     ),
-    ("agent", "build cluster engine identity image metrics proto routes runtime"),
+    ("agent", "adopt build cluster engine identity image metrics proto routes runtime"),
     ("registry", "cluster identity image proto"),
     ("ctl", "adopt build client cluster codec compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
