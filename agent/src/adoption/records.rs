@@ -151,6 +151,8 @@ pub(super) fn list_fenced_stacks(records: &[AdoptionRecord]) -> BTreeSet<String>
 
 #[cfg(test)]
 mod tests {
+    use wharf_proto::v1::{AdoptedContainer, AdoptedService};
+
     use super::*;
 
     #[tokio::test]
@@ -174,5 +176,57 @@ mod tests {
         assert!(list_fenced_stacks(&records.list().await).iter().eq(["shop"]));
         assert!(records.require(&["shop".to_owned()]).await.is_err(), "it is on its way back");
         assert!(records.insert(create("blog")).await.is_err());
+    }
+
+    /// File of the first format, with every field. It has the only way back, so never change these bytes.
+    const FIRST_FORMAT: &[u8] = b"wharf adoption 1\n\
+        \x0a\x04shop\x12\x05store\x1a\x04plan\
+        \x22\x0b\x0a\x02c1\x10\x02\x1a\x03[1]\
+        *0\x0a\x04data\x12\x0astore_data\x1a\x03[2]\
+        \x22\x04ours(\x010M:\x06theirsB\x0512:34\
+        2\x18\x0a\x02s1\x12\x03[3]\x1a\x09\x0a\x03/db\x12\x02v1\x22\x02n1\
+        8\x04@\x80\xa4\xa7\xda\x06J\x09\x0a\x02c1\x12\x03webR\x03[4]";
+
+    #[tokio::test]
+    async fn a_record_of_the_first_format_stays_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("shop.record"), FIRST_FORMAT).unwrap();
+        let container = AdoptedContainer { id: "c1".into(), stop_order: 2, inspection: "[1]".into() };
+        let volume = AdoptedVolume {
+            source: "data".into(),
+            target: "store_data".into(),
+            inspection: "[2]".into(),
+            fingerprint: "ours".into(),
+            is_returned: true,
+            returning_inode: 77,
+            source_fingerprint: "theirs".into(),
+            source_identity: "12:34".into(),
+        };
+        let service = AdoptedService {
+            id: "s1".into(),
+            inspection: "[3]".into(),
+            held_volumes: [("/db".to_owned(), "v1".to_owned())].into(),
+            held_node: "n1".into(),
+        };
+        let expected = AdoptionRecord {
+            name: "shop".into(),
+            stack: "store".into(),
+            plan: "plan".into(),
+            containers: vec![container],
+            volumes: vec![volume],
+            services: vec![service],
+            phase: AdoptionPhase::Returning.into(),
+            since: 1_800_000_000,
+            revived: [("c1".to_owned(), "web".to_owned())].into(),
+            networks: vec!["[4]".to_owned()],
+        };
+        assert_eq!(Records::load(dir.path().to_owned()).list().await, [expected]);
+    }
+
+    #[test]
+    fn the_stored_numbers_of_the_phases_keep_their_meaning() {
+        use AdoptionPhase::{Adopted, Copying, Delivered, Returned, Returning, Stopped};
+        let phases = [Copying, Stopped, Delivered, Adopted, Returning, Returned];
+        assert_eq!(phases.map(i32::from), [0, 1, 2, 3, 4, 5]);
     }
 }

@@ -70,6 +70,21 @@ struct Snapshot {
     tags: Vec<String>,
 }
 
+impl Snapshot {
+    fn describe(&self, volume: &str) -> SavedCopy {
+        let find_tag = |start: &str| self.tags.iter().find_map(|tag| tag.strip_prefix(start));
+        SavedCopy {
+            volume: volume.to_owned(),
+            id: shorten_id(&self.id),
+            cluster: self.hostname.trim_start_matches(HOST_PREFIX).to_owned(),
+            created: self.time.as_millisecond().unsigned_abs(),
+            stack: find_tag(STACK_TAG).unwrap_or_default().to_owned(),
+            by_hand: self.tags.iter().any(|tag| tag == BY_HAND_TAG),
+            number: find_tag(NUMBER_TAG).and_then(|number| number.parse().ok()).unwrap_or(0),
+        }
+    }
+}
+
 /// Repository of backups.
 pub(crate) struct Restic {
     launcher: Launcher,
@@ -210,25 +225,7 @@ impl Restic {
             self.query(&["snapshots", "--json", "--no-lock", "--tag", volume]).await?;
         let mut found = found.unwrap_or_default();
         found.sort_by_key(|snapshot| snapshot.time);
-        let convert = |snapshot: Snapshot| SavedCopy {
-            volume: volume.to_owned(),
-            id: shorten_id(&snapshot.id),
-            cluster: snapshot.hostname.trim_start_matches(HOST_PREFIX).to_owned(),
-            created: snapshot.time.as_millisecond().unsigned_abs(),
-            stack: snapshot
-                .tags
-                .iter()
-                .find_map(|tag| tag.strip_prefix(STACK_TAG))
-                .unwrap_or_default()
-                .to_owned(),
-            by_hand: snapshot.tags.iter().any(|tag| tag == BY_HAND_TAG),
-            number: snapshot
-                .tags
-                .iter()
-                .find_map(|tag| tag.strip_prefix(NUMBER_TAG)?.parse().ok())
-                .unwrap_or(0),
-        };
-        Ok(found.into_iter().map(convert).collect())
+        Ok(found.iter().map(|snapshot| snapshot.describe(volume)).collect())
     }
 
     /// Finds out what the restore of a backup needs.
@@ -321,4 +318,26 @@ fn find_backup_id(output: &[u8]) -> Option<String> {
 
 fn shorten_id(id: &str) -> String {
     id.chars().take(SHORT_ID_LENGTH).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Repositories have such tags, so never change this text.
+    #[test]
+    fn the_stored_tags_of_a_backup_keep_their_meaning() {
+        let stored = r#"{"id": "4f1c9a02d3b4e5f6", "time": "2027-01-15T08:00:00Z", "hostname": "wharf-c1-99",
+            "tags": ["shop_data", "stack=shop.bind.2f737276", "number=12", "started=by-hand"]}"#;
+        let expected = SavedCopy {
+            volume: "shop_data".to_owned(),
+            id: "4f1c9a02".to_owned(),
+            cluster: "c1-99".to_owned(),
+            created: 1_800_000_000_000,
+            stack: "shop.bind.2f737276".to_owned(),
+            by_hand: true,
+            number: 12,
+        };
+        assert_eq!(serde_json::from_str::<Snapshot>(stored).unwrap().describe("shop_data"), expected);
+    }
 }

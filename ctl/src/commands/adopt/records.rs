@@ -266,4 +266,19 @@ mod tests {
         assert!(adoptions[1].check_nodes().unwrap_err().message.contains("node a3"));
         assert!(assemble(BTreeMap::from([("a9".to_owned(), vec![create("shop", &shared)])])).is_err());
     }
+
+    /// Later clients undo an adoption with what the nodes have stored, so never change these bytes.
+    #[test]
+    fn an_intent_of_the_first_format_stays_readable() {
+        let stored: &[u8] = b"\x0a\x07\x0a\x05store\x12\x0a\x0a\x02a1\x12\x04shop\
+            \x1a\x05\x12\x03net\x22\x02a2*\x09shop.test\
+            2\x0c\x0a\x02id\x12\x06digest";
+        let Intent { spec, places, networks, proxy_nodes, hosts, images } = Intent::decode(stored).unwrap();
+        assert_eq!(spec.unwrap().name, "store");
+        assert_eq!(places, [Place { node: "a1".to_owned(), name: "shop".to_owned() }]);
+        assert_eq!(networks[0].name, "net");
+        assert_eq!(proxy_nodes, ["a2"]);
+        assert_eq!(hosts, ["shop.test"]);
+        assert_eq!(images, [TakenImage { id: "id".to_owned(), digest: "digest".to_owned() }]);
+    }
 }

@@ -3,5 +3,6 @@
 
 mod agent_store;
 mod level7;
+mod level8;
 mod one_directory;
 mod stored_data;
