@@ -28,7 +28,8 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        AuditEntry, CsiRole, Service, ServiceName, StackSpec, Volume, VolumeSpec, expand::has_placeholder,
+        AuditEntry, CsiRole, SIZE_OPTION, Service, ServiceName, StackSpec, Volume, VolumeSpec,
+        expand::has_placeholder,
     },
     state::{Rejection, State, volumes::redact_volume},
 };
@@ -291,12 +292,31 @@ fn check_settings_can_change(
     }
     // A found volume has no settings of its own yet, so it accepts any options.
     if !existing.spec.can_get_options_of(wanted) && is_created(state, existing) && !existing.found {
+        // The volume of a project's path cannot be exchanged for one with another name.
+        let differs_in_limit = existing.spec.is_directory() && wanted.is_directory();
+        if differs_in_limit && wanted.directory.is_none() && state.level() >= Level::SIZE_LIMIT_ADVICE {
+            return Err(refuse_limit_change(name, wanted));
+        }
         return Err(Rejection::Precondition(format!(
             "volume {name} exists with other driver_opts: choose another name, or delete it with its data \
              (wharf volume rm {name})"
         )));
     }
     Ok(())
+}
+
+/// Returns the refusal to add a size limit to a volume or to remove it. A file system counts only the files
+/// that were created under the limit.
+fn refuse_limit_change(name: &str, wanted: &VolumeSpec) -> Rejection {
+    let (change, option) = match wanted.options.get(SIZE_OPTION) {
+        Some(size) => ("get a", format!(" -o size={}", size.replace(' ', ""))),
+        None => ("lose its", String::new()),
+    };
+    Rejection::Precondition(format!(
+        "volume {name} exists, so it cannot {change} size limit; stop its services, copy it, and declare \
+         the copy instead: wharf volume backup {name} && wharf volume create {name}2 --node NODE{option} \
+         && wharf volume restore {name}2 --backup latest --of {name}"
+    ))
 }
 
 /// Returns whether a node, a plugin or a CSI driver has created a volume with its present settings. A plugin

@@ -287,6 +287,12 @@ impl Level {
     pub const SLOT_BACKUPS: Level = Level::EIGHTH;
 }
 
+/// Size limits of volumes.
+impl Level {
+    /// The refusal to add or remove a limit names the steps. The state stores refusals, for retries.
+    pub const SIZE_LIMIT_ADVICE: Level = Level::EIGHTH;
+}
+
 /// Copies of volumes.
 impl Level {
     /// The state has the copies of each volume. They keep it from starting on empty or older data, a move

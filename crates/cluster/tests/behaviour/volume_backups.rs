@@ -255,7 +255,32 @@ fn the_limit_of_a_volume_with_data_can_change_but_not_disappear() {
     };
     assert_eq!(apply(limit_to("1G")), Ok(Some(1 << 30)));
     assert_eq!(apply(limit_to("2G")), Ok(Some(2 << 30)));
-    assert!(apply(VolumeSpec::default()).unwrap_err().to_string().contains("other driver_opts"));
+    let refusal = apply(VolumeSpec::default()).unwrap_err().to_string();
+    assert!(refusal.contains("cannot lose its size limit") && !refusal.contains("size="), "{refusal}");
+}
+
+#[test]
+fn the_refusal_of_a_new_limit_names_steps_that_keep_the_data() {
+    let mut world = create_world();
+    let mut apply = |volume| {
+        let spec = StackSpec {
+            name: "shop".to_owned(),
+            services: [("db".to_owned(), with_volume(replicated("db:1", 1)))].into(),
+            volumes: [(VOLUME.to_owned(), volume)].into(),
+            ..StackSpec::default()
+        };
+        let outcome = world.request(Command::ApplyStack { spec, expected_version: None });
+        world.run_for(0);
+        outcome.map_err(|rejection| rejection.to_string())
+    };
+    apply(VolumeSpec::default()).unwrap();
+    let refusal = apply(limit_to("1G")).unwrap_err();
+    for part in ["cannot get a size limit", "create shop_data2 --node NODE -o size=1G", "--of shop_data"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    let tmpfs =
+        VolumeSpec { options: [("type".to_owned(), "tmpfs".to_owned())].into(), ..VolumeSpec::default() };
+    assert!(apply(tmpfs).unwrap_err().contains("other driver_opts"));
 }
 
 #[test]
