@@ -14,11 +14,13 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
     let mut servers = Servers::new();
     for (service, reach) in &table.services {
         if let Reach::Nodes(addresses) = reach {
-            let nodes = addresses.iter().map(|address| Server {
+            // An older leader sends no versions.
+            let versions = table.host_versions.get(service).map(Vec::as_slice).unwrap_or_default();
+            let nodes = addresses.iter().enumerate().map(|(position, address)| Server {
                 address: *address,
                 source: None,
                 exposed_port: None,
-                version: 0,
+                version: versions.get(position).copied().unwrap_or(0),
                 canary: None,
             });
             servers.insert(*service, nodes.collect());
@@ -56,4 +58,21 @@ pub(super) fn omit_canaries(mut servers: Servers) -> Servers {
         tasks.retain(|task| task.canary.is_none());
     }
     servers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_in_the_networks_of_nodes_have_their_versions() {
+        let list_versions = |table: &Table| -> Vec<u64> {
+            list_servers(table, &ClusterView::default())[&7].iter().map(|server| server.version).collect()
+        };
+        let reach = Reach::Nodes(vec![[10, 0, 0, 1].into(), [10, 0, 0, 2].into()]);
+        let mut table = Table { services: [(7, reach)].into(), ..Table::default() };
+        assert_eq!(list_versions(&table), [0, 0]);
+        table.host_versions.insert(7, vec![2, 1]);
+        assert_eq!(list_versions(&table), [2, 1]);
+    }
 }

@@ -28,6 +28,10 @@ pub struct Table {
     pub routes: Vec<Route>,
     /// Way to the tasks of each service that a pool names, by the service's id.
     pub services: BTreeMap<u64, Reach>,
+    /// Template version of the task at each address of a [`Reach::Nodes`], in the same order, by the
+    /// service's id. Older agents could not parse it as a part of that variant.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_versions: BTreeMap<u64, Vec<u64>>,
     /// Ids of the services that are scaled to zero (sleep) while they are idle. A request starts such a
     /// service, and waits for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -12,7 +12,7 @@ use crate::{
     },
     state::State,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 use wharf_routes::labels::Unusable;
 use wharf_routes::table::Reach;
 
@@ -82,9 +82,13 @@ impl Routing {
                 .tasks_of(service.id)
                 .filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
             // A global service keeps its tasks on nodes that are down, so these nodes are filtered out.
-            let nodes = running.filter_map(|task| state.node(task.node?));
-            let nodes = nodes.filter(|node| node.status.state != NodeState::Down);
-            Reach::Nodes(nodes.filter_map(|node| node.description.address.parse().ok()).collect())
+            let servers = running.filter_map(|task| {
+                let node = state.node(task.node?).filter(|node| node.status.state != NodeState::Down)?;
+                Some((node.description.address.parse::<Ipv4Addr>().ok()?, task.template_version))
+            });
+            let (addresses, versions): (Vec<Ipv4Addr>, Vec<u64>) = servers.unzip();
+            self.table.host_versions.insert(service.id.0, versions);
+            Reach::Nodes(addresses)
         } else {
             let network = choose_network(state, service, preferred);
             let network = network.ok_or_else(|| {

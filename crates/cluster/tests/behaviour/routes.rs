@@ -408,3 +408,32 @@ fn tasks_in_the_network_of_a_lost_node_get_no_requests() {
     let reaches: Vec<Reach> = Routing::derive(&world.state).table.services.values().cloned().collect();
     assert_eq!(reaches, [Reach::Nodes(vec![[10, 0, 0, 1].into()])]);
 }
+
+#[test]
+fn a_task_in_the_network_of_its_node_keeps_the_port_of_its_route() {
+    use wharf_cluster::model::{NetworkMode, NodeDescription};
+    let mut world = World::at_newest_level(1);
+    let node = world.node(0);
+    let known = (*world.state.node(node).unwrap().description).clone();
+    let description = NodeDescription { address: "10.0.0.1".to_owned(), ..known };
+    world.request(Command::DescribeNode { node, description }).unwrap();
+    let create = |labels: &str| {
+        change_services(create_stack("shop", labels), |spec| {
+            spec.template.container.network_mode = NetworkMode::Host;
+            spec.template.container.networks.clear();
+        })
+    };
+    let list_ports = |world: &World| -> Vec<u16> {
+        let table = Routing::derive(&world.state).table;
+        let RouteTarget::Tasks(backend) = &table.routes[0].target else { panic!("{table:?}") };
+        let service = backend.pool.services[0];
+        let versions = table.host_versions[&service].iter();
+        versions.map(|version| backend.pool.find_port(service, *version).choose(None)).collect()
+    };
+    world.request(create("wharf.route=shop.test:8080")).unwrap();
+    world.run_until_idle();
+    world.request(create("wharf.route=shop.test:8081")).unwrap();
+    assert_eq!(list_ports(&world), [8080], "the old task still runs");
+    world.run_until_idle();
+    assert_eq!(list_ports(&world), [8081]);
+}
