@@ -135,6 +135,20 @@ install_traefik() {
     touch "$traefik/complete"
 }
 
+peers=$root_dir/target/peers
+
+# Unpacks the servers with which the benchmarks compare Wharf, and wrk. Installing them would start them on this machine. The etcd of
+# Debian 12 lacks a port of its own for gRPC.
+install_peers() {
+    install_packages libluajit-5.1-2 liblua5.3-0 libopentracing-c-wrapper0 libpcre2-8-0 libpcre3 libssl3
+    [ ! -e "$peers/complete" ] || return 0
+    print_step "Unpacking nginx, HAProxy, Caddy, wrk, Docker's registry and etcd in $peers"
+    rm -rf "$peers"
+    unpack_packages bookworm "$peers" download nginx haproxy caddy wrk docker-registry || exit
+    unpack_packages trixie "$peers" download etcd-server || exit
+    touch "$peers/complete"
+}
+
 # Provider of OpenID Connect for the tests of logins.
 login_provider=$root_dir/target/login-provider
 

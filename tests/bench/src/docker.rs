@@ -1,10 +1,11 @@
-//! Runs a separate dockerd, with which the benchmarks compare Wharf. It does not change the machine's
+//! Runs a separate dockerd 20.10, with which the benchmarks compare Wharf. It does not change the machine's
 //! network.
 
+use crate::tools;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use std::{
-    fs,
+    env, fs,
     ops::Deref,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
@@ -39,7 +40,7 @@ impl DockerClient {
 
     /// Returns a `docker` command with these arguments.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new("docker");
+        let mut command = Command::new(tools::locate(tools::DOCKER));
         command.arg("--host").arg(self.url()).args(args);
         command
     }
@@ -109,6 +110,12 @@ impl Docker {
     }
 
     fn start(mut command: Command, directory: &Path) -> anyhow::Result<Self> {
+        tools::find(tools::DOCKER)?;
+        tools::find("old-dockerd/complete")?;
+        // dockerd also looks there for containerd and runc.
+        let own = ["old-dockerd/usr/sbin", "old-dockerd/usr/bin"].map(tools::locate);
+        let inherited = env::var_os("PATH").unwrap_or_default();
+        command.env("PATH", env::join_paths(own.into_iter().chain(env::split_paths(&inherited)))?);
         let directory = directory.join("docker");
         fs::create_dir_all(&directory)?;
         let socket = directory.join("socket");

@@ -5,13 +5,14 @@ use crate::{
     docker::{Docker, DockerClient},
     node::{kib, mib},
     report::{Millis, Report, Spread, report_times},
+    tools,
 };
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -39,10 +40,6 @@ pub struct DockerArgs {
     /// Size of the output that is read with `docker run` and `docker logs`
     #[arg(long, default_value_t = 200, value_name = "MB")]
     output: usize,
-
-    /// Python with the package `docker`
-    #[arg(long, default_value = "target/docker-clients/python/bin/python", value_name = "PROGRAM")]
-    python: PathBuf,
 }
 
 /// Name of the image at both sockets.
@@ -64,7 +61,6 @@ const PROGRAM: &str = include_str!("docker_socket.py");
 struct Server<'a> {
     name: &'static str,
     client: &'a DockerClient,
-    python: &'a Path,
 }
 
 /// Runs the benchmark and prints the results.
@@ -82,10 +78,8 @@ pub fn measure(args: &DockerArgs, dir: &Path, report: &mut Report) -> anyhow::Re
     let host = switch.add_host("docker", 2);
     let docker = Docker::start_on(&host, directory.path())?;
     docker.import(&root, IMAGE)?;
-    let servers = [
-        Server { name: "Wharf's socket", client: &socket, python: &args.python },
-        Server { name: "dockerd", client: &docker, python: &args.python },
-    ];
+    let servers =
+        [Server { name: "Wharf's socket", client: &socket }, Server { name: "dockerd", client: &docker }];
     let run = ["run", "--rm", IMAGE, "true"];
     compare_commands(&servers, "docker run --rm IMAGE true", &run, args.rounds, report)?;
     measure_python(&servers, args.created, report)?;
@@ -295,12 +289,10 @@ impl Server<'_> {
     /// Runs the program with docker-py, and returns the seconds of its steps. With "keep" in `more`, it only
     /// creates the containers.
     fn run_python(&self, containers: usize, more: &[&str]) -> anyhow::Result<BTreeMap<String, f64>> {
-        let mut command = Command::new(self.python);
+        let mut command = Command::new(tools::find(tools::DOCKER_PYTHON)?);
         command.args(["-c", PROGRAM, IMAGE, &containers.to_string()]).args(more);
         let output = command.env("DOCKER_HOST", self.client.url()).output();
-        let output = output.with_context(|| {
-            format!("cannot run {}: `deploy/test cluster docker_` installs it", self.python.display())
-        })?;
+        let output = output.context("cannot run Python")?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}: docker-py failed: {}", self.name, errors.trim());
         serde_json::from_slice(&output.stdout).context("the program with docker-py printed no JSON")

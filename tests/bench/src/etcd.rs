@@ -1,11 +1,12 @@
-//! Cluster of three etcd 3.5 members on the loopback interface, from the `etcd` in PATH. Its TLS is
-//! equivalent to Wharf's: certificates from the same authority code, the same type of keys, and client
-//! certificates for clients and peers.
+//! Cluster of three etcd 3.5 members on the loopback interface. Its TLS is equivalent to Wharf's:
+//! certificates from the same authority code, the same type of keys, and client certificates for clients and
+//! peers.
 
 use crate::{
     clusters::{Target, free_port},
     connection::Connection,
     controllers::retry_until_ok,
+    tools,
 };
 use anyhow::{Context, bail};
 use std::{
@@ -42,13 +43,7 @@ pub struct Etcd {
 impl Etcd {
     /// Starts three members with their data in a new directory in `dir`, and waits for a leader.
     pub async fn start(dir: &Path, tls: bool) -> anyhow::Result<Self> {
-        let version = Command::new("etcd").arg("--version").output();
-        let version = version
-            .context("cannot run etcd; install version 3.5, such as the package etcd-server of Debian 13")?;
-        let version = String::from_utf8_lossy(&version.stdout);
-        if !version.contains("etcd Version: 3.5.") {
-            println!("note: the comparison is designed for etcd 3.5, but this is {}", version.trim());
-        }
+        let program = tools::find(tools::ETCD)?;
         let directory = tempfile::tempdir_in(dir).context("cannot create a directory for etcd")?;
         let cell = if tls { Some(create_certificates(directory.path())?) } else { None };
         let scheme = if tls { "https" } else { "http" };
@@ -61,7 +56,7 @@ impl Etcd {
         for (index, peer) in peers.iter().enumerate() {
             let name = format!("e{}", index + 1);
             let client = format!("{scheme}://{}", addresses[index]);
-            let mut command = Command::new("etcd");
+            let mut command = Command::new(&program);
             command.args(["--name", &name, "--initial-cluster", &all.join(",")]);
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             // If HTTP shares the port, etcd serves gRPC with TLS through Go's HTTP server, which is much

@@ -1,7 +1,5 @@
 //! Benchmarks of the figures in the documentation, with real processes on this machine. Each subcommand
-//! measures one figure. Run it as root after `cargo build --profile dist --bins`:
-//!
-//! `target/dist/wharf-bench writes --json writes.json`.
+//! measures one figure. `docs/figures.md` says how to build and run them.
 
 mod adopt;
 mod agents;
@@ -33,6 +31,7 @@ mod run;
 mod scrape;
 mod spread;
 mod task_move;
+mod tools;
 mod usage;
 mod volume_move;
 mod watch;
@@ -130,12 +129,32 @@ enum Benchmark {
     Rebuild(rebuild::RebuildArgs),
 }
 
+impl Benchmark {
+    /// Returns the paths below `target` that must exist before it starts. Those of dockerd and etcd are
+    /// checked when these start, because options can leave them out.
+    fn list_needs(&self) -> &'static [&'static str] {
+        match self {
+            Benchmark::Adopt(_) => &["dockerd/complete", "newest-docker-clients/complete"],
+            Benchmark::Console => &["python-tools/bin/playwright"],
+            Benchmark::Docker(_) => &["docker-clients/complete"],
+            Benchmark::Failover(_) => &["servers/orders"],
+            Benchmark::Move(_) => &["servers/cache", "criu/complete"],
+            Benchmark::Proxy(_) => &["peers/complete", "servers/web", "python-tools/complete"],
+            Benchmark::Registry(_) => &[tools::DOCKER_REGISTRY],
+            _ => &[],
+        }
+    }
+}
+
 /// With the allocator of the C library, clients and nodes would take more time from the measured programs.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> anyhow::Result<()> {
     let Cli { benchmark, json, dir } = Cli::parse();
+    for name in benchmark.list_needs() {
+        tools::find(name)?;
+    }
     let dir = dir.unwrap_or_else(std::env::temp_dir);
     let mut report = Report::start();
     match benchmark {

@@ -6,6 +6,7 @@ use crate::{
     docker::wait_until_ready,
     registry_client::RegistryClient,
     report::{Millis, Report, Spread, report_times},
+    tools,
 };
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -243,8 +244,8 @@ fn start_wharf(directory: &Path) -> anyhow::Result<Registry> {
 }
 
 fn start_docker_registry(directory: &Path) -> anyhow::Result<Registry> {
-    let version = Command::new("docker-registry").arg("--version").output();
-    let version = version.context("cannot run docker-registry; install the package docker-registry")?;
+    let program = tools::find(tools::DOCKER_REGISTRY)?;
+    let version = Command::new(&program).arg("--version").output().context("cannot run docker-registry")?;
     println!("compared with {}", String::from_utf8_lossy(&version.stdout).trim());
     let address = format!("127.0.0.1:{}", free_port());
     let configuration = json!({
@@ -257,7 +258,7 @@ fn start_docker_registry(directory: &Path) -> anyhow::Result<Registry> {
     // JSON is also YAML.
     let file = directory.join("docker-registry.yml");
     fs::write(&file, configuration.to_string())?;
-    let mut command = Command::new("docker-registry");
+    let mut command = Command::new(&program);
     command.arg("serve").arg(&file);
     Registry::start("docker-registry", address, command, &directory.join("docker-registry.log"))
 }

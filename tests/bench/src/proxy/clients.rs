@@ -1,7 +1,7 @@
 //! Clients of the proxies: wrk for requests, OpenSSL for handshakes, and Python for idle connections.
 
 use super::{Candidate, OPENSSL_DEFAULTS};
-use crate::{node::mib, usage::read_pss_kib};
+use crate::{node::mib, tools, usage::read_pss_kib};
 use anyhow::{Context, ensure};
 use std::{
     io::{BufRead, BufReader},
@@ -42,7 +42,7 @@ pub fn count_requests(
         if is_tls { "https" } else { "http" },
         format_address(cluster, candidate, is_tls)
     );
-    let mut wrk = cluster.client_host().command("wrk");
+    let mut wrk = cluster.client_host().command(&tools::find(tools::WRK)?.to_string_lossy());
     wrk.envs(OPENSSL_DEFAULTS).args([
         "-t1",
         "-c64",

@@ -1,7 +1,8 @@
-//! Starts nginx, HAProxy and Caddy from the `PATH`, each with a thread or process for each processor.
+//! Starts nginx, HAProxy and Caddy, each with a thread or process for each processor.
 
 use super::{Candidate, OPENSSL_DEFAULTS};
-use anyhow::{Context, ensure};
+use crate::tools;
+use anyhow::ensure;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -11,11 +12,11 @@ use wharf_tests::{Cluster, Process, node_resources::children, wait_until};
 
 /// Number of routes.
 pub const ROUTES: usize = 1000;
-/// Name, ports and command of each peer. The path of its settings follows the command.
-const PEERS: [(&str, [u16; 2], &str); 3] = [
-    ("nginx", [8001, 9001], "nginx -e stderr -c"),
-    ("HAProxy", [8002, 9002], "haproxy -f"),
-    ("Caddy", [8003, 9003], "caddy run --config"),
+/// Name, ports, program and arguments of each peer. The path of its settings follows the arguments.
+const PEERS: [(&str, [u16; 2], &str, &str); 3] = [
+    ("nginx", [8001, 9001], tools::NGINX, "-e stderr -c"),
+    ("HAProxy", [8002, 9002], tools::HAPROXY, "-f"),
+    ("Caddy", [8003, 9003], tools::CADDY, "run --config"),
 ];
 
 /// Running peers.
@@ -24,12 +25,6 @@ pub struct Peers(Vec<Process>);
 impl Peers {
     /// Writes the certificate `site.pem`, and the settings of all peers for a task with this address.
     pub fn prepare(cluster: &Cluster, task: &str) -> anyhow::Result<Self> {
-        for program in ["nginx", "haproxy", "caddy", "wrk"] {
-            Command::new(program)
-                .arg("-v")
-                .output()
-                .with_context(|| format!("cannot run {program}; install the package {program}"))?;
-        }
         let pem = cluster.path("site.pem");
         let directory = cluster.path("");
         let mut openssl = Command::new("openssl");
@@ -89,8 +84,8 @@ impl Peers {
         );
         cluster.wait_for_route(0, "https://h0.site.test/", &["-k"]);
         let mut candidates = vec![Candidate { name: "Wharf", ports: [80, 443], pids }];
-        for (name, ports, line) in PEERS {
-            let mut command = cluster.agent_host(0).command("env");
+        for (name, ports, program, line) in PEERS {
+            let mut command = cluster.agent_host(0).command(&tools::find(program)?.to_string_lossy());
             command
                 .args(line.split(' '))
                 .arg(cluster.path(name))
