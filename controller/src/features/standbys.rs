@@ -122,13 +122,18 @@ pub(crate) async fn sync(
     request: SyncStandbysRequest,
 ) -> Result<SyncStandbysResponse, Status> {
     let arrived = core.proposer.now();
+    let standbys = sessions.extension::<NodeStandbys>();
+    standbys.planner.lock().note_request(node, sessions.started.elapsed());
     // The response can renew a lease. That is safe only if no takeover was committed before the request, so
     // the read must be linearizable.
     let state = core.read_latest().await?.state;
+    // A deposed leader can read through its successor, which would not know of this lease.
+    if core.raft.status.borrow().term != sessions.term() {
+        return Err(Status::unavailable("this controller is not the leader"));
+    }
     if state.node(node).is_none() {
         return Err(Status::permission_denied("the node was removed from the cluster"));
     }
-    let standbys = sessions.extension::<NodeStandbys>();
     standbys.ports.lock().insert(node, u16::try_from(request.port).unwrap_or(0));
     // An arbiter is of use only if writers reach it without the leader.
     standbys.planner.lock().note_able_arbiter(node, request.can_arbitrate && request.port != 0);
@@ -249,6 +254,7 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
         while background.try_join_next().is_some() {}
         let state = core.published.state();
         let now = core.proposer.now();
+        sessions.extension::<NodeStandbys>().planner.lock().note_term_age(sessions.started.elapsed());
         let mut commands = sessions.extension::<NodeStandbys>().planner.lock().decide(&state, now);
         if state.nodes().any(|node| node.volumes.awaits_report && node.description.keeps_standbys) {
             last_awaited = now;

@@ -88,13 +88,17 @@ fn note_accepted_release(unit: &Unit) {
 
 /// Renews the writer's lease by returning `Ok`, if this node is still its standby.
 fn confirm(unit: &Arc<Unit>, caller: NodeId) -> Result<()> {
+    // Reports take the same lock, so none can show a takeover without this grant.
+    let mut status = unit.status.lock();
     let record = unit.read();
     if record.member.order().writer == caller {
-        unit.status.lock().observations.note_contact(read_clock(), Duration::ZERO);
+        status.observations.note_contact(read_clock(), Duration::ZERO);
     }
     // `confirms` only looks at the order, which is not enough: a dismissed standby keeps its last order, and
     // an open link keeps the `Unit` alive after its removal.
     ensure!(record.leftover.is_none() && record.member.confirms(caller), NOT_STANDBY);
+    status.observations.note_grant(read_clock());
+    drop(status);
     // Store the time of this contact, so that this node knows after a restart that the writer was alive later
     // than the copy was made. This runs in the background, because the lease must not wait for the disk.
     let unit = unit.clone();
@@ -159,6 +163,8 @@ async fn store_round(
         }
         _ => bail!("the writer has sent an unexpected message"),
     };
+    // A writer that has needed no lease so far has begun one just before the end of this round.
+    unit.status.lock().observations.note_grant(read_clock());
     // The roles may have changed during the round, so they are checked again. To save disk writes, an
     // unchanged copy updates the record only every `STORE_INTERVAL`.
     let is_stored = unit.change(|record| {

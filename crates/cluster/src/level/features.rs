@@ -301,3 +301,9 @@ impl Level {
     /// A third node can renew the lease of a volume's writer.
     pub const LEASE_ARBITERS: Level = Level::EIGHTH;
 }
+
+/// Features of level 8 for the failover of volumes.
+impl Level {
+    /// No controller grants a lease after its term, so a takeover can count from the last grant.
+    pub const LEASES_WITHIN_TERMS: Level = Level::EIGHTH;
+}

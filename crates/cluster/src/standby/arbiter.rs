@@ -57,10 +57,12 @@ impl Arbitration {
     /// Returns the report for the leader.
     #[must_use]
     pub fn report(&self, now: Duration) -> Report {
+        let is_taking_over = self.order.phase == StandbyPhase::Takeover;
         Report {
             version: self.order.version,
             epoch: self.order.epoch,
-            has_fenced: self.order.phase == StandbyPhase::Takeover && now >= self.since + FENCE_TIME,
+            has_fenced: is_taking_over && now >= self.since + FENCE_TIME,
+            has_outlasted_grants: is_taking_over && now >= self.granted + FENCE_TIME,
             silence: Some(now.saturating_sub(self.granted)),
             ..Report::default()
         }

@@ -12,7 +12,9 @@
 //!    granted.
 //! 2. The leader grants none after the takeover is committed, and the standby none after it has stored that
 //!    order.
-//! 3. The standby then waits for [`FENCE_TIME`], and only after that can it be promoted.
+//! 3. The standby is promoted only when [`FENCE_TIME`] has passed since the last grant of each source, on the
+//!    clock of that source. A source that has started counts that as a grant, and the standby also each round
+//!    (rules 4 and 5). The same time since a node has stored the order is enough for it and for the leader.
 //! 4. A takeover needs a copy of the present epoch. So a writer needs no lease until it completes its first
 //!    round, and confirmations of an earlier standby were all requested before that round.
 //! 5. A standby that shuts down may *release* the writer. Its copy then counts no more, so the writer needs
@@ -64,6 +66,8 @@ pub struct Observations {
     copy: Option<Sighting>,
     /// Last sign of life of the writer.
     contact: Option<Sighting>,
+    /// Time after which this node has certainly granted no lease. `None` until its first grant or report.
+    granted: Option<Duration>,
     /// Set while this standby takes over.
     refusal: Option<Refusal>,
 }
@@ -101,6 +105,12 @@ impl Observations {
     pub fn note_contact(&mut self, time: Duration, age: Duration) {
         self.contact = Some(Sighting { time, age });
     }
+
+    /// Records that this standby renews the lease, or is about to store a round. No report may come between
+    /// [`Member::confirms`] and this call.
+    pub fn note_grant(&mut self, now: Duration) {
+        self.granted = Some(now);
+    }
 }
 
 /// What a node tells the leader about a unit.
@@ -120,6 +130,8 @@ pub struct Report {
     pub has_bad_copy: bool,
     /// True if the standby knows that the lease of the writer has ended.
     pub has_fenced: bool,
+    /// True if the node follows a takeover, and the leases that it has granted itself have ended.
+    pub has_outlasted_grants: bool,
     /// True if the standby cannot take over, because it has released the writer from the lease.
     pub has_released: bool,
     /// True if the writer has started lately, and has not found yet that it has all data of the standby's
@@ -271,11 +283,14 @@ impl Member {
             _ => now,
         };
         observations.refusal = is_taking_over.then_some(Refusal { version, since: refusing_since });
+        // An earlier process may have granted leases until now.
+        let granted = *observations.granted.get_or_insert(now);
         Report {
             version,
             epoch,
             is_sealed: self.is_sealed,
             has_fenced: is_taking_over && now >= refusing_since + FENCE_TIME,
+            has_outlasted_grants: is_taking_over && now >= granted + FENCE_TIME,
             has_released: self.has_released,
             copy_age: if self.has_copy { observations.copy.map(|copy| copy.find_age(now)) } else { None },
             silence: observations.contact.map(|contact| contact.find_age(now)),

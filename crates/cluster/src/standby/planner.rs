@@ -15,10 +15,11 @@
 //! * `Takeover`: promote the standby when it and the arbiter have waited for the end of the writer's lease;
 //!   give up if the writer is back.
 //!
-//! All times are in the cluster's time.
+//! Times are in the cluster's time. That can jump, so the end of a lease is measured by the *age of the
+//! term*, on the leader's monotonic clock.
 
 use super::{
-    LEASE, Report, Unit,
+    FENCE_TIME, LEASE, Report, Unit,
     arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::regroup,
@@ -29,6 +30,7 @@ use crate::{
     command::Command,
     handlers::derive_events,
     ids::{Millis, NodeId, TaskId, Timestamp},
+    level::Level,
     model::{
         CopyRole, DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
         StandbyStep, Volume,
@@ -68,6 +70,9 @@ pub struct Planner {
     lost_stores: LostStores,
     /// Answers of the agents to the question whether they can be an arbiter.
     able_arbiters: BTreeMap<NodeId, bool>,
+    term_age: Duration,
+    /// Age of the term at the last request of each node, which may have renewed its leases.
+    requests: BTreeMap<NodeId, Duration>,
 }
 
 /// Writes that a takeover would lose.
@@ -101,7 +106,21 @@ impl Planner {
             blocking_tasks: BTreeSet::new(),
             lost_stores: LostStores::default(),
             able_arbiters: BTreeMap::new(),
+            term_age: Duration::ZERO,
+            requests: BTreeMap::new(),
         }
+    }
+
+    /// Records the age of the term. A leader that calls this must also call [`Planner::note_request`].
+    pub fn note_term_age(&mut self, term_age: Duration) {
+        self.term_age = term_age;
+    }
+
+    /// Records that a node asks for its orders. This must precede the read that decides on its leases, and
+    /// that read must end within the term.
+    pub fn note_request(&mut self, node: NodeId, term_age: Duration) {
+        let latest = self.requests.entry(node).or_default();
+        *latest = term_age.max(*latest);
     }
 
     /// Records whether the agent of a node can be an arbiter.
@@ -370,15 +389,30 @@ impl Planner {
         if (is_back && !must_go_on) || self.has_released(order, now) {
             return Some(StandbyStep::Resume);
         }
-        // A node reports `has_fenced` when the leases that it has granted have certainly ended.
+        // `has_fenced` covers the leases of the node and of all leaders. It comes later, but needs neither a
+        // new agent nor a leader that has led for the whole wait.
+        let have_others_ended = self.has_outlasted_grants(state, unit);
         for node in [order.standby?].into_iter().chain(unit.find_arbiter(state)) {
-            if !self.find_fresh(order, Some(node), now)?.has_fenced {
+            let report = self.find_fresh(order, Some(node), now)?;
+            let has_ended = report.has_fenced || (report.has_outlasted_grants && have_others_ended);
+            if !has_ended {
                 return None;
             }
         }
         let estimate = self.estimate_loss(state, unit, now)?;
         let step = StandbyStep::Promote { copied: estimate.copied, loss: estimate.loss };
         if record.is_forced { Some(step) } else { self.allow_failover(state, unit, &estimate, step, now) }
+    }
+
+    /// Returns whether the leases have ended for which neither the standby nor the arbiter answers.
+    fn has_outlasted_grants(&self, state: &State, unit: &Unit<'_>) -> bool {
+        // Earlier leaders may have granted leases until this term began.
+        let granted = self.requests.get(&unit.record.order.writer).copied().unwrap_or_default();
+        // Nobody knows the last grant of an arbiter that was removed from the cluster.
+        let is_arbiter_removed = unit.record.arbiter.is_some() && unit.find_arbiter(state).is_none();
+        state.level() >= Level::LEASES_WITHIN_TERMS
+            && !is_arbiter_removed
+            && self.term_age >= granted + FENCE_TIME
     }
 
     /// Returns the step that records that the copy is too old and why, or that it is recent again.

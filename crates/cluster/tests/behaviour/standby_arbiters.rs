@@ -80,6 +80,45 @@ fn an_arbiter_grants_nothing_during_a_takeover() {
     arbitration.follow(&takeover, FENCE_TIME * 2);
     arbitration.follow(&steady, FENCE_TIME * 2);
     assert!(!arbitration.grant(writer, FENCE_TIME * 2) && !arbitration.report(FENCE_TIME * 2).has_fenced);
+    assert!(arbitration.report(FENCE_TIME * 2).has_outlasted_grants);
+    assert!(!arbitration.report(FENCE_TIME * 3 / 2).has_outlasted_grants);
     let report = arbitration.report(FENCE_TIME * 3);
     assert_eq!((report.has_fenced, report.silence), (true, Some(FENCE_TIME * 2)));
+}
+
+#[test]
+fn a_takeover_counts_from_the_last_grant_of_each_source() {
+    let second = Duration::from_secs(1);
+    let cases = [
+        ("all have waited", Some(second), FENCE_TIME + second, [true, true], true),
+        ("the leader has not", Some(second * 2), FENCE_TIME + second, [true, true], false),
+        ("the leader is new", None, FENCE_TIME / 2, [true, true], false),
+        ("the standby has not", None, FENCE_TIME, [false, true], false),
+        ("the arbiter has not", None, FENCE_TIME, [true, false], false),
+    ];
+    for (case, request, term_age, have_waited, is_promoted) in cases {
+        let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
+        world.lose_node(writer);
+        (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+        let order = read_record(&world).order;
+        let mut planner = Planner::new(world.now);
+        if let Some(time) = request {
+            planner.note_request(writer, time);
+        }
+        planner.note_term_age(term_age);
+        for (node, has_outlasted_grants) in [standby, arbiter].into_iter().zip(have_waited) {
+            let report = Report {
+                version: order.version,
+                epoch: order.epoch,
+                has_outlasted_grants,
+                copy_age: Some(Duration::ZERO),
+                ..Report::default()
+            };
+            planner.receive(&world.state, node, &order.unit, report, world.now);
+        }
+        for command in planner.decide(&world.state, world.now) {
+            world.propose(command).unwrap();
+        }
+        assert_eq!(read_record(&world).order.writer == standby, is_promoted, "{case}");
+    }
 }

@@ -127,6 +127,7 @@ struct Run {
     /// `None` while there is no leader.
     planner: Option<Planner>,
     leaderless_until: u64,
+    leading_since: u64,
     nodes: Vec<Node>,
     /// End of the fault of each link, by sender and receiver.
     cut_until: [[u64; NODES + 1]; NODES + 1],
@@ -149,6 +150,7 @@ impl Run {
             state: State::default(),
             planner: None,
             leaderless_until: 0,
+            leading_since: 0,
             nodes: Vec::new(),
             cut_until: Default::default(),
             messages: Vec::new(),
@@ -290,12 +292,20 @@ impl Run {
         Ok(())
     }
 
+    /// Reads the leader's clock. It runs as fast as it may, which shortens the wait of a takeover.
+    fn read_term_age(&self) -> Duration {
+        Duration::from_millis((self.now - self.leading_since) * 103 / 100)
+    }
+
     fn lead(&mut self) -> Checked {
         if self.planner.is_none() && self.now >= self.leaderless_until {
             self.planner = Some(Planner::new(Timestamp(self.now)));
+            self.leading_since = self.now;
             self.nodes.iter_mut().for_each(|node| node.heard = self.now);
         }
+        let term_age = self.read_term_age();
         let Some(planner) = &mut self.planner else { return Ok(()) };
+        planner.note_term_age(term_age);
         let mut commands = planner.decide(&self.state, Timestamp(self.now));
         for node in self.nodes.iter().filter(|node| self.now - node.heard > NODE_TIMEOUT) {
             commands.extend(self.create_state_change(node.id, NodeState::Down));
@@ -353,7 +363,9 @@ impl Run {
     fn answer_sync(&mut self, from: usize, sent: Duration, report: Report) -> Checked {
         let id = self.nodes[from].id;
         let order = self.find_order();
+        let term_age = self.read_term_age();
         let Some(planner) = &mut self.planner else { return Ok(()) };
+        planner.note_request(id, term_age);
         if let Some(order) = &order {
             planner.receive(&self.state, id, &order.unit, report, Timestamp(self.now));
         }
@@ -382,7 +394,10 @@ impl Run {
                 if node.member.order().writer == caller {
                     node.observations.note_contact(time, Duration::ZERO);
                 }
-                return node.member.confirms(caller).then_some(Message::Confirmed(sent));
+                if node.member.confirms(caller) {
+                    node.observations.note_grant(time);
+                    return Some(Message::Confirmed(sent));
+                }
             }
             Message::Confirmed(sent) => renew(node, sent),
             Message::Start { epoch, last } => {
@@ -407,6 +422,7 @@ impl Run {
             Message::End { data, .. } if data <= node.copy => {}
             Message::End { epoch, last, offered, data } => {
                 if node.member.store_round(caller, epoch) {
+                    node.observations.note_grant(time);
                     node.copy = data;
                     node.observations.note_copy(offered, Duration::ZERO);
                     node.observations.note_contact(time, Duration::ZERO);
@@ -462,4 +478,19 @@ pub fn run_standby_outage(outage: Outage) -> Checked {
         })?;
     }
     Ok(())
+}
+
+/// Returns the time from a power cut of the writer until another node may write.
+///
+/// # Errors
+/// If there are two writers, or no failover.
+pub fn measure_standby_failover(seed: u64) -> Result<Duration, Violation> {
+    let mut run = Run::start(seed)?;
+    let cut = run.now;
+    run.nodes[0].off_until = u64::MAX;
+    while !run.nodes.iter().any(|node| node.may_write(run.now)) {
+        run.advance(TICK)?;
+        require(run.now < cut + CALM_TIME, Check::NotConverged, || "nothing fails over".to_owned())?;
+    }
+    Ok(Duration::from_millis(run.now - cut))
 }

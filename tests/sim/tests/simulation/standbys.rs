@@ -1,9 +1,10 @@
 //! The rules of the failover of volumes, under faults.
 
 use super::seeds::{Share, list_seeds};
+use std::time::Duration;
 use wharf_sim::scenario::{
     copies::{STORY_KINDS, run_copy_scenario},
-    standbys::{Outage, run_standby_outage, run_standby_scenario},
+    standbys::{Outage, measure_standby_failover, run_standby_outage, run_standby_scenario},
 };
 
 #[test]
@@ -24,6 +25,14 @@ fn a_volume_never_has_two_writers_and_loses_only_what_is_reported() {
 fn the_loss_of_all_controllers_or_of_the_standby_stops_no_writer() {
     run_standby_outage(Outage::Controllers).unwrap();
     run_standby_outage(Outage::Standby).unwrap();
+}
+
+#[test]
+fn the_wait_for_the_lease_overlaps_the_detection_of_a_power_cut() {
+    for seed in 1..=6 {
+        let outage = measure_standby_failover(seed).unwrap();
+        assert!(outage < Duration::from_millis(19_500), "seed {seed}: {outage:?}");
+    }
 }
 
 #[test]
