@@ -34,9 +34,9 @@ use wharf_cluster::{
     handlers::derive_events,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::StandbyChange,
+    model::{StandbyChange, StandbyPhase},
     standby::{
-        Leftover, Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors,
+        FENCE_TIME, Leftover, Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors,
         may_be_last_copy, must_release_writer, stays_plain,
     },
     state::State,
@@ -47,6 +47,8 @@ use wharf_proto::v1::{
 };
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// Interval while a takeover waits for the end of a lease, because each delay lengthens the outage.
+const TAKEOVER_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval while no volume has a standby.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after a node's first report of its volumes in which its separate report of its copies may arrive.
@@ -273,10 +275,15 @@ async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), WriteError>
         }
         requested_pulls = pulls;
         let is_idle = units.is_empty() && commands.is_empty();
+        let is_urgent = units.iter().any(|unit| {
+            unit.record.order.phase == StandbyPhase::Takeover
+                && now.duration_since(unit.record.since) < FENCE_TIME
+        });
+        let interval = if is_urgent { TAKEOVER_INTERVAL } else { INTERVAL };
         drop(units);
         drop(state);
         core.proposer.propose_all(commands).await?;
-        sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }).await;
+        sleep(if is_idle { IDLE_INTERVAL } else { interval }).await;
     }
 }
 

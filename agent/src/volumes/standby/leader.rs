@@ -39,20 +39,25 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Calls the leader until the process ends.
 pub(super) async fn run(services: Arc<Services>) {
     let standbys = &services.standbys;
+    let mut is_urgent = false;
     loop {
         let is_idle = standbys.list_units().is_empty() && standbys.arbitrations.is_empty();
         let pause = if is_idle { Duration::MAX } else { INTERVAL };
-        // The next call follows a notification or the timeout, whichever comes first.
-        let _ = timeout(pause, standbys.sync_requested.notified()).await;
-        if let Err(error) = sync(&services).await {
-            tracing::debug!(error = format_error(&error), "the leader has not answered about standbys");
+        if !is_urgent {
+            // The next call follows a notification or the timeout, whichever comes first.
+            let _ = timeout(pause, standbys.sync_requested.notified()).await;
         }
+        is_urgent = sync(&services).await.unwrap_or_else(|error| {
+            tracing::debug!(error = format_error(&error), "the leader has not answered about standbys");
+            false
+        });
         sleep(MIN_INTERVAL).await;
     }
 }
 
-/// Sends the reports of all units, and stores the leader's response.
-async fn sync(services: &Arc<Services>) -> Result<()> {
+/// Sends the reports of all units, and stores the leader's response. Returns true during a takeover, whose
+/// outage each pause would lengthen.
+async fn sync(services: &Arc<Services>) -> Result<bool> {
     let standbys = &services.standbys;
     // A lease counts from the time at which its request was sent.
     let sent_at = read_clock();
@@ -96,7 +101,8 @@ async fn sync(services: &Arc<Services>) -> Result<()> {
         let leftover = Leftover::from(v1::StandbyLeftover::try_from(*number).unwrap_or_default());
         log_failure(&unit.id, unit.change(|record| store_leftover(record, leftover, &own)).await);
     }
-    Ok(())
+    let mut orders = response.orders.iter().chain(&response.arbiter_orders);
+    Ok(orders.any(|order| order.phase() == v1::StandbyPhase::Takeover))
 }
 
 fn log_failure(unit: &str, result: Result<()>) {
