@@ -193,15 +193,8 @@ impl Standbys {
         let services = Arc::new(Services { standbys: self, node, neighbours, list_users });
         let mut renewals = JoinSet::new();
         for unit in units {
-            let services = services.clone();
             // These units are read a second time for the agent's work, so their records must not change.
-            let may_change = false;
-            renewals.spawn(async move {
-                tokio::select! {
-                    never = Box::pin(sender::ask_standby(&services, &unit, may_change)) => never,
-                    never = Box::pin(arbiter::ask_arbiter(&services, &unit)) => never,
-                }
-            });
+            renewals.spawn(renew_lease(services.clone(), unit, /* may_change */ false));
         }
         renewals
     }
@@ -405,6 +398,14 @@ impl Standbys {
         while self.list_units().iter().any(is_pending) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+/// Renews the lease of a unit at its standby and its arbiter. With `may_change`, it also stores a release.
+async fn renew_lease(services: Arc<Services>, unit: Arc<Unit>, may_change: bool) -> Infallible {
+    tokio::select! {
+        never = Box::pin(sender::ask_standby(&services, &unit, may_change)) => never,
+        never = Box::pin(arbiter::ask_arbiter(&services, &unit)) => never,
     }
 }
 

@@ -29,18 +29,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::StandbyPhase;
 use wharf_cluster::standby::{find_round_time, format_kept_snapshot_name, format_replaced_snapshot_name};
 
-use super::arbiter::ask_arbiter;
 use super::former::FormerCopy;
 use super::placement::{Placement, TreeCopy, find_unit};
-use super::sender::{Rounds, ask_standby};
+use super::sender::Rounds;
 use super::store::delete;
 use super::unit::{Record, Unit};
-use super::{Claim, POLL_INTERVAL, Services, run_blocking};
+use super::{Claim, POLL_INTERVAL, Services, renew_lease, run_blocking};
 use crate::error::format_error;
 use crate::volumes::snapshots::Snapshots;
 
@@ -86,10 +86,12 @@ pub(super) async fn run(services: Arc<Services>, unit: Arc<Unit>) {
         behind_since: None,
         is_finished: false,
     };
+    // The renewal has a tokio task of its own, because the duties can block theirs on a busy disk. It ends
+    // with this function.
+    let mut renewal = JoinSet::new();
+    renewal.spawn(renew_lease(services.clone(), unit.clone(), /* may_change */ true));
     tokio::select! {
         () = Box::pin(duties.run()) => {}
-        never = Box::pin(ask_standby(&services, &unit, /* may_change */ true)) => match never {},
-        never = Box::pin(ask_arbiter(&services, &unit)) => match never {},
         never = keep_growing(&unit) => match never {},
         never = Box::pin(services.standbys.save_former_copies(&unit)) => match never {},
     }
