@@ -16,6 +16,7 @@ use wharf_sim::{
     checks::Violation,
     features::{Variant, run_features},
     run::{run_seed, run_seed_with_trace},
+    scenario::standbys::leases::{LENGTHS, Renewer, Trouble, count_kills},
     stats::Stats,
     trace::TraceMode,
 };
@@ -26,6 +27,9 @@ struct Cli {
     /// Run all features at once, and check what users see
     #[arg(long, conflicts_with = "threads")]
     features: Option<Features>,
+    /// Count the healthy writers of volumes that shorter leases would kill, in this number of seeds
+    #[arg(long, exclusive = true, value_name = "SEEDS")]
+    leases: Option<u64>,
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
@@ -95,8 +99,27 @@ fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
     if counts["failed seeds"] == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn compare_leases(seeds: u64) -> ExitCode {
+    println!("killed writers in {seeds} runs, with leases of {LENGTHS:?} seconds");
+    for trouble in Trouble::ALL {
+        for renewer in [Renewer::Agent, Renewer::Ideal] {
+            match count_kills(0..seeds, trouble, renewer) {
+                Ok(kills) => println!("{kills:5?} {trouble:?}, renewer: {renewer:?}"),
+                Err(Violation { check, detail }) => {
+                    println!("{trouble:?}: {check}: {detail}");
+                    return ExitCode::FAILURE;
+                }
+            }
+        }
+    }
+    ExitCode::SUCCESS
+}
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    if let Some(seeds) = cli.leases {
+        return compare_leases(seeds);
+    }
     if let Some(features) = cli.features {
         return simulate_features(&cli, features);
     }

@@ -4,6 +4,8 @@
 //!
 //! Tasks are not simulated: a node counts as a writer whenever its shim would let a container run.
 
+pub mod leases;
+
 use crate::{
     checks::{Check, Checked, Violation},
     rng::Rng,

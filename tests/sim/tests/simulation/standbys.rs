@@ -4,7 +4,11 @@ use super::seeds::{Share, list_seeds};
 use std::time::Duration;
 use wharf_sim::scenario::{
     copies::{STORY_KINDS, run_copy_scenario},
-    standbys::{Outage, measure_standby_failover, run_standby_outage, run_standby_scenario},
+    standbys::{
+        Outage,
+        leases::{Renewer, Trouble, count_kills},
+        measure_standby_failover, run_standby_outage, run_standby_scenario,
+    },
 };
 
 #[test]
@@ -33,6 +37,16 @@ fn the_wait_for_the_lease_overlaps_the_detection_of_a_power_cut() {
         let outage = measure_standby_failover(seed).unwrap();
         assert!(outage < Duration::from_millis(19_500), "seed {seed}: {outage:?}");
     }
+}
+
+#[test]
+fn a_short_lease_kills_more_healthy_writers_even_with_an_ideal_renewer() {
+    for trouble in [Trouble::LinkIsCut, Trouble::MachineFreezes, Trouble::LeaderAndStandbyAreAway] {
+        let [.., present] = count_kills(0..20, trouble, Renewer::Agent).unwrap();
+        let [short, ..] = count_kills(0..20, trouble, Renewer::Ideal).unwrap();
+        assert!(short > present, "{trouble:?}: {short} against {present}");
+    }
+    assert_eq!(count_kills(0..5, Trouble::AgentStalls, Renewer::Ideal).unwrap(), [0; 4]);
 }
 
 #[test]
