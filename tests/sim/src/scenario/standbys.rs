@@ -1,6 +1,6 @@
 //! A volume with a standby on three nodes, with the real state, planner and rules of the nodes. Messages are
 //! late, lost or reordered, links fail in one direction, agents pause, machines and the leader restart, and
-//! clocks drift.
+//! clocks drift. With an even seed, the third node is an arbiter.
 //!
 //! Tasks are not simulated: a node counts as a writer whenever its shim would let a container run.
 
@@ -17,7 +17,7 @@ use wharf_cluster::{
     ids::{Millis, NodeId, Timestamp},
     level::Level,
     model::{Failover, NodeDescription, NodeState, StandbyOrder, StandbyPhase, StandbyPolicy, VolumeSpec},
-    standby::{Member, Observations, Planner, Report, grants_lease},
+    standby::{Arbitration, Member, Observations, Planner, Report, grants_lease},
     state::State,
 };
 
@@ -61,8 +61,12 @@ pub enum Outage {
 enum Message {
     /// Requests and their answers carry the writer's time of the request.
     Sync(Duration, Report),
-    Order(Duration, StandbyOrder),
+    /// The node is the arbiter that the writer is to ask.
+    Order(Duration, StandbyOrder, Option<NodeId>),
+    /// Has the order if the receiver is the arbiter.
+    Arbitrate(Duration, Option<StandbyOrder>),
     Ask(Duration),
+    AskArbiter(Duration),
     Confirmed(Duration),
     /// `last` is the version of the handover whose last round this is.
     Start {
@@ -91,6 +95,11 @@ struct Node {
     member: Member,
     observations: Observations,
     granted: Option<Duration>,
+    /// Node that it asks as a writer.
+    arbiter: Option<NodeId>,
+    arbitration: Option<Arbitration>,
+    /// Answers to requests up to this time change `arbitration` no more. A real agent has one at a time.
+    answered: Duration,
     /// Thousandths of a real second that its clock needs for a second.
     clock_rate: u64,
     off_until: u64,
@@ -117,6 +126,8 @@ impl Node {
         let report = self.member.report(&mut self.observations, time);
         self.observations = Observations::default();
         self.granted = None;
+        self.arbitration = None;
+        self.answered = time;
         report.copy_age.into_iter().for_each(|age| self.observations.note_copy(time, age));
         report.silence.into_iter().for_each(|age| self.observations.note_contact(time, age));
     }
@@ -136,6 +147,7 @@ struct Run {
     /// Time of the arrival, sender, receiver and content.
     messages: Vec<(u64, usize, usize, Message)>,
     has_faults: bool,
+    has_arbiters: bool,
     switches: Switches,
 }
 
@@ -145,7 +157,7 @@ fn require(holds: bool, check: Check, describe: impl FnOnce() -> String) -> Chec
 
 impl Run {
     /// Starts a cluster whose volume has a copy on its standby.
-    fn start(seed: u64) -> Result<Self, Violation> {
+    fn start(seed: u64, has_arbiters: bool) -> Result<Self, Violation> {
         let mut run = Run {
             rng: Rng::new(seed),
             now: 10_000,
@@ -157,6 +169,7 @@ impl Run {
             cut_until: Default::default(),
             messages: Vec::new(),
             has_faults: false,
+            has_arbiters,
             switches: Switches::default(),
         };
         run.execute(Command::RaiseLevel { to: Level::NEWEST })?;
@@ -328,9 +341,16 @@ impl Run {
         let time = node.read_clock(self.now);
         let order = node.member.order().clone();
         let report = node.member.report(&mut node.observations, time);
+        let report = node.arbitration.as_ref().map_or(report, |arbitration| arbitration.report(time));
+        let arbiter = node.arbiter;
         let sends_rounds = !node.member.is_sealed();
         let is_writer = node.member.is_writer();
         self.send(index, LEADER, Message::Sync(time, report));
+        if let Some(arbiter) = self.find_index(arbiter)
+            && is_writer
+        {
+            self.send(index, arbiter, Message::AskArbiter(time));
+        }
         if let Some(standby) = self.find_index(order.standby)
             && is_writer
         {
@@ -368,12 +388,19 @@ impl Run {
         let term_age = self.read_term_age();
         let Some(planner) = &mut self.planner else { return Ok(()) };
         planner.note_request(id, term_age);
+        planner.note_able_arbiter(id, self.has_arbiters);
         if let Some(order) = &order {
             planner.receive(&self.state, id, &order.unit, report, Timestamp(self.now));
         }
         self.nodes[from].heard = self.now;
+        let arbiter = self.state.volume(VOLUME).and_then(|volume| volume.standby.as_ref()?.arbiter);
+        if self.has_arbiters {
+            let is_arbiter = arbiter.is_some_and(|arbiter| arbiter.node == id);
+            self.send(LEADER, from, Message::Arbitrate(sent, order.clone().filter(|_| is_arbiter)));
+        }
         if let Some(order) = order.filter(|order| order.writer == id || order.standby == Some(id)) {
-            self.send(LEADER, from, Message::Order(sent, order));
+            let active = arbiter.filter(|arbiter| !arbiter.is_dismissed).map(|arbiter| arbiter.node);
+            self.send(LEADER, from, Message::Order(sent, order, active));
         }
         self.create_state_change(id, NodeState::Ready).map_or(Ok(()), |command| self.execute(command))
     }
@@ -386,11 +413,27 @@ impl Run {
         let renew = |node: &mut Node, sent: Duration| node.granted = node.granted.max(Some(sent));
         match message {
             Message::Sync(..) => {}
-            Message::Order(sent, order) => {
+            Message::Order(sent, order, arbiter) => {
                 if grants_lease(&order, node.id) {
                     renew(node, sent);
                 }
+                if order.version >= node.member.order().version {
+                    node.arbiter = arbiter;
+                }
                 node.member.follow(node.id, &order);
+            }
+            Message::Arbitrate(sent, _) if sent <= node.answered => {}
+            Message::Arbitrate(sent, order) => {
+                node.answered = sent;
+                let previous = node.arbitration.take();
+                node.arbitration = order.map(|order| {
+                    let mut arbitration = previous.unwrap_or_else(|| Arbitration::new(order.clone(), time));
+                    arbitration.follow(&order, time);
+                    arbitration
+                });
+            }
+            Message::AskArbiter(sent) => {
+                return node.arbitration.as_mut()?.grant(caller, time).then_some(Message::Confirmed(sent));
             }
             Message::Ask(sent) => {
                 if node.member.order().writer == caller {
@@ -454,7 +497,7 @@ impl Run {
 /// If there are two writers, more is lost than was reported, or the volume has no writer and standby in the
 /// end.
 pub fn run_standby_scenario(seed: u64) -> Result<Switches, Violation> {
-    let mut run = Run::start(seed)?;
+    let mut run = Run::start(seed, seed.is_multiple_of(2))?;
     run.has_faults = true;
     run.advance(FAULT_TIME)?;
     run.has_faults = false;
@@ -468,7 +511,7 @@ pub fn run_standby_scenario(seed: u64) -> Result<Switches, Violation> {
 /// # Errors
 /// If the writer has to stop.
 pub fn run_standby_outage(outage: Outage) -> Checked {
-    let mut run = Run::start(1)?;
+    let mut run = Run::start(1, /* has_arbiters */ false)?;
     match (outage, run.find_index(run.find_order().and_then(|order| order.standby))) {
         (Outage::Standby, Some(standby)) => run.nodes[standby].off_until = u64::MAX,
         _ => (run.planner, run.leaderless_until) = (None, u64::MAX),
@@ -487,7 +530,7 @@ pub fn run_standby_outage(outage: Outage) -> Checked {
 /// # Errors
 /// If there are two writers, or no failover.
 pub fn measure_standby_failover(seed: u64) -> Result<Duration, Violation> {
-    let mut run = Run::start(seed)?;
+    let mut run = Run::start(seed, seed.is_multiple_of(2))?;
     let cut = run.now;
     run.nodes[0].off_until = u64::MAX;
     while !run.nodes.iter().any(|node| node.may_write(run.now)) {

@@ -50,7 +50,7 @@ pub enum Renewer {
 
 /// Returns the greatest age that the writer's lease reaches in a run.
 fn measure_gap(seed: u64, trouble: Trouble, renewer: Renewer) -> Result<Duration, Violation> {
-    let mut run = Run::start(seed)?;
+    let mut run = Run::start(seed, /* has_arbiters */ false)?;
     let offset = run.rng.range(0..=2_000);
     run.advance(offset)?;
     let standby = run.find_index(run.find_order().and_then(|order| order.standby)).unwrap_or_default();
