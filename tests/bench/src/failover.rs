@@ -1,5 +1,7 @@
 //! Costs of a volume with a standby: slower commits, and the outage and lost writes of a failover.
 
+mod overload;
+
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -87,10 +89,15 @@ pub fn measure(args: &FailoverArgs, report: &mut Report) -> Result<()> {
     }
     let list = |read: fn(&Outcome) -> Duration| outcomes.iter().map(read).collect::<Vec<_>>();
     report_times(report, "outage, from the power cut to the next order", &list(|outcome| outcome.outage));
+    report_times(report, "part until the loss is detected", &list(|outcome| outcome.detected));
+    let waits = list(|outcome| outcome.promoted.saturating_sub(outcome.detected));
+    report_times(report, "part for the rest of the lease", &waits);
+    let starts = list(|outcome| outcome.outage.saturating_sub(outcome.promoted));
+    report_times(report, "part for the start of the task and the recovery of its databases", &starts);
     report_counts(report, "lost orders", outcomes.iter().map(|outcome| outcome.lost_writes as f64));
     report_times(report, "time of the lost orders", &list(|outcome| outcome.loss));
     report_times(report, "loss that the cluster has reported", &list(|outcome| outcome.reported));
-    Ok(())
+    overload::measure(&trial, report)
 }
 
 fn report_counts(report: &mut Report, what: &str, counts: impl Iterator<Item = f64>) {

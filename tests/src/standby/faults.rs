@@ -47,6 +47,10 @@ pub struct Outcome {
     pub overrun: Duration,
     /// Time from the fault to the first write of the standby.
     pub outage: Duration,
+    /// Time from the fault to the beginning of the takeover.
+    pub detected: Duration,
+    /// Time from the fault to the promotion of the standby.
+    pub promoted: Duration,
     /// Number of confirmed writes that the standby lacks.
     pub lost_writes: u64,
     /// Time from the first lost write to the fault.
@@ -169,11 +173,18 @@ impl Trial {
         let (next_write, resumed) = after.iter().find_map(read_write).expect("the standby has written");
         let lost = before.iter().rev().filter_map(read_write).take_while(|(number, _)| *number >= next_write);
         let (reported, snapshot) = self.read_failover();
+        let events = self.cluster.events();
+        let find_time = |action: &str| {
+            let found = events.iter().filter(|event| event.name == VOLUME && event.action == action);
+            Duration::from_millis(found.map(|event| event.at).max().unwrap_or_default()).saturating_sub(begin)
+        };
         Outcome {
             writer,
             last_write,
             overrun: end.saturating_sub(begin),
             outage: resumed.saturating_sub(begin),
+            detected: find_time("failing over"),
+            promoted: find_time("failed over"),
             lost_writes: (last_write + 1).saturating_sub(next_write),
             loss: lost.map(|(_, time)| begin.saturating_sub(time)).max().unwrap_or_default(),
             reported: Duration::from_secs(reported),
