@@ -3,11 +3,12 @@
 //! real ones. Messages are never late: [`super::standbys`] tests the lease.
 //!
 //! * `ledger`: the rules that are checked
-//! * `stories`: the course of a run; `steps`: its commands and faults
+//! * `stories`: the course of a run; `steps`: its commands and faults; `limits`: where starts are checked
 //! * `machine`: an agent and its containers; `disk` and `store`: its copies
 
 mod disk;
 mod ledger;
+mod limits;
 mod machine;
 mod steps;
 mod store;
@@ -55,6 +56,8 @@ pub struct Coverage {
     pub failovers: usize,
     /// Number of the refused choices of empty or older data.
     pub refusals: usize,
+    /// Number of the arbitrary steps that have destroyed data, and after which starts were still checked.
+    pub checked_faults: usize,
 }
 
 /// All that a new leader begins afresh.
@@ -87,6 +90,8 @@ struct Cluster {
     accounts: BTreeMap<&'static str, Account>,
     /// False if only the existence of writes is checked, and not the data with which tasks start.
     checks_starts: bool,
+    /// True from a destructive step until the cluster is sound again.
+    is_hurt: bool,
     history: Vec<String>,
     /// First violation. Time stands still from then on.
     violation: Option<Violation>,
@@ -112,6 +117,7 @@ impl Cluster {
             is_joined: false,
             accounts: BTreeMap::new(),
             checks_starts: true,
+            is_hurt: false,
             history: Vec::new(),
             violation: None,
             coverage: Coverage::default(),

@@ -1,7 +1,6 @@
 //! The course of a run. A *story* is a trouble of a healthy cluster, after which a person gets the volumes
-//! going again. Any commands and faults follow, without repairs. Both rules of `ledger` hold until one of
-//! these steps destroys a disk or the state. Only the first rule holds then: a node that loses its data
-//! together with its standby, for example, cannot know of a better copy.
+//! going again. Any commands and faults follow, without repairs. The first rule of `ledger` always holds,
+//! and `limits` says after which of these steps the second one does.
 
 use super::{Cluster, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
 use crate::{checks::Check, rng::Rng};
@@ -168,14 +167,14 @@ impl Cluster {
         }
         for _ in 0..RANDOM_STEPS {
             let step = self.choose_step();
-            self.checks_starts &= !step.is_destructive();
+            self.update_check_of_starts(step);
             self.take(step);
             let ticks = self.rng.pick([1, 1, 2, 3, 10]);
             self.take(Step::Wait(ticks));
         }
     }
 
-    fn find_standby(&self, name: &str) -> Option<usize> {
+    pub(super) fn find_standby(&self, name: &str) -> Option<usize> {
         self.find_index(self.state.volume(name)?.standby.as_ref()?.order.standby?)
     }
 
@@ -276,7 +275,7 @@ impl Cluster {
     }
 
     /// Returns whether each volume has a running task and a current standby, and nothing is about to change.
-    fn is_healthy(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         let is_protected = |name: &str| {
             let record = self.state.volume(name).and_then(|volume| volume.standby.as_deref());
             let is_copied = record.is_some_and(|record| {
