@@ -10,9 +10,11 @@
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
 //! * `observer`, `data`, `troubles`, `plans`, `needs`: the checks; `report`: their results
 //! * `compose`: a last part of a run, for the behaviour of Docker Compose
+//! * `disks`: the variant with standbys, recoveries and faults of disks
 
 mod compose;
 mod data;
+mod disks;
 mod loops;
 mod needs;
 mod observer;
@@ -90,6 +92,8 @@ pub enum Variant {
     Quick,
     /// A healthy [`QuickCluster`] for this number of hours.
     Healthy(u64),
+    /// The commands and faults of [`crate::scenario::copies`], while a project uses its volumes.
+    Disks,
 }
 
 /// Expectation that is not met yet: the rule, the stack, and what is wrong.
@@ -121,34 +125,21 @@ struct Scenario {
 pub fn run_features(seed: u64, variant: Variant, trace: TraceMode) -> Findings {
     let mut rng = Rng::new(seed.rotate_left(32));
     let climate = match variant {
+        Variant::Disks => return disks::run(seed, rng, trace),
         Variant::Healthy(_) => Climate::Healthy,
         Variant::Full | Variant::Quick => rng.pick([Climate::Troubled, Climate::Troubled, Climate::Crowded]),
     };
-    let platform: Box<dyn Platform> = match variant {
-        Variant::Full => Box::new(FullCluster::new(seed)),
-        Variant::Quick | Variant::Healthy(_) => Box::new(QuickCluster::new(seed, climate)),
+    let platform: Box<dyn Platform> = if variant == Variant::Full {
+        Box::new(FullCluster::new(seed))
+    } else {
+        Box::new(QuickCluster::new(seed, climate))
     };
     let projects = PROJECTS.map(|name| Project::new(Blueprint::draw(&mut rng, name, climate))).into();
-    let mut scenario = Scenario {
-        platform,
-        climate,
-        rng,
-        trace,
-        state: Arc::default(),
-        commands: 0,
-        time: Timestamp(0),
-        calm_since: Timestamp(0),
-        projects,
-        visitors: Visitors::default(),
-        leaders: BTreeMap::new(),
-        observer: Observer::default(),
-        ledger: Ledger::default(),
-        findings: Findings::default(),
-    };
+    let mut scenario = Scenario::new(platform, climate, rng, trace, projects);
     let checked = scenario.set_up().and_then(|()| match variant {
         Variant::Healthy(hours) => scenario.run_healthy(hours),
-        Variant::Full => scenario.run_with_faults(),
         Variant::Quick => scenario.run_with_faults().and_then(|()| scenario.check_compose_behaviour()),
+        _ => scenario.run_with_faults(),
     });
     if let Err(violation) = checked {
         scenario.findings.add(violation.check, "", violation.detail);
@@ -158,6 +149,31 @@ pub fn run_features(seed: u64, variant: Variant, trace: TraceMode) -> Findings {
 }
 
 impl Scenario {
+    fn new(
+        platform: Box<dyn Platform>,
+        climate: Climate,
+        rng: Rng,
+        trace: TraceMode,
+        projects: Vec<Project>,
+    ) -> Self {
+        Scenario {
+            platform,
+            climate,
+            rng,
+            trace,
+            state: Arc::default(),
+            commands: 0,
+            time: Timestamp(0),
+            calm_since: Timestamp(0),
+            projects,
+            visitors: Visitors::default(),
+            leaders: BTreeMap::new(),
+            observer: Observer::default(),
+            ledger: Ledger::default(),
+            findings: Findings::default(),
+        }
+    }
+
     fn set_up(&mut self) -> Checked {
         // Faults can keep the cluster from starting.
         for _ in 0..60 {
@@ -251,16 +267,26 @@ impl Scenario {
         let before = self.platform.now();
         let checked = self.platform.advance(if is_busy { SECOND } else { idle_time * SECOND });
         let (state, commands) = self.platform.read_state();
-        self.print_history(&state);
-        self.state = state.clone();
-        self.findings.state = state.clone();
+        self.record_state(&state);
         // A violation is returned only now, so that the printed history and the findings include this step.
         checked?;
         if std::mem::replace(&mut self.commands, commands) != commands {
             self.observer.observe(&*self.platform, &state, &self.projects, &mut self.findings);
             self.ledger.observe(&*self.platform, &state, &mut self.findings);
         }
-        self.visitors.send_requests(&*self.platform, &state, self.time, self.platform.now() - before);
+        self.serve(self.platform.now() - before);
+        Ok(())
+    }
+
+    fn record_state(&mut self, state: &Arc<State>) {
+        self.print_history(state);
+        self.state = state.clone();
+        self.findings.state = state.clone();
+    }
+
+    /// Sends the requests of the time that has passed, and runs the loops of the leaders.
+    fn serve(&mut self, elapsed: Micros) {
+        self.visitors.send_requests(&*self.platform, &self.state, self.time, elapsed);
         let views = self.platform.list_leaders();
         self.leaders.retain(|number, _| views.first().is_none_or(|oldest| *number >= oldest.number));
         for view in views {
@@ -279,7 +305,6 @@ impl Scenario {
             }
         }
         self.approve_plans();
-        Ok(())
     }
 
     fn print_history(&self, state: &State) {

@@ -62,6 +62,8 @@ enum Features {
     Quick,
     /// A day without faults
     Healthy,
+    /// With standbys, recoveries and faults of disks
+    Disks,
 }
 
 fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
@@ -69,6 +71,7 @@ fn simulate_features(cli: &Cli, features: Features) -> ExitCode {
         Features::Full => Variant::Full,
         Features::Quick => Variant::Quick,
         Features::Healthy => Variant::Healthy(24),
+        Features::Disks => Variant::Disks,
     };
     let first = cli.seed.or(cli.first).unwrap_or_else(|| fastrand::u32(..).into());
     let start = Instant::now();

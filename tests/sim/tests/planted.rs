@@ -260,6 +260,15 @@ fn a_task_without_its_data_is_found_among_all_features() {
 }
 
 #[test]
+fn a_start_on_an_older_disk_is_found_among_all_features() {
+    assert_provoked(Bug::OlderDiskUnnoticed, || {
+        let seeds = (0..60).map(|round| round * STORY_KINDS + 2);
+        let mut found = seeds.flat_map(|seed| run_features(seed, Variant::Disks, TraceMode::Off).violations);
+        found.find(|violation| violation.detail.contains("runs without the writes"))
+    });
+}
+
+#[test]
 fn a_registry_that_overwrites_a_newer_standby_is_found() {
     assert_provoked(Bug::RegistryLineageKept, || {
         (1..MAX_SEEDS).find_map(|seed| run_registry_scenario(seed).err())

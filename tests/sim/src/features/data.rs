@@ -5,7 +5,8 @@
 //!    reported, because no volume has a standby.
 //! 2. A container finds all earlier writes.
 //!
-//! [`crate::scenario::copies`] checks the same rules with standbys, recoveries and faults of disks.
+//! [`crate::scenario::copies`] checks the same rules with standbys, recoveries and faults of disks, and
+//! `disks` lets the features meet these.
 
 use super::{Findings, platform::Platform};
 use crate::checks::Check;

@@ -1,10 +1,12 @@
 //! Clusters on which the features run: one with Raft, sessions and agents, and a quick one for many seeds and
-//! long times.
+//! long times. The hosted one is a view of another scenario's cluster, whose nodes have disks.
 
 mod full;
+mod hosted;
 mod quick;
 
 pub use full::FullCluster;
+pub(super) use hosted::HostedCluster;
 pub use quick::QuickCluster;
 
 use crate::{checks::Checked, time::Micros};

@@ -1,6 +1,7 @@
 //! Generates stacks. A blueprint has the services of a project and their dependencies, which stay for a whole
 //! run. The other settings of each service follow from a seed, which a change can replace.
 
+mod guest;
 mod objects;
 mod settings;
 
@@ -131,6 +132,8 @@ pub struct Blueprint {
     pub file_version: u32,
     /// Settings for the backups of its volumes.
     pub backup: Option<BackupPolicy>,
+    /// True if its only data is in the volumes of [`crate::scenario::copies`].
+    pub is_guest: bool,
     network: NetworkSpec,
     climate: Climate,
 }
@@ -165,6 +168,7 @@ impl Blueprint {
             revision: 0,
             file_version: 1,
             backup: rng.chance(0.6).then(|| draw_backup(rng, climate)),
+            is_guest: false,
             network: objects::draw_network(rng, project, climate),
             climate,
         }
@@ -194,6 +198,11 @@ impl Blueprint {
             ..StackSpec::default()
         };
         let mut spec = StackSpec::try_from(v1::StackSpec::from(&spec)).expect("generated services are valid");
+        if self.is_guest {
+            guest::use_host_volumes(&mut spec);
+            self.add_files(&mut spec);
+            return spec;
+        }
         // A preview must not have the network file system of the main stack.
         if self.source.is_none() {
             spec.volumes = declare_volumes(stack);

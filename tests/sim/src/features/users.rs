@@ -2,7 +2,7 @@
 
 use super::{
     Climate, Scenario,
-    projects::{MAIN_BRANCH, PREVIEW_BRANCH},
+    projects::{MAIN_BRANCH, PREVIEW_BRANCH, find_project},
     release::{DEFECTS, Defect},
     visitors::has_route,
 };
@@ -55,7 +55,8 @@ impl Scenario {
     pub(super) fn act(&mut self) {
         let state = self.state.clone();
         let index = self.rng.index(self.projects.len());
-        let services = Vec::from_iter(state.services().filter(|service| !service.removing));
+        let mut services = Vec::from_iter(state.services().filter(|service| !service.removing));
+        services.retain(|service| find_project(&self.projects, &service.name.stack).is_some());
         let Some(service) = self.rng.choose(&services).copied() else { return };
         let is_healthy = self.climate == Climate::Healthy;
         match self.rng.index(20) {
@@ -63,7 +64,8 @@ impl Scenario {
             3 => self.change_settings(index),
             4 => self.change_preview(index),
             5..=8 => (0..self.rng.pick([1, 1, 3])).for_each(|_| self.queue_runs()),
-            9 => self.change_availability(),
+            // The host of a guest has its own drains, and knows which troubles may meet.
+            9 if !self.projects[index].blueprint.is_guest => self.change_availability(),
             12 => self.write_to_directories(),
             10 if !is_healthy => self.visitors.has_outage = self.rng.chance(0.6),
             11 if !service.spec.mode.is_job() => self.change_service(service),

@@ -5,14 +5,18 @@
 //! * `ledger`: the rules that are checked
 //! * `stories`: the course of a run; `steps`: its commands and faults; `limits`: where starts are checked
 //! * `machine`: an agent and its containers; `disk` and `store`: its copies
+//! * `guests`: other stacks that use the volumes, which [`crate::features`] provides
 
 mod disk;
+mod guests;
 mod ledger;
 mod limits;
 mod machine;
 mod steps;
 mod store;
 mod stories;
+
+pub(crate) use guests::{Guests, Moment};
 
 use crate::{
     checks::{Check, Violation},
@@ -36,7 +40,7 @@ use wharf_controller::leader::decide::{Orchestrator, Scheduler};
 /// Number of the kinds of stories. The remainder of a seed by this number is the kind of its first story.
 pub const STORY_KINDS: u64 = 19;
 
-const VOLUMES: [&str; 2] = ["shop_a", "shop_b"];
+pub(crate) const VOLUMES: [&str; 2] = ["shop_a", "shop_b"];
 const NODES: usize = 4;
 /// Time of the first tick. It is realistic, because the ids of a recovered state depend on it.
 const START: u64 = 1_800_000_000_000;
@@ -58,6 +62,10 @@ pub struct Coverage {
     pub refusals: usize,
     /// Number of the arbitrary steps that have destroyed data, and after which starts were still checked.
     pub checked_faults: usize,
+    /// Number of the disks that have returned older or empty, or have gone with their node.
+    pub damaged_disks: usize,
+    /// Number of the recoveries and restores of the cluster.
+    pub recoveries: usize,
 }
 
 /// All that a new leader begins afresh.
@@ -65,12 +73,14 @@ struct Leader {
     planner: Planner,
     orchestrator: Orchestrator,
     scheduler: Scheduler,
+    /// Events that the loops for the guests have not seen yet.
+    events: Vec<Event>,
 }
 
 impl Leader {
     fn new(now: Timestamp) -> Self {
         let (orchestrator, scheduler) = Default::default();
-        Leader { planner: Planner::new(now), orchestrator, scheduler }
+        Leader { planner: Planner::new(now), orchestrator, scheduler, events: Vec::new() }
     }
 }
 
@@ -87,6 +97,9 @@ struct Cluster {
     has_key: bool,
     /// True if a service uses both volumes.
     is_joined: bool,
+    guests: Option<Guests>,
+    /// True if the volumes' own stack has no replicas, so that no task uses them while the guests sleep.
+    is_left_to_guests: bool,
     accounts: BTreeMap<&'static str, Account>,
     /// False if only the existence of writes is checked, and not the data with which tasks start.
     checks_starts: bool,
@@ -115,6 +128,8 @@ impl Cluster {
             has_slow_rounds: false,
             has_key: true,
             is_joined: false,
+            guests: None,
+            is_left_to_guests: false,
             accounts: BTreeMap::new(),
             checks_starts: true,
             is_hurt: false,
@@ -201,6 +216,9 @@ impl Cluster {
                 self.coverage.failovers += 1;
             }
         }
+        if self.guests.is_some() {
+            self.leader.events.extend(events);
+        }
         outcome
     }
 
@@ -237,6 +255,7 @@ impl Cluster {
                 self.request(command);
             }
             (0..self.machines.len()).for_each(|index| self.run_containers(index));
+            self.serve_guests();
             self.orchestrate();
             for name in VOLUMES {
                 let existing = self.collect_writes(name, /* with_user_snapshots */ true);
@@ -330,8 +349,13 @@ impl Cluster {
 /// # Errors
 /// If a confirmed write is lost, or a task starts without it. The error has the seed and the history.
 pub fn run_copy_scenario(seed: u64) -> Result<Coverage, Violation> {
+    run_with_guests(seed, None)
+}
+
+/// Like [`run_copy_scenario`], with other stacks that use the volumes.
+pub(crate) fn run_with_guests(seed: u64, guests: Option<Guests>) -> Result<Coverage, Violation> {
     let mut cluster = Cluster::new(seed);
-    cluster.run(seed);
+    cluster.run(seed, guests);
     let Some(Violation { check, detail }) = cluster.violation else { return Ok(cluster.coverage) };
     let history = cluster.history.join("\n");
     let legend = format!("A tick has {TICK} ms, write N is made in tick 2N, and mN is machine N");

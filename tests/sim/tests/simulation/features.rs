@@ -4,6 +4,7 @@ use super::seeds::{Share, list_seeds};
 use std::collections::BTreeMap;
 use wharf_sim::{
     features::{Variant, run_features},
+    scenario::copies::STORY_KINDS,
     trace::TraceMode,
 };
 
@@ -21,6 +22,11 @@ fn run_seeds(variant: Variant, seeds: &[u64]) -> BTreeMap<&'static str, u64> {
     }
     println!("{counts:#?}");
     counts
+}
+
+fn assert_happened(counts: &BTreeMap<&'static str, u64>, kinds: &[&'static str]) {
+    let missing = Vec::from_iter(kinds.iter().filter(|kind| !counts.contains_key(**kind)));
+    assert!(missing.is_empty(), "no seed has {missing:?}");
 }
 
 #[test]
@@ -42,8 +48,26 @@ fn features_work_together() {
         "writes to volumes",
         "written volumes of images",
     ];
-    let missing = Vec::from_iter(kinds.into_iter().filter(|kind| !counts.contains_key(kind)));
-    assert!(missing.is_empty(), "no seed has {missing:?}");
+    assert_happened(&counts, &kinds);
+}
+
+#[test]
+fn features_lose_no_write_with_standbys_and_faults_of_disks() {
+    let counts = run_seeds(Variant::Disks, &list_seeds(STORY_KINDS, Share::Third));
+    let kinds = [
+        "damaged disks",
+        "deployed commits",
+        "failovers",
+        "recoveries",
+        "refused choices of data",
+        "services put to sleep",
+        "services woken or scaled",
+        "writing jobs",
+        "writing previews",
+        "writing scaled services",
+        "writing updated services",
+    ];
+    assert_happened(&counts, &kinds);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A machine: its agent, which reads the leader's state once in each tick, and its containers.
 
 use super::{VOLUMES, disk::Disk, find_time};
+use crate::program::Program;
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::{Command, TaskReport},
@@ -12,6 +13,8 @@ use wharf_cluster::{
 
 /// Number of ticks for which a one-off container runs.
 const RUN_TICKS: u64 = 6;
+/// Number of ticks after which a job completes, and a broken program fails.
+const PROGRAM_TICKS: u64 = 2;
 
 #[derive(Debug)]
 struct Container {
@@ -19,6 +22,11 @@ struct Container {
     volumes: Vec<&'static str>,
     /// Tick in which a one-off container ends.
     end: Option<u64>,
+    program: Program,
+    /// Tick in which the program has started.
+    started: u64,
+    /// `None` unless the program has ended by itself.
+    exit_code: Option<i32>,
     /// True if a downgraded agent has started it, which knows only plain volumes.
     ignores_stores: bool,
 }
@@ -37,7 +45,20 @@ impl Container {
             state: if has_ended { TaskState::Failed } else { TaskState::Preparing },
             volumes,
             end: is_run.then_some(tick + RUN_TICKS),
+            program: template.map(|template| Program::of(&template.container)).unwrap_or_default(),
+            started: tick,
+            exit_code: None,
             ignores_stores: false,
+        }
+    }
+
+    /// Returns the exit code of a running program, if it ends by itself in this tick.
+    fn find_exit_code(&self, tick: u64) -> Option<i32> {
+        let is_due = self.started + PROGRAM_TICKS <= tick;
+        match self.program {
+            Program::Job => is_due.then_some(0),
+            Program::Broken => is_due.then_some(1),
+            Program::Server | Program::Flaky => self.end.filter(|end| *end <= tick).and(Some(0)),
         }
     }
 
@@ -93,6 +114,16 @@ impl Machine {
 
     pub(super) fn is_connected(&self) -> bool {
         !self.is_off && !self.is_isolated
+    }
+
+    /// Returns whether a task could start here with the data of a volume.
+    pub(super) fn offers(&self, state: &State, name: &'static str, now: Timestamp) -> bool {
+        self.is_connected() && self.disk.has_data(name) && admits(&self.disk, state, self.id, name, now)
+    }
+
+    pub(super) fn list_running_tasks(&self) -> Vec<TaskId> {
+        let running = self.containers.iter().filter(|(_, container)| container.state == TaskState::Running);
+        running.map(|(id, _)| *id).collect()
     }
 
     pub(super) fn has_run(&self) -> bool {
@@ -203,8 +234,9 @@ impl Machine {
             let mut stores = container.volumes.iter().filter_map(|name| self.disk.find_store(name));
             if stores.any(|store| !store.has_lease(now)) {
                 container.state = TaskState::Failed;
-            } else if container.end.is_some_and(|end| end <= tick) {
-                container.state = TaskState::Complete;
+            } else if let Some(code) = container.find_exit_code(tick) {
+                container.state = if code == 0 { TaskState::Complete } else { TaskState::Failed };
+                container.exit_code = Some(code);
             }
         }
         let mut reports = Vec::new();
@@ -221,17 +253,17 @@ impl Machine {
             } else if is_admitted {
                 let starts = task.desired == DesiredState::Running;
                 container.state = if starts { TaskState::Running } else { TaskState::Ready };
+                container.started = tick;
                 container.ignores_stores = self.is_downgraded;
             }
             if task.status.state.may_become(container.state) {
-                let exit = Exit { code: 0, oom_killed: false, signal: None };
                 reports.push(TaskReport {
                     task: task.id,
                     node,
                     state: container.state,
                     at: now,
-                    exit: (container.state == TaskState::Complete).then_some(exit),
-                    node_trouble: container.state == TaskState::Failed,
+                    exit: container.exit_code.map(|code| Exit { code, oom_killed: false, signal: None }),
+                    node_trouble: container.state == TaskState::Failed && container.exit_code.is_none(),
                     ..TaskReport::default()
                 });
             }

@@ -110,6 +110,8 @@ impl Cluster {
             Step::CreateDirectory(name, index) => {
                 self.machines[index].disk.open(name, /* ignores_stores */ false);
             }
+            // A downgrade takes no time here, so the older agent could start a task that is on its way.
+            Step::Downgrade(_) if self.guests.is_some() => {}
             Step::Downgrade(index) => self.set_downgraded(index, true),
             Step::SetAvailability(index, availability) => {
                 self.request(Command::SetAvailability { node: self.machines[index].id, availability });
@@ -188,7 +190,7 @@ impl Cluster {
     }
 
     pub(super) fn apply_stack(&mut self) {
-        let mode = Mode::Replicated { replicas: 1 };
+        let mode = Mode::Replicated { replicas: u32::from(!self.is_left_to_guests) };
         let first = create_service(mode, &VOLUMES[..if self.is_joined { 2 } else { 1 }]);
         let services =
             [("a".to_owned(), first), ("b".to_owned(), create_service(mode, &VOLUMES[1..]))].into();
@@ -221,6 +223,7 @@ impl Cluster {
 
     /// Boots a machine after a `fault` has changed its disk.
     fn damage(&mut self, index: usize, fault: impl FnOnce(&mut Machine)) {
+        self.coverage.damaged_disks += 1;
         let now = self.now();
         let collect = |machine: &Machine| {
             VOLUMES.map(|name| machine.disk.collect_writes(name, /* with_user_snapshots */ false))
@@ -257,6 +260,7 @@ impl Cluster {
         let now = self.now();
         Arc::make_mut(&mut self.state).recover_with(controller, now).expect("the controller can continue");
         self.leader = Leader::new(now);
+        self.coverage.recoveries += 1;
     }
 
     fn remove_volumes(&mut self) {
@@ -310,13 +314,23 @@ impl Cluster {
             self.coverage.refusals += 1;
             return false;
         }
+        // The product knows no age of other data that a node has under the volume's name, so it asks for no
+        // force. Usually the running tasks prevent that choice.
+        let is_of_unknown_age = self.is_left_to_guests
+            && snapshot.is_empty()
+            && self.state.list_copies(volume).iter().any(|copy| {
+                copy.node.id == node
+                    && copy.role == CopyRole::Former
+                    && copy.snapshot.is_empty()
+                    && copy.epoch == 0
+            });
         let has_succeeded = if snapshot.is_empty() {
             self.request(Command::UseVolume { name: name.to_owned(), node })
         } else {
             self.switch_to_snapshot(name, node, snapshot)
         };
         // The choice of a writer applies to its whole unit.
-        if has_succeeded && is_forced {
+        if has_succeeded && (is_forced || is_of_unknown_age) {
             VOLUMES.into_iter().for_each(|name| self.find_account(name).accept_any_data());
         }
         has_succeeded

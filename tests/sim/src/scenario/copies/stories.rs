@@ -2,7 +2,7 @@
 //! going again. Any commands and faults follow, without repairs. The first rule of `ledger` always holds,
 //! and `limits` says after which of these steps the second one does.
 
-use super::{Cluster, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
+use super::{Cluster, Guests, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
 use crate::{checks::Check, rng::Rng};
 use wharf_cluster::{
     command::Command,
@@ -139,8 +139,8 @@ fn create_combined_story(
 }
 
 impl Cluster {
-    pub(super) fn run(&mut self, seed: u64) {
-        if !self.repair() {
+    pub(super) fn run(&mut self, seed: u64, guests: Option<Guests>) {
+        if !self.repair() || guests.is_some_and(|guests| !self.welcome(guests)) {
             self.fail(Check::NotConverged, "the volumes get no task or no standby".to_owned());
             return;
         }
@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     /// Ends all faults, and helps volumes that wait. Returns whether the cluster has become healthy.
-    fn repair(&mut self) -> bool {
+    pub(super) fn repair(&mut self) -> bool {
         self.note("== repair");
         let now = self.now();
         (self.has_slow_rounds, self.has_key) = (false, true);
@@ -252,7 +252,7 @@ impl Cluster {
         let is_changing = volume.standby.as_ref().is_some_and(|record| {
             record.order.phase != StandbyPhase::Steady || self.now().0 < record.since.0 + 3 * TICK
         });
-        if is_changing || self.is_used(name) {
+        if is_changing || self.is_usable(name) {
             return;
         }
         // The product knows no age of other data that a node has under the volume's name.
@@ -270,19 +270,22 @@ impl Cluster {
         }
     }
 
-    fn is_used(&self, name: &str) -> bool {
+    /// Returns whether a task uses a volume. Guests may sleep, so it is enough that one of them could start.
+    fn is_usable(&self, name: &'static str) -> bool {
+        let is_offered = |home: usize| self.machines[home].offers(&self.state, name, self.now());
         self.accounts.get(name).is_some_and(|account| account.last_use == self.tick)
+            || (self.is_left_to_guests && self.find_home(name).is_some_and(is_offered))
     }
 
-    /// Returns whether each volume has a running task and a current standby, and nothing is about to change.
+    /// Returns whether each volume is usable and has a current standby, and nothing is about to change.
     pub(super) fn is_healthy(&self) -> bool {
-        let is_protected = |name: &str| {
+        let is_protected = |name: &'static str| {
             let record = self.state.volume(name).and_then(|volume| volume.standby.as_deref());
             let is_copied = record.is_some_and(|record| {
                 record.has_copy && record.delay.is_none() && record.order.phase == StandbyPhase::Steady
             });
             let holders = self.machines.iter().filter(|machine| machine.disk.has_data(name)).count();
-            is_copied && holders == 1 && self.is_used(name)
+            is_copied && holders == 1 && self.is_usable(name)
         };
         VOLUMES.into_iter().all(is_protected)
             && (!self.is_joined || self.state.list_standby_units().len() == 1)
