@@ -45,8 +45,8 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
     );
     let remedies = vec![
         advise(
-            "To choose a node's data, stop the services, and run:",
-            format!("wharf volume use {name} --node NODE"),
+            "To choose a node's data, which restarts the tasks there:",
+            format!("wharf volume use {name} --node NODE --force"),
         ),
         advise(
             "Delete the data that is not used:",

@@ -136,7 +136,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         let mut remedies = offer(&copy, "To return to it, and put the present data aside:");
         if let Some(last) = find_later_left_data(state, volume, &copy) {
             let (kind, text) = match last.snapshot {
-                "" => ("other data", "To return to the data that was left last, stop its services, and run:"),
+                "" => ("other data", "To return to the data that was left last, and keep the present data:"),
                 snapshot => {
                     (snapshot, "To return to the data that was left last, and put the present data aside:")
                 }

@@ -134,11 +134,9 @@ fn check_volumes_of_one_task(cluster: &Cluster) {
     };
     wait_until("the other data is listed", 60, || cluster.run_line("volume ls -o wide"), is_in_both_columns);
 
-    cluster.expect_refusal(&go_back, "wharf scale shop/pair=0");
-    cluster.run_line("scale shop/pair=0");
-    run(&go_back);
+    cluster.expect_refusal(&go_back, "add --force");
+    run(&format!("{go_back} --force"));
     run(&format!("volume move shop_right --to {second}"));
-    cluster.run_line("scale shop/pair=1");
     assert_eq!(find_node(), second);
     cluster.run_line("exec shop/pair -- test -e /left/late");
 }

@@ -186,19 +186,7 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
             checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
         }
     }
-    write(call, &request.request_id, command).await.map_err(|refusal| {
-        // The state advises a move if tasks use the volume, but a move refuses a node with other data.
-        let has_other_data = state.nodes_with_volume_data(&request.name).any(|other| other.id == node);
-        let found = refusal.message().split_once("; to move the data:").filter(|_| has_other_data);
-        let Some((cause, _)) = found else { return refusal };
-        let users = state.services_using_volume(&request.name);
-        let stops = Vec::from_iter(users.iter().map(|service| format!("{service}=0"))).join(" ");
-        Status::failed_precondition(format!(
-            "{cause}; to start from the other data on {}, stop the volume's services (wharf scale {stops}), \
-             repeat this command when their tasks have ended, and scale them up again; the present data is kept",
-            state.node_name(node)
-        ))
-    })
+    write(call, &request.request_id, command).await
 }
 
 /// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no

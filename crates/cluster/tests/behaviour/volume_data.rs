@@ -204,6 +204,28 @@ fn an_operator_chooses_between_two_nodes_with_data() {
 }
 
 #[test]
+fn one_command_moves_running_tasks_to_the_other_data_of_a_node() {
+    let mut world = World::at_newest_level(3);
+    let [first, second, third] = list_nodes(&world);
+    report(&mut world, first, &[VOLUME]);
+    apply(&mut world);
+    world.run_until_idle();
+    report(&mut world, second, &[VOLUME]);
+    assert_eq!(find_running_node(&world), Some(first));
+    let choose = |node| Command::UseVolume { name: VOLUME.to_owned(), node };
+    let refusal = world.request(choose(third)).unwrap_err().to_string();
+    assert!(refusal.contains("wharf volume move"), "{refusal}");
+
+    let volume = world.state.volume(VOLUME).unwrap();
+    let check = |is_forced| world.state.check_copy_choice(volume, second, "", is_forced, world.now);
+    assert!(check(false).unwrap_err().0.contains("add --force") && check(true).is_ok());
+    world.request(choose(second)).unwrap();
+    world.run_for(60_000);
+    assert_eq!(find_running_node(&world), Some(second));
+    assert!(!has_to_delete_data(&world, first));
+}
+
+#[test]
 fn a_removed_volume_is_deleted_on_every_node() {
     let mut world = World::at_newest_level(3);
     apply(&mut world);

@@ -119,8 +119,8 @@ fn report_left_data(before: &Volume, node: &str) -> Result<()> {
     if before.standby.is_none() {
         for copy in before.all_copies.iter().filter(is_left) {
             print_line(&sanitize(&format!(
-                "{0} keeps the previous data of {1} as other data; to return to it, stop the volume's services \
-                 and run: wharf volume use {1} --node {0}",
+                "{0} keeps the previous data of {1} as other data; to return to it: wharf volume use {1} \
+                 --node {0} --force",
                 copy.node, before.name
             )))?;
         }
@@ -139,7 +139,7 @@ async fn warn_of_separation(client: &Client, name: &str) {
         let Some(place) = other.homes.iter().find(|place| place.node_id != home.node_id) else { continue };
         // A move never replaces other data.
         let remedy = if other.copies.iter().any(|copy| copy.node_id == home.node_id) {
-            format!("to use its other data on {node}: wharf volume use {} --node {node}", other.name)
+            format!("to use its other data on {node}: wharf volume use {} --node {node} --force", other.name)
         } else {
             format!("to move it: wharf volume move {} --to {node}", other.name)
         };

@@ -22,8 +22,11 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, DesiredState, Node, NodeState, StandbyPhase, Task, Volume, VolumeSpec},
-    state::{Rejection, State, volumes::check_not_moved_or_held},
+    model::{AuditEntry, DesiredState, Node, NodeState, Slot, StandbyPhase, Task, Volume, VolumeSpec},
+    state::{
+        Rejection, State,
+        volumes::{check_not_moved_or_held, check_users_start_again},
+    },
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -229,10 +232,12 @@ fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<Event> {
 
 /// Returns the events that make `node` the only node of a volume.
 ///
-/// Tasks that use the volume on another node normally prevent this. The exception is a volume with a standby
-/// after a restore: the state may have its tasks on a former writer. Those tasks wait for a lease and would
-/// never end, so they are stopped, provided that their node is ready and `node` has data of the volume. So
-/// are tasks on a node on which the data is missing.
+/// Tasks that use the volume on another node prevent this, unless their node is ready and can stop them:
+///
+/// * Replicas are stopped if `node` has other data of the volume. A move would refuse that node.
+/// * After a restore, the state may have the tasks of a volume with a standby on a former writer. They wait
+///   for a lease and would never end, so they are stopped if `node` has data of the volume.
+/// * Tasks on a node on which the data is missing are stopped.
 fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let name = &*volume.name;
     let id = node.id;
@@ -241,20 +246,28 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
         standbys::check_no_waiting_copy(state, volume)?;
     }
     let lost_standby_in_restore = volume.standby_history.expects_data;
+    let switches_data =
+        state.level() >= Level::VOLUME_COPIES && is_new_node && node.volumes.has_data_of(name);
     let can_stop = |task: &Task| {
         let task_node = task.node.and_then(|task_node| state.node(task_node));
         let lacks_data = task.node.is_some_and(|task_node| volume.missing_on.contains(&task_node));
-        (lacks_data || (lost_standby_in_restore && node.volumes.has_data_of(name)))
+        let follows = switches_data && matches!(task.slot, Slot::Replica(_));
+        (lacks_data || follows || (lost_standby_in_restore && node.volumes.has_data_of(name)))
             && task_node.is_some_and(|task_node| task_node.status.state == NodeState::Ready)
     };
     let tasks_elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));
     if let Some(task) = tasks_elsewhere().find(|task| !can_stop(task)) {
-        return Err(Rejection::Precondition(format!(
-            "task {} uses volume {name} on {}; to move the data: wharf volume move {name} --to {}",
-            state.task_name(task),
-            task.node.map_or_else(String::new, |node| state.node_name(node)),
-            node.name
-        )));
+        let user = state.task_name(task);
+        let place = task.node.map_or_else(String::new, |node| state.node_name(node));
+        let advice = match task.slot {
+            _ if !switches_data => format!("to move the data: wharf volume move {name} --to {}", node.name),
+            Slot::Node(_) => "its service is global, so remove the volume from that service first".to_owned(),
+            Slot::Replica(_) => format!("that node does not answer; if it is lost: wharf node rm {place}"),
+        };
+        return Err(Rejection::Precondition(format!("task {user} uses volume {name} on {place}; {advice}")));
+    }
+    if switches_data && tasks_elsewhere().next().is_some() {
+        check_users_start_again(state, volume)?;
     }
     let other_nodes = volume.nodes.keys().filter(|other| **other != id);
     let mut events: Vec<Event> =

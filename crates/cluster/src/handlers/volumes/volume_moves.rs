@@ -118,7 +118,7 @@ pub(crate) fn check_movable<'a>(
     if to.volumes.has_data_of(name) {
         return reject(format!(
             "already has other data on {}; to delete that: wharf volume rm {name} --node {}; to use it instead: wharf \
-             volume use {name} --node {}",
+             volume use {name} --node {} --force",
             to.name, to.name, to.name
         ));
     }

@@ -309,7 +309,12 @@ impl State {
             Some(chosen) => copy.is_newer_than(chosen),
             None => copy.role != CopyRole::Snapshot,
         };
-        let Some(best) = copies.iter().find(is_better).filter(|_| !is_forced) else { return Ok(()) };
+        let Some(best) = copies.iter().find(is_better).filter(|_| !is_forced) else {
+            return match chosen {
+                Some(chosen) if !is_forced => self.check_unused(volume, chosen, &copies, now),
+                _ => Ok(()),
+            };
+        };
         let better = copies.iter().filter(is_better).take(MAX_NAMED_COPIES).map(|copy| copy.describe(now));
         let better = Vec::from_iter(better).join(", ");
         let start = match chosen {
@@ -324,6 +329,32 @@ impl State {
         Err(Obstacle(format!(
             "volume {name} would {start}, although there is better data on {better}{advice}; to go on \
              nevertheless, add --force"
+        )))
+    }
+
+    /// Checks that the choice of a node's other data takes no task away from the live data. The other data
+    /// has no known age, and is probably older.
+    fn check_unused(
+        &self,
+        volume: &Volume,
+        chosen: &KnownCopy<'_>,
+        copies: &[KnownCopy<'_>],
+        now: Timestamp,
+    ) -> Result<(), Obstacle> {
+        // After a recovery, the tasks of a unit only wait, and its node in the state may be a former writer.
+        if chosen.role != CopyRole::Former || !chosen.is_in_place() || volume.standby_history.expects_data {
+            return Ok(());
+        }
+        let name = &volume.name;
+        let used = self.tasks_using_volume(name).filter(|task| task.is_wanted()).find_map(|task| {
+            copies.iter().find(|copy| copy.role == CopyRole::Live && task.node == Some(copy.node.id))
+        });
+        let Some(live) = used else { return Ok(()) };
+        Err(Obstacle(format!(
+            "the tasks of volume {name} would leave the data on {}, which is kept, and start with the other data \
+             on {}; to go on, add --force",
+            live.describe(now),
+            chosen.describe(now)
         )))
     }
 }
