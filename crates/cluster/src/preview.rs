@@ -25,7 +25,7 @@ pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
 pub use preempted::{PreemptedTask, list_preempted};
 pub use sleepers::Sleeper;
-pub use standbys::{STANDBY_RESTART, describe_standby_losses};
+pub use standbys::describe_standby_losses;
 pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{
@@ -70,6 +70,8 @@ pub struct Preview {
     pub images_to_keep: BTreeMap<String, String>,
     /// Services with a new image, which would be bound to their node by a `VOLUME` of that image.
     pub new_images: Vec<ServiceName>,
+    /// Services whose tasks are replaced, because a volume gets or loses its standby.
+    pub standby_restarts: Vec<ServiceName>,
     /// Notes about what will not work, or harms others.
     pub warnings: Vec<(ServiceName, String)>,
 }
@@ -169,6 +171,7 @@ fn preview_command(
     let mut unplaced = Vec::new();
     let mut notes = Vec::new();
     let mut new_images = Vec::new();
+    let mut standby_restarts = Vec::new();
     for service in after.services_of(&spec.name) {
         let planned = list_planned_tasks(state, &after, service);
         let has_placements = !planned.is_empty();
@@ -176,6 +179,9 @@ fn preview_command(
         unplaced.extend(list_unplaced(&after, service));
         if notes::may_get_image_volume(state, &after, service) {
             new_images.push(service.name.clone());
+        }
+        if standbys::restarts_tasks(state, &after, service) {
+            standby_restarts.push(service.name.clone());
         }
         let mut service_notes = notes::create_notes(state, &after, service, has_placements);
         service_notes.extend(standbys::create_notes(state, &after, service));
@@ -200,6 +206,7 @@ fn preview_command(
         notes,
         images_to_keep: data_images::list_images_to_keep(state, spec, &events),
         new_images,
+        standby_restarts,
         warnings,
     })
 }

@@ -23,8 +23,8 @@ use wharf_cluster::{
     image_updates::keep_followed_images,
     model::{Mode, PortMode, ServiceName, Slot, StackSpec},
     preview::{
-        Action, PlannedTask, PreemptedTask, Preview, STANDBY_RESTART, describe_compose_differences,
-        describe_taken_ports, preview,
+        Action, PlannedTask, PreemptedTask, Preview, describe_compose_differences, describe_taken_ports,
+        preview,
     },
     releases::list_rolled_back_builds,
     state::{Rejection, State},
@@ -226,6 +226,7 @@ fn create_response(state: &State, spec: &StackSpec, planned: &Preview) -> PlanSt
         copied_directories: Vec::new(),
         missing_directories: Vec::new(),
         new_images: planned.new_images.iter().map(ToString::to_string).collect(),
+        standby_restarts: planned.standby_restarts.iter().map(ToString::to_string).collect(),
         images_to_keep: planned.images_to_keep.clone(),
         builds_to_keep: BTreeMap::new(),
         changes: planned
@@ -282,8 +283,7 @@ fn describe_standby_restart(
     service: &ServiceName,
     action: Action,
 ) -> Option<PlannedChange> {
-    let restarts = matches!(action, Action::Unchanged)
-        && planned.notes.iter().any(|(noted, text)| noted == service && text.ends_with(STANDBY_RESTART));
+    let restarts = matches!(action, Action::Unchanged) && planned.standby_restarts.contains(service);
     restarts.then(|| PlannedChange {
         service: service.to_string(),
         action: describe_action(Action::Update).to_owned(),

@@ -17,7 +17,7 @@ use super::simulation::execute;
 use crate::{
     command::Command,
     ids::{Millis, NodeId},
-    model::{NodeState, Service, ServiceName, StandbyOrder, StandbyPhase, StandbyStep},
+    model::{NodeState, Service, ServiceName, StandbyOrder, StandbyPhase, StandbyStep, Volume},
     standby::{
         LEASE, find_failover_obstacle, find_lasting_user, list_limits, list_uncopied_writes, loses_quorum,
     },
@@ -104,34 +104,53 @@ pub fn describe_standby_losses(state: &State, nodes: &BTreeSet<NodeId>) -> Vec<S
     notes
 }
 
-/// End of the note for a service whose tasks are replaced, because a volume gets or loses its standby.
-pub const STANDBY_RESTART: &str = "its node copies the data in the background, and then restarts the tasks";
+/// Effect of a plan on the standby of a volume.
+enum StandbyEffect {
+    /// The volume gets or loses its standby, as the text says, and its tasks are replaced for that.
+    Restart(&'static str),
+    /// Note about a standby that does not come or go now.
+    Hindered(String),
+}
+
+fn find_effect(before: &State, after: &State, volume: &Volume) -> Option<StandbyEffect> {
+    let name = &volume.name;
+    if let Some(obstacle) = after.explain_missing_standby(volume) {
+        return Some(StandbyEffect::Hindered(format!("volume {name} has no standby: {obstacle}")));
+    }
+    // A volume that is on no node yet has no data to copy, so it needs no note.
+    let previous = before.volume(name).filter(|previous| !previous.nodes.is_empty())?;
+    let change = match (previous.spec.standby, volume.spec.standby) {
+        (None, Some(_)) => "gets a standby",
+        // If the request never took effect, there is nothing to undo.
+        (Some(_), None) if previous.standby.is_some() => "loses its standby",
+        _ => return None,
+    };
+    if let Some(task) = find_lasting_user(before, previous) {
+        let task = before.task_name(task);
+        return Some(StandbyEffect::Hindered(format!(
+            "volume {name} {change} only after {task} has ended, which would not start again"
+        )));
+    }
+    // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the data
+    // in both cases: into that file system, or back out of it.
+    Some(StandbyEffect::Restart(change))
+}
+
+/// Returns whether the tasks of a service are replaced, because a volume gets or loses its standby.
+pub(super) fn restarts_tasks(before: &State, after: &State, service: &Service) -> bool {
+    let mut volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
+    volumes.any(|volume| matches!(find_effect(before, after, volume), Some(StandbyEffect::Restart(_))))
+}
 
 /// Returns notes about the volumes of a service that get a standby, lose it, or cannot have one.
 pub(super) fn create_notes(before: &State, after: &State, service: &Service) -> Vec<String> {
     let volumes = service.spec.template.container.volume_names().filter_map(|name| after.volume(name));
-    let notes = volumes.filter_map(|volume| {
-        let name = &volume.name;
-        if let Some(obstacle) = after.explain_missing_standby(volume) {
-            return Some(format!("volume {name} has no standby: {obstacle}"));
-        }
-        // A volume that is on no node yet has no data to copy, so it needs no note.
-        let previous = before.volume(name).filter(|previous| !previous.nodes.is_empty())?;
-        let change = match (previous.spec.standby, volume.spec.standby) {
-            (None, Some(_)) => "gets a standby",
-            // If the request never took effect, there is nothing to undo.
-            (Some(_), None) if previous.standby.is_some() => "loses its standby",
-            _ => return None,
-        };
-        if let Some(task) = find_lasting_user(before, previous) {
-            let task = before.task_name(task);
-            return Some(format!(
-                "volume {name} {change} only after {task} has ended, which would not start again"
-            ));
-        }
-        // A volume with a standby lives on a separate btrfs file system of its node. So the node copies the
-        // data in both cases: into that file system, or back out of it.
-        Some(format!("volume {name} {change}: {STANDBY_RESTART}"))
+    let notes = volumes.filter_map(|volume| match find_effect(before, after, volume)? {
+        StandbyEffect::Hindered(note) => Some(note),
+        StandbyEffect::Restart(change) => Some(format!(
+            "volume {} {change}: its node copies the data in the background, and then restarts the tasks",
+            volume.name
+        )),
     });
     notes.collect()
 }

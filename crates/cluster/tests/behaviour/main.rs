@@ -87,6 +87,7 @@ mod single_writer;
 mod sleeping;
 mod sources;
 mod standby_arbiters;
+mod standby_copies;
 mod standby_limits;
 mod standbys;
 mod state_invariants;

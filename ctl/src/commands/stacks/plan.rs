@@ -256,6 +256,7 @@ mod tests {
             copied_directories: Vec::new(),
             missing_directories: Vec::new(),
             new_images: Vec::new(),
+            standby_restarts: Vec::new(),
             images_to_keep: BTreeMap::new(),
             builds_to_keep: BTreeMap::new(),
             changes: vec![

@@ -8,7 +8,6 @@ use crate::{
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use wharf_cluster::preview::STANDBY_RESTART;
 use wharf_proto::v1::{GetRequest, Kind, PlanStackResponse, Task};
 
 /// Longest wait for the copy. A large volume can take hours, and the old tasks serve meanwhile.
@@ -24,12 +23,11 @@ pub(super) async fn list_affected_tasks(
     stack: &str,
     plan: &PlanStackResponse,
 ) -> Result<Vec<Task>> {
-    let notes = Vec::from_iter(plan.notes.iter().filter(|note| note.text.ends_with(STANDBY_RESTART)));
-    if notes.is_empty() {
+    if plan.standby_restarts.is_empty() {
         return Ok(Vec::new());
     }
     let mut tasks = list_live_tasks(client, stack).await?;
-    tasks.retain(|task| task.started.is_some() && notes.iter().any(|note| note.service == task.service));
+    tasks.retain(|task| task.started.is_some() && plan.standby_restarts.contains(&task.service));
     Ok(tasks)
 }
 
