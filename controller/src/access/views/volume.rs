@@ -5,7 +5,7 @@ use super::{
     visibility::{is_visible, may_read_service, shows_values},
 };
 use crate::core::Core;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
     csi::plan_volume,
@@ -26,7 +26,12 @@ impl View for v1::Volume {
                 && filter.selects_any_node(state, is_on)
                 && filter.selects_name(&volume.name)
         });
-        selected.map(|volume| (SortKey::from_name(&volume.name), convert_volume(state, volume)))
+        let mut neighbours = None;
+        selected.map(move |volume| {
+            let neighbours = neighbours.get_or_insert_with(|| index_mounted_together(state));
+            let companions = list_tied_volumes(state, neighbours, volume);
+            (SortKey::from_name(&volume.name), v1::Volume { companions, ..convert_volume(state, volume) })
+        })
     }
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
@@ -44,7 +49,7 @@ impl View for v1::Volume {
 
 /// Converts a volume. The message has two lists of nodes: `homes` are those whose data the volume's tasks
 /// use, and `copies` are others that have data under the same name, for example from before the volume was
-/// moved.
+/// moved. The `companions` are left out, because they need a search of all tasks.
 pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
     let copies = state.nodes_with_copies(volume).map(|node| v1::VolumeHome {
         node_id: node.id.to_string(),
@@ -73,7 +78,6 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         all_copies: state.list_copies(volume).iter().map(convert_copy).collect(),
         conflicts: state.list_conflicts(volume),
         inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
-        companions: list_tied_volumes(state, volume),
         standby: convert_standby(state, volume).map(Box::new),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
@@ -86,7 +90,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
 
 /// Returns the other volumes that have to be on the node of a volume: the directories around or within it,
 /// the volumes that a task mounts together with it, and in turn those that are tied to these.
-fn list_tied_volumes(state: &State, volume: &model::Volume) -> Vec<String> {
+fn list_tied_volumes(state: &State, neighbours: &MountedTogether, volume: &model::Volume) -> Vec<String> {
     // The volumes of a standby unit are handed over together, so they need not follow each other.
     let moves_alone = |volume: &model::Volume| {
         volume.nodes.len() == 1
@@ -100,8 +104,8 @@ fn list_tied_volumes(state: &State, volume: &model::Volume) -> Vec<String> {
     while let Some(next) = unvisited.pop() {
         let mut found = list_companions(state, next);
         if moves_alone(next) {
-            for name in list_mounted_with(state, &next.name) {
-                let Some(other) = state.volume(&name) else { continue };
+            for name in neighbours.get(&*next.name).into_iter().flatten() {
+                let Some(other) = state.volume(name) else { continue };
                 if moves_alone(other) {
                     found.push(other);
                 }
@@ -112,23 +116,25 @@ fn list_tied_volumes(state: &State, volume: &model::Volume) -> Vec<String> {
     tied.into_iter().filter(|name| **name != *volume.name).map(String::from).collect()
 }
 
-/// Returns the names of all volumes of the tasks that mount the volume `name`.
-fn list_mounted_with(state: &State, name: &str) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for user in state.services_using_volume(name) {
-        let Some(service) = state.service_named(&user) else { continue };
-        // A one-off container must not join the volumes of services.
-        if service.spec.run.is_some() {
-            continue;
-        }
+/// Names of all volumes of the tasks that mount a volume, by the name of that volume.
+type MountedTogether = BTreeMap<String, BTreeSet<String>>;
+
+/// Searches the tasks once for a whole list of volumes.
+fn index_mounted_together(state: &State) -> MountedTogether {
+    let mut index = MountedTogether::new();
+    // A one-off container must not join the volumes of services.
+    for service in state.services().filter(|service| service.spec.run.is_none()) {
         // A stopped service has only its template. Only tasks have the volumes of slots and of images.
         let declared = Vec::from_iter(service.spec.template.container.volume_names().map(String::from));
         let tasks = state.tasks_of(service.id).filter(|task| task.is_wanted());
         let mounted = tasks.map(|task| Vec::from_iter(state.volumes_of(task).into_iter().map(String::from)));
-        let groups = mounted.chain([declared]);
-        names.extend(groups.filter(|group| group.iter().any(|other| other == name)).flatten());
+        for group in mounted.chain([declared]).filter(|group| group.len() > 1) {
+            for name in &group {
+                index.entry(name.clone()).or_default().extend(group.iter().cloned());
+            }
+        }
     }
-    names
+    index
 }
 
 fn convert_copy(copy: &KnownCopy<'_>) -> v1::VolumeCopy {
