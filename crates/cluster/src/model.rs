@@ -185,7 +185,7 @@ pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,
 };
 pub use standby::{
-    Failover, Standby, StandbyArbiter, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder,
+    Failover, LeftData, Standby, StandbyArbiter, StandbyChange, StandbyDelay, StandbyHistory, StandbyOrder,
     StandbyPhase, StandbyPolicy, StandbyStep, count_lost_seconds, format_kept_snapshot_name,
 };
 pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};

@@ -85,27 +85,17 @@ fn fails_over(state: &State, unit: &Unit<'_>) -> bool {
     unit.check_promotable(state).is_ok() && (unit.record.is_forced || !waits)
 }
 
-/// Returns the data that a writer has left last, unless that is `abandoned`. A volume that no longer has a
-/// standby leaves its data in place, and without an epoch.
+/// Returns the data that the volume has left last, unless that is `abandoned`.
 fn find_later_left_data<'a>(
     state: &'a State,
     volume: &'a Volume,
     abandoned: &KnownCopy<'_>,
 ) -> Option<KnownCopy<'a>> {
-    let later = state.list_copies(volume).into_iter().filter(|copy| {
-        let has_had_role =
-            copy.node.id == abandoned.node.id || volume.standby_history.former_nodes.contains(&copy.node.id);
-        let is_later = if copy.snapshot.is_empty() {
-            // A lost writer has its data in place, too, however old that is.
-            copy.node.status.state == NodeState::Ready
-        } else {
-            let epoch = find_former_epoch(copy.snapshot);
-            epoch > find_former_epoch(abandoned.snapshot)
-                && epoch.is_some_and(|epoch| format_kept_snapshot_name(epoch) == copy.snapshot)
-        };
-        copy.role == CopyRole::Former && has_had_role && is_later
-    });
-    later.max_by_key(|copy| (copy.snapshot.is_empty(), find_former_epoch(copy.snapshot)))
+    let left = volume.standby_history.left_last.as_deref()?;
+    let is_left = |copy: &KnownCopy<'_>| {
+        copy.role == CopyRole::Former && copy.node.id == left.node && copy.snapshot == left.snapshot
+    };
+    state.list_copies(volume).into_iter().find(is_left).filter(|_| !is_left(abandoned))
 }
 
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {

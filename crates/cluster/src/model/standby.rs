@@ -158,6 +158,18 @@ pub struct StandbyHistory {
     /// Epochs whose copies older agents have to save. It does not change from feature level 8 on.
     #[serde(skip_serializing_if = "is_default")]
     pub abandoned_epochs: Range<u64>,
+    /// Data that the volume has left last, from its first failover on. (Since feature level 8.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub left_last: Option<Arc<LeftData>>,
+}
+
+/// Place in which a node keeps its data after a volume has left that node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftData {
+    /// The node.
+    pub node: NodeId,
+    /// Name of the snapshot; empty if the volume was in no unit, so that the data stays in its directory.
+    pub snapshot: String,
 }
 
 /// Change of a unit that the leader proposes.

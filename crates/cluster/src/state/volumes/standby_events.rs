@@ -9,7 +9,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{Failover, StandbyPhase, find_volume_owner},
+    model::{Failover, LeftData, StandbyPhase, find_volume_owner, format_kept_snapshot_name},
     state::{
         ReconcileQueue, State,
         domain::{self, Domain, advance_next_id},
@@ -29,6 +29,10 @@ pub(super) fn abandon_copies(state: &mut State, name: &Arc<str>, node: NodeId) {
     domain::change(&mut state.volumes, name, |volume| {
         let ended_record = volume.standby.take_if(|record| record.order.writer == node);
         let history = &mut volume.standby_history;
+        if !lists_epochs && !history.failovers.is_empty() {
+            let snapshot = ended_record.as_ref().map(|record| format_kept_snapshot_name(record.order.epoch));
+            history.left_last = Some(Arc::new(LeftData { node, snapshot: snapshot.unwrap_or_default() }));
+        }
         if ended_record.is_some() || history.expects_data {
             if lists_epochs {
                 history.abandoned_epochs = 0..next_epoch;
@@ -96,8 +100,14 @@ impl Domain for Standbys {
                 });
             }
             Event::StandbyPromoted { name, from, failover } => {
+                let records_copies = state.level() >= Level::VOLUME_COPIES;
                 domain::change(&mut state.volumes, name, |volume| {
                     volume.standby_history.former_nodes.insert(*from);
+                    // A handover leaves no data behind.
+                    volume.standby_history.left_last =
+                        failover.as_ref().filter(|_| records_copies).map(|failover| {
+                            Arc::new(LeftData { node: *from, snapshot: failover.snapshot.clone() })
+                        });
                     let failovers = &mut volume.standby_history.failovers;
                     // A handover has no `failover`.
                     if let Some(failover) = failover {
