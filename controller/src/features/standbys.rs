@@ -99,7 +99,10 @@ impl NodeStandbys {
         let existing = unit.volumes.iter().filter(|volume| state.expects_data_on(volume, order.writer));
         let arbiter = unit.find_active_arbiter();
         let arbiter_address = arbiter.and_then(|arbiter| self.find_address(state, arbiter));
+        let required_round =
+            if order.writer == node { self.planner.lock().find_required_round(state, unit) } else { None };
         v1::StandbyOrder {
+            required_round: required_round.map(|time| time.0),
             arbiter: arbiter.map(|arbiter| arbiter.0),
             arbiter_address: arbiter_address.map(|address| address.to_string()).unwrap_or_default(),
             existing_volumes: existing.map(|volume| volume.name.to_string()).collect(),

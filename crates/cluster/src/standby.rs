@@ -41,7 +41,7 @@ pub use leftovers::{Leftover, is_home, judge_leftover, list_safe_ancestors, may_
 pub use limits::{list_limits, list_uncopied_writes, loses_quorum, must_release_writer};
 pub use lineage::{
     MAX_ANCESTORS, add_ancestors, find_abandoned_writes, find_former_epoch, find_round_time,
-    format_replaced_snapshot_name, format_standby_snapshot_name, is_writer_outdated, name_round,
+    format_replaced_snapshot_name, format_standby_snapshot_name, is_writer_outdated, lacks_round, name_round,
 };
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;

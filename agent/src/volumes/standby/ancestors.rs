@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use wharf_cluster::standby::{MAX_ANCESTORS, add_ancestors, is_writer_outdated, name_round};
+use wharf_cluster::ids::Timestamp;
+use wharf_cluster::standby::{MAX_ANCESTORS, add_ancestors, is_writer_outdated, lacks_round, name_round};
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_runtime::lease::read_clock;
 
@@ -31,7 +32,19 @@ const PLAIN_FILE: &str = "ancestors";
 const MAX_BYTES: u64 = 4096;
 
 const OUTDATED: &str =
-    "its standby has later data than this node, whose disk is older; to choose the data: wharf status";
+    "another node has later data than this node, whose disk is older; to choose the data: wharf status";
+
+/// Last round that the leader knows on another node, and that the writer therefore must have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RequiredRound {
+    /// No order has arrived since the agent's start.
+    #[default]
+    Unknown,
+    /// The leader knows none.
+    Absent,
+    /// Time in the round's name.
+    At(Timestamp),
+}
 
 /// Reads a list. It may come from another node, which could have made it any kind of file. Blocks.
 fn read_list(path: &Path) -> Vec<String> {
@@ -111,17 +124,34 @@ impl Placement<'_> {
 }
 
 impl Record {
-    /// Returns whether this node is the writer, and has found later data on its standby. A new epoch ends
-    /// that, because the standby then puts its copy aside.
+    /// Returns whether this node is the writer, and another node has later data. What the standby itself has
+    /// offered counts only in its epoch, because the standby then puts its copy aside.
     pub(super) fn is_outdated(&self) -> bool {
-        self.is_active_writer() && self.outdated_epoch == Some(self.member.order().epoch)
+        self.is_active_writer()
+            && (self.lacks_required_round || self.outdated_epoch == Some(self.member.order().epoch))
     }
 
     /// Checks that a task would not start on older data than the standby has.
     pub(super) fn check_is_latest(&self, status: &Status) -> Result<()> {
         ensure!(!self.is_outdated(), OUTDATED);
         ensure!(!self.is_unchecked(status), "its data is being compared with the copy of its standby");
+        ensure!(
+            !self.awaits_round_check(status),
+            "its data is being compared with the copies on other nodes"
+        );
         Ok(())
+    }
+
+    /// Returns whether this writer has started lately, and has compared its store neither with its standby
+    /// nor with the leader's order. Without a leader, the wait ends after a short time.
+    fn awaits_round_check(&self, status: &Status) -> bool {
+        let Some(deadline) = status.unchecked_until else { return false };
+        let is_due = match status.required_round {
+            RequiredRound::Unknown => read_clock() < deadline,
+            RequiredRound::Absent => false,
+            RequiredRound::At(_) => !status.has_compared_round,
+        };
+        is_due && self.is_active_writer()
     }
 
     /// Returns whether this writer has started lately, and has yet to find that its disk is not older.
@@ -146,6 +176,24 @@ impl Unit {
         Ok(())
     }
 
+    /// Records whether the store, which has the volumes `names`, lacks the round that the leader requires.
+    /// The caller holds `disk`, so no round is sent meanwhile.
+    pub(super) async fn compare_required_round(self: &Arc<Self>, names: Vec<String>) -> Result<()> {
+        let required = self.status.lock().required_round;
+        let RequiredRound::At(time) = required else { return Ok(()) };
+        let unit = self.clone();
+        let is_lacking = run_blocking(move || {
+            let lists = names.iter().flat_map(|name| read_list(&unit.store.locate_ancestors(name)));
+            Ok(lacks_round(&unit.store.list_rounds()?, &Vec::from_iter(lists), time))
+        })
+        .await?;
+        // A person may have accepted the older data meanwhile.
+        let is_required = || self.status.lock().required_round != RequiredRound::Absent;
+        self.change(|record| record.lacks_required_round = is_lacking && is_required()).await?;
+        self.status.lock().has_compared_round = true;
+        Ok(())
+    }
+
     /// Fails if the copy that the standby has `offered` in `epoch` has writes that this node lacks.
     pub(super) async fn check_offer(
         self: &Arc<Self>,
@@ -162,7 +210,8 @@ impl Unit {
             let is_own_copy = is_of_epoch || record.standby_has_copy;
             let is_outdated = is_behind && is_own_copy && record.member.order().epoch == epoch;
             record.outdated_epoch = is_outdated.then_some(epoch);
-            is_outdated
+            // A new round would hide that the disk is older.
+            is_outdated || record.lacks_required_round
         });
         // An outdated writer stays unchecked, so that the leader keeps the epoch until the state knows why.
         ensure!(!is_outdated.await?, OUTDATED);

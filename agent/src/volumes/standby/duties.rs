@@ -165,6 +165,13 @@ impl Duties {
         let contained = self.mount(record).await?;
         let result = if record.is_active_writer() {
             self.behind_since = None;
+            if !contained.is_empty() {
+                self.unit.compare_required_round(contained.clone()).await?;
+            }
+            // The standby may be away, so this does not wait for the failure of a round.
+            if self.unit.read().lacks_required_round {
+                self.report_users(&record.volumes);
+            }
             self.write(record, &contained).await
         } else {
             self.step_back(record, &contained).await

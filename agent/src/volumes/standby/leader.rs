@@ -18,13 +18,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::{sleep, timeout};
-use wharf_cluster::ids::NodeId;
+use wharf_cluster::ids::{NodeId, Timestamp};
 use wharf_cluster::model::StandbyOrder;
 use wharf_cluster::standby::Leftover;
 use wharf_proto::v1::neighbour_api_client::NeighbourApiClient;
 use wharf_proto::v1::{self, SyncStandbysRequest, SyncStandbysResponse};
 use wharf_runtime::lease::read_clock;
 
+use super::ancestors::RequiredRound;
 use super::unit::{Record, Unit};
 use super::{Services, duties};
 use crate::error::format_error;
@@ -86,6 +87,8 @@ async fn sync(services: &Arc<Services>) -> Result<bool> {
     // other units.
     for order in response.orders.iter().filter(|order| order.grants_lease) {
         if let Some(unit) = standbys.find(&order.unit) {
+            // The lease must admit no task before this is known.
+            note_required_round(&unit, order);
             log_failure(&unit.id, unit.update_lease(Some(sent_at)));
         }
     }
@@ -103,6 +106,12 @@ async fn sync(services: &Arc<Services>) -> Result<bool> {
     }
     let mut orders = response.orders.iter().chain(&response.arbiter_orders);
     Ok(orders.any(|order| order.phase() == v1::StandbyPhase::Takeover))
+}
+
+/// Keeps the required round in memory only, because it changes with each round.
+fn note_required_round(unit: &Unit, order: &v1::StandbyOrder) {
+    unit.status.lock().required_round =
+        order.required_round.map_or(RequiredRound::Absent, |time| RequiredRound::At(Timestamp(time)));
 }
 
 fn log_failure(unit: &str, result: Result<()>) {
@@ -139,6 +148,7 @@ async fn apply_order(
                 .unwrap_or_else(|| Unit::new(&message.unit, &standbys.volumes, &standbys.leases)),
         ),
     };
+    note_required_round(&unit, message);
     let previous_version = unit.read().member.order().version;
     unit.change(|record| store_order(record, services.node, &order, message, own)).await?;
     if previous_version < order.version {
@@ -181,6 +191,7 @@ fn store_order(
         record.copy_epoch = stored_order.epoch;
     }
     record.seen.retain(|name| message.volumes.contains(name));
+    record.lacks_required_round &= message.required_round.is_some();
     record.standby_has_copy = message.standby_has_copy;
     if !keeps_address {
         record.address.clone_from(&message.address);

@@ -28,6 +28,7 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::ReaderStream;
+use wharf_cluster::standby::find_round_time;
 use wharf_proto::v1::standby_frame::Frame;
 use wharf_runtime::lease::read_clock;
 
@@ -203,7 +204,9 @@ struct RoundPlan {
 /// the transaction of the offered snapshot, if it is known. Blocks.
 fn prepare_round(store: &Store, offer: String, transaction: Option<u64>) -> io::Result<RoundPlan> {
     let base = store.has_snapshot(&offer).then_some(offer);
-    store.keep_only(base.as_deref())?;
+    // Without a base, the latest round stays: it shows after a restart that the disk is not older.
+    let latest = store.list_rounds()?.into_iter().max_by_key(|round| find_round_time(round));
+    store.keep_only(base.as_deref().or(latest.as_deref()))?;
     let has_changed = match transaction {
         Some(transaction) => store.has_changed_since(transaction)?,
         None => true,

@@ -26,11 +26,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use wharf_cluster::ids::{NodeId, TaskId, Timestamp};
 use wharf_cluster::model::StandbyPhase;
-use wharf_cluster::standby::{LEASE, Leftover, Member, Observations, Report};
+use wharf_cluster::standby::{LEASE, Leftover, Member, Observations, Report, find_round_time};
 use wharf_files::{Durability, if_exists, sync_parent, write_atomically};
 use wharf_proto::v1::StandbyReport;
 use wharf_runtime::lease::{read_clock, read_deadline, write_deadline};
 
+use super::ancestors::RequiredRound;
 use super::former::FormerCopy;
 use super::release::Release;
 use super::store::{Store, delete};
@@ -102,6 +103,8 @@ pub(super) struct Record {
     pub(super) standby_has_copy: bool,
     /// Epoch in which this writer has found later data on its standby.
     pub(super) outdated_epoch: Option<u64>,
+    /// True if this writer lacks a round that the leader knows on another node.
+    pub(super) lacks_required_round: bool,
     /// True if this standby has to release the writer from the lease when its machine shuts down.
     pub(super) releases_writer: bool,
     /// Further node that renews the lease, and its address, which is empty if it is unknown.
@@ -148,6 +151,10 @@ pub(super) struct Status {
     pub(super) safe_ancestors: BTreeMap<String, Vec<String>>,
     /// Time until which new tasks wait for the first comparison with the standby's copy.
     pub(super) unchecked_until: Option<Duration>,
+    /// Round that the writer's store must have, by the leader's last order.
+    pub(super) required_round: RequiredRound,
+    /// True once the store has been compared with such an order.
+    pub(super) has_compared_round: bool,
     /// On a standby whose machine shuts down, the progress of the writer's release. It then stores no round.
     pub(super) release: Option<Release>,
     /// On a writer, the time at which it was last about to complete a round.
@@ -378,6 +385,7 @@ impl Unit {
             error: if status.error.is_empty() { status.round_error.clone() } else { status.error.clone() },
             ..record.member.report(&mut status.observations, read_clock())
         };
+        report.round_time = report.copy_age.and(record.copy.as_deref()).and_then(find_round_time);
         if has_bad_copy && report.error.is_empty() {
             report.error = BAD_COPY.to_owned();
         }

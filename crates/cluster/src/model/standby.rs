@@ -80,6 +80,19 @@ pub struct Standby {
     /// Further node that renews the writer's lease. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub arbiter: Option<StandbyArbiter>,
+    /// Last round of a standby, as of the last time when a node was silent or the roles changed. The writer's
+    /// data has to descend from it. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub known_round: Option<KnownRound>,
+}
+
+/// Round that a standby has reported as its copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownRound {
+    /// Epoch in which the standby has got it.
+    pub epoch: u64,
+    /// Time in its name, by the writer's clock.
+    pub time: Timestamp,
 }
 
 /// Node without the data of a unit that renews the writer's lease, and for which a takeover waits.
@@ -209,6 +222,8 @@ pub enum StandbyStep {
     DismissArbiter,
     /// Records that the writer has stored the dismissal.
     ForgetArbiter,
+    /// Records the last round of the standby. (Since feature level 8.)
+    RecordRound(KnownRound),
 }
 
 /// Returns the name of the snapshot in which a node keeps the data that it had in an epoch.

@@ -50,6 +50,15 @@ pub fn is_writer_outdated(own: &[String], offered: &str) -> bool {
     find_round_time(offered) > find_latest_time(own) && !planted_bugs::is_active(Bug::OlderDiskUnnoticed)
 }
 
+/// Returns whether a writer has an older disk than the round of the time `known`, which a standby has had.
+/// `own` are the rounds in its store, and their `ancestors`. The names of older agents cannot be compared.
+#[must_use]
+pub fn lacks_round(own: &[String], ancestors: &[String], known: Timestamp) -> bool {
+    own.iter().all(|round| find_round_time(round).is_some())
+        && find_latest_time(own).max(find_latest_time(ancestors)) < Some(known)
+        && !planted_bugs::is_active(Bug::OlderDiskUnnoticed)
+}
+
 /// Adds rounds to the ancestors of some data, and forgets the oldest ones.
 pub fn add_ancestors(ancestors: &mut Vec<String>, rounds: &[String]) {
     for round in rounds {

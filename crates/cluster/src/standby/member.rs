@@ -21,7 +21,7 @@
 //!    no lease until it completes another round. The wait of rule 3 begins only after that round.
 
 use crate::{
-    ids::{NodeId, TaskId},
+    ids::{NodeId, TaskId, Timestamp},
     model::{StandbyOrder, StandbyPhase},
     planted_bugs::{self, Bug},
 };
@@ -139,6 +139,8 @@ pub struct Report {
     pub is_unchecked: bool,
     /// Age of the standby's copy, if it has one of this epoch.
     pub copy_age: Option<Duration>,
+    /// Time in the name of the round that is this copy.
+    pub round_time: Option<Timestamp>,
     /// Time since the standby has heard from the writer.
     pub silence: Option<Duration>,
     /// Tasks that have to stop before the node can go on.

@@ -32,7 +32,7 @@ use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
-        CopyRole, DesiredState, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
+        DesiredState, KnownRound, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
         StandbyStep, Volume,
     },
     planted_bugs::{self, Bug},
@@ -172,11 +172,52 @@ impl Planner {
                 })
         };
         let changes: Vec<StandbyChange> = steps.chain(regroup(state, may_change)).collect();
+        let rounds = Vec::from_iter(units.iter().filter_map(|unit| self.record_round(unit, &changes, now)));
         let mut commands: Vec<Command> =
-            changes.into_iter().map(|change| Command::Standby { change }).collect();
+            rounds.into_iter().chain(changes).map(|change| Command::Standby { change }).collect();
         commands.retain(|command| derive_events(state, command).is_ok());
         commands.extend(self.stop_blocking_tasks(state));
         commands
+    }
+
+    /// Returns the time of the last round that the writer's data must have. Without a copy that has this
+    /// round, a person would have nothing to choose, so the writer goes on with any data.
+    #[must_use]
+    pub fn find_required_round(&self, state: &State, unit: &Unit<'_>) -> Option<Timestamp> {
+        let round =
+            self.find_reported_round(&unit.record.order).or_else(|| unit.record.known_round.clone())?;
+        let mut spares = unit.volumes.iter().filter_map(|volume| state.find_spare_copy(volume));
+        spares.any(|spare| spare.epoch >= round.epoch).then_some(round.time)
+    }
+
+    fn find_reported_round(&self, order: &StandbyOrder) -> Option<KnownRound> {
+        let (_, report) = self.find_latest(order, order.standby)?;
+        let time = report.round_time.filter(|_| report.epoch == order.epoch)?;
+        Some(KnownRound { epoch: order.epoch, time })
+    }
+
+    /// Returns the change that stores the standby's last round, if the two nodes may not compare their data
+    /// again: one of them is silent, or one of the `changes` ends the epoch. Healthy rounds write nothing.
+    fn record_round(
+        &self,
+        unit: &Unit<'_>,
+        changes: &[StandbyChange],
+        now: Timestamp,
+    ) -> Option<StandbyChange> {
+        let order = &unit.record.order;
+        let round = self.find_reported_round(order)?;
+        let is_silent = |node: Option<NodeId>| self.find_fresh(order, node, now).is_none();
+        let ends_epoch = |change: &StandbyChange| match change {
+            StandbyChange::Step { unit: id, step, .. } => {
+                *id == order.unit && matches!(step, StandbyStep::Choose(_) | StandbyStep::Promote { .. })
+            }
+            StandbyChange::Group { volumes } => unit.volumes.iter().any(|own| volumes.contains(&own.name)),
+            StandbyChange::Leave { .. } => false,
+        };
+        let is_due =
+            is_silent(order.standby) || is_silent(Some(order.writer)) || changes.iter().any(ends_epoch);
+        (is_due && unit.record.known_round.as_ref() != Some(&round))
+            .then(|| unit.create_change(StandbyStep::RecordRound(round)))
     }
 
     /// Stops the tasks that keep their nodes from moving data, or that no lease would stop.
@@ -198,8 +239,8 @@ impl Planner {
     }
 
     /// Returns whether the leader may give a volume a new epoch, or end its unit, of its own accord. A writer
-    /// notices that its disk is older than the standby's copy only within the epoch of that copy. Afterwards,
-    /// tasks would start on the older data, which only a person may choose.
+    /// compares its disk with the standby's copy only within the epoch of that copy. Afterwards, tasks could
+    /// start on older data, which only a person may choose.
     fn may_end_epoch(&self, state: &State, volume: &Volume, now: Timestamp) -> bool {
         let Some(record) = volume.standby.as_deref() else {
             // After a recovery, the nodes go on with their last order. `check_writer_known` has the result.
@@ -214,7 +255,7 @@ impl Planner {
             && state.node(order.writer).is_some_and(|writer| writer.description.keeps_standbys);
         let report = self.find_fresh(order, Some(order.writer), now);
         (!can_compare || report.is_some_and(|report| !report.is_unchecked))
-            && state.find_newer_copy(volume).is_none_or(|copy| copy.role != CopyRole::Standby)
+            && state.find_newer_copy(volume).is_none()
     }
 
     /// Returns whether the writer has last said that the copy differs, to this leader or an earlier one.

@@ -56,10 +56,8 @@ fn check_restored_cluster(trial: &mut Trial, writer: &str, standby: &str) {
     assert_eq!(trial.find_task().pid, task.pid, "the task was replaced");
 }
 
-/// Leaves the writer with the old data, and its standby with a former copy of the new data.
-fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
-    write_file(trial, "new");
-    // The writer forgets its last rounds and writes, as after the return to a snapshot of its machine.
+/// Lets the writer forget its last rounds and writes, as after the return to a snapshot of its machine.
+fn restart_with_older_disk(trial: &mut Trial, writer: &str) {
     trial.cluster.kill_agent(find_index(writer));
     let mount = list_stores(trial, writer).remove(0).join("mount");
     for entry in fs::read_dir(&mount).expect("list the store").flatten() {
@@ -69,7 +67,12 @@ fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
     }
     fs::write(mount.join("live").join(VOLUME).join("file"), "old").expect("write the old data");
     trial.cluster.start_agent(find_index(writer));
+}
 
+/// Leaves the writer with the old data, and its standby with a former copy of the new data.
+fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
+    write_file(trial, "new");
+    restart_with_older_disk(trial, writer);
     let status = trial.wait_for_problem("failover-waiting");
     assert!(status.contains(&format!("has later data on {standby}")), "{status}");
     let copied = fs::read_to_string(locate_copy(trial, standby).join(VOLUME).join("file"));
@@ -116,6 +119,24 @@ fn a_copy_stays_until_its_volume_is_removed() {
     check_restored_cluster(&mut trial, &writer, &standby);
     check_older_disk(&mut trial, &writer, &standby);
     check_lost_writer(&mut trial, &writer, &standby);
+}
+
+#[test]
+fn an_older_disk_waits_although_its_standby_is_away() {
+    let mut trial = Trial::start(2, &[]);
+    trial.apply(STACK, &import_busybox(&trial.cluster, "1"), "");
+    let (writer, standby) = trial.wait_for_copy();
+    write_file(&trial, "new");
+    trial.cluster.kill_agent(find_index(&standby));
+    restart_with_older_disk(&mut trial, &writer);
+    let title = format!("has later data on {standby}");
+    let read_status = || trial.wait_for_problem("failover-waiting");
+    wait_until(&title, TIMEOUT, read_status, |status| status.contains(&title));
+    let read = || trial.cluster.run(&["exec", "shop/db.1", "--", "cat", "/data/file"]);
+    wait_until("no task has the older data", TIMEOUT, read, |output| !output.status.success());
+
+    trial.cluster.run_line(&format!("volume use {VOLUME} --node {writer} --force"));
+    wait_for_file(&trial, "old");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{CopyRole, Node, NodeState, StandbyStep, Volume, VolumeCopy},
+    model::{CopyRole, Node, NodeState, Volume, VolumeCopy},
     planted_bugs::{self, Bug},
     state::{Rejection, State},
 };
@@ -98,9 +98,7 @@ pub(crate) fn switch(name: &str, id: NodeId) -> Handler<'_> {
 pub(super) fn accept_outdated_writer(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     state.list_copies(volume).iter().find(|copy| copy.node.id == node && copy.is_outdated)?;
     let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
-    let change = unit.create_change(StandbyStep::Choose(unit.record.order.standby?));
-    let handler = standbys::change(&change);
-    Some(handler.derive_events(state))
+    Some(standbys::accept_older_data(state, &unit))
 }
 
 /// Rejects the assignment of a volume to the `successor` of its node, if another node has a copy that would

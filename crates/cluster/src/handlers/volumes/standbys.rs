@@ -107,9 +107,8 @@ fn group(state: &State, names: &[Arc<str>]) -> EventsResult {
     Ok(record_all(&volumes, begin_epoch(state, order, &previous)))
 }
 
-/// Returns the record of a new epoch with the nodes of `order`. Of the `previous` record, it keeps only
-/// `was_copied` and `joining`: once a standby has had a copy of a volume, a writer that lacks the data must
-/// not create an empty volume.
+/// Returns the record of a new epoch with the nodes of `order`. Of the `previous` record, it keeps only what
+/// standbys have had: a writer that lacks this data must start neither empty nor with older data.
 fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standby {
     Standby {
         order: StandbyOrder {
@@ -123,6 +122,7 @@ fn begin_epoch(state: &State, order: StandbyOrder, previous: &Standby) -> Standb
         since: state.now(),
         was_copied: previous.was_copied,
         joining: previous.joining.clone(),
+        known_round: previous.known_round.clone(),
         ..Standby::default()
     }
 }
@@ -165,6 +165,9 @@ fn take_step(state: &State, unit: &Unit<'_>, step: &StandbyStep) -> EventsResult
             Standby { has_copy: true, was_copied: true, joining: BTreeSet::new(), ..record.clone() }
         }
         (StandbyStep::RecordDelay(delay), _) => Standby { delay: delay.clone(), ..record.clone() },
+        (StandbyStep::RecordRound(round), _) if state.level() >= Level::VOLUME_COPIES => {
+            Standby { known_round: Some(round.clone()), ..record.clone() }
+        }
         (StandbyStep::HandOver, StandbyPhase::Steady) => {
             unit.check_handover(state).map_err(|obstacle| refuse(unit, &obstacle))?;
             begin_phase(state, record, StandbyPhase::Handover)
@@ -241,6 +244,15 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
     events.extend(record_all(&unit.volumes, begin_epoch(state, new_order, unit.record)));
     events.extend(tasks.into_iter().map(|id| Event::TaskDesired { id, desired: DesiredState::Shutdown }));
     Ok(events)
+}
+
+/// Lets the writer of a unit go on with older data than a standby has had, in a new epoch.
+pub(super) fn accept_older_data(state: &State, unit: &Unit<'_>) -> EventsResult {
+    if unit.record.order.phase != StandbyPhase::Steady {
+        return Err(create_conflict());
+    }
+    let record = begin_epoch(state, unit.record.order.clone(), unit.record);
+    Ok(record_all(&unit.volumes, Standby { known_round: None, ..record }))
 }
 
 fn find_unit<'a>(state: &'a State, volume: &Volume) -> Option<Unit<'a>> {

@@ -116,9 +116,17 @@ impl State {
             if let Some(reported) = volume.find_reported_copy(node.id, CopyRole::Live) {
                 copy.time = reported.time.or(copy.time);
                 copy.epoch = reported.epoch;
-                let is_current = copied.is_some_and(|record| record.order.epoch == reported.epoch)
+                let record = volume.standby.as_deref();
+                let is_current = record.is_some_and(|record| record.order.epoch == reported.epoch)
                     || volume.find_ended_order().is_some();
                 copy.is_outdated = is_home && is_current && reported.is_outdated;
+                // Such a writer follows a new order, but its data is older than a copy of an earlier epoch.
+                if copy.is_outdated
+                    && copied.is_none()
+                    && let Some(round) = record.and_then(|record| record.known_round.as_ref())
+                {
+                    copy.epoch = round.epoch;
+                }
             }
             copies.push(copy);
         }
