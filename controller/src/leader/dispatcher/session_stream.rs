@@ -295,7 +295,9 @@ fn convert_refusal(refusal: &SessionRefusal) -> Result<(), Status> {
         SessionRefusal::Deposed | SessionRefusal::Undecided => Ok(()),
         SessionRefusal::Duplicate(_) => Err(Status::already_exists(refusal.to_string())),
         SessionRefusal::Removed(_) => Err(Status::permission_denied(refusal.to_string())),
-        SessionRefusal::AddressLost(_) => Err(Status::failed_precondition(refusal.to_string())),
+        SessionRefusal::AddressLost(_) | SessionRefusal::PluginsMissing(_) => {
+            Err(Status::failed_precondition(refusal.to_string()))
+        }
         SessionRefusal::Invalid(_) => Err(Status::invalid_argument(refusal.to_string())),
     }
 }

@@ -124,6 +124,7 @@ impl World {
             | SessionRefusal::Undecided
             | SessionRefusal::Duplicate(_)
             | SessionRefusal::AddressLost(_)
+            | SessionRefusal::PluginsMissing(_)
             | SessionRefusal::Invalid(_) => EndReason::Deposed,
         };
         self.end_agent_stream(controller, stream, reason);

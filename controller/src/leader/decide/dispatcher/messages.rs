@@ -13,7 +13,7 @@ use super::{
 };
 use wharf_cluster::{
     ids::NodeId,
-    model::NodeDescription,
+    model::{NodeDescription, TaskState, Volume},
     planted_bugs::{self, Bug},
     state::State,
 };
@@ -59,6 +59,13 @@ pub enum SessionRefusal {
          with the new one in --advertise"
     )]
     AddressLost(String),
+    /// The agent may be too old for volume plugins, and would start a task with an empty directory instead of
+    /// this volume.
+    #[error(
+        "this agent reports no volume plugin, but has to start a task with volume {0}, which needs one: upgrade the agent, or \
+         start the plugin; otherwise it can connect when that task has been replaced"
+    )]
+    PluginsMissing(String),
     /// The message is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -90,6 +97,27 @@ impl SessionRefusal {
             other => other,
         }
     }
+}
+
+/// Returns the volume of a plugin with which a downgraded agent would have to start a task. Such a node gets
+/// no new tasks with these volumes, but keeps those that it got before.
+///
+/// No field shows that an agent knows plugins. A somewhat newer one that has not listed its plugins yet has
+/// them at its next attempt.
+fn find_unsupported_volume<'a>(
+    state: &'a State,
+    node: NodeId,
+    agent: &NodeDescription,
+) -> Option<&'a Volume> {
+    if !agent.ignores_leases() || !agent.volume_plugins.is_empty() || !agent.csi_plugins.is_empty() {
+        return None;
+    }
+    state.volumes().map(|volume| &**volume).find(|volume| {
+        (!volume.spec.driver.is_empty() || state.is_csi_volume(volume))
+            && state.tasks_using_volume(&volume.name).any(|task| {
+                task.node == Some(node) && task.is_wanted() && task.status.state < TaskState::Running
+            })
+    })
 }
 
 impl DispatcherState {
@@ -125,6 +153,9 @@ impl DispatcherState {
                 self.node_updates.set_refused_description(node, description);
             }
             return Err(refusal);
+        }
+        if let Some(volume) = find_unsupported_volume(state, node, &description) {
+            return Err(SessionRefusal::PluginsMissing(volume.name.to_string()));
         }
         // A process has the same random id in all its sessions, so the id tells a reconnecting agent from a
         // second one.

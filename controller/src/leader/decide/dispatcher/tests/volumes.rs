@@ -2,7 +2,11 @@
 //! `replace_leader` takes the Raft term of the new leader.
 
 use super::*;
-use wharf_cluster::{level::Level, state::RecoveryController};
+use wharf_cluster::{
+    level::Level,
+    model::{Mount, MountKind, PluginScope, StackSpec, VolumeSpec},
+    state::RecoveryController,
+};
 use wharf_proto::v1::{VolumesHeld, VolumesRemoved};
 
 fn create_volume_report(names: &[&str]) -> VolumesHeld {
@@ -149,4 +153,34 @@ fn a_new_leader_keeps_the_hold_of_an_unfinished_restore() {
     assert_eq!(cluster.state.volume(&name).unwrap().hold, Some(7));
     cluster.execute(Command::ReleaseVolumes { number: 7 });
     assert_eq!(cluster.state.volume(&name).unwrap().backups.unfinished, None);
+}
+
+#[test]
+fn an_agent_without_plugins_gets_no_session_while_a_task_has_to_start_with_one() {
+    let (mut cluster, nodes) = TestCluster::new(1);
+    let node = nodes[0];
+    cluster.execute(Command::RaiseLevel { to: Level::SIXTH });
+    let mut hello = cluster.hello(node, "");
+    let plugins = &mut hello.description.as_mut().unwrap().volume_plugins;
+    plugins.insert("disks".to_owned(), PluginScope::Local.to_string());
+    cluster.open_session_with(node, hello.clone()).unwrap();
+    cluster.apply_proposals();
+    let mut web = ServiceSpec::default();
+    let kind = MountKind::Volume { name: Some("shop_data".to_owned()), nocopy: false, subpath: None };
+    web.template.container.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    let volume = VolumeSpec { driver: "disks".to_owned(), ..VolumeSpec::default() };
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("web".to_owned(), web)].into(),
+        volumes: [("shop_data".to_owned(), volume)].into(),
+        ..StackSpec::default()
+    };
+    cluster.execute(Command::ApplyStack { spec, expected_version: None });
+    let task = cluster.place(node);
+
+    assert_eq!(cluster.open_session(node), Err(SessionRefusal::PluginsMissing("shop_data".to_owned())));
+    cluster.open_session_with(node, hello).unwrap();
+    cluster.report(node, 1, task, "running");
+    cluster.apply_proposals();
+    cluster.open_session(node).unwrap();
 }
