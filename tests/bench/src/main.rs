@@ -8,6 +8,7 @@ mod clusters;
 mod connection;
 mod console;
 mod controllers;
+mod deploy;
 mod docker;
 mod docker_socket;
 mod etcd;
@@ -103,6 +104,10 @@ enum Benchmark {
     /// Outage of a program with a small and with a large volume, while `wharf adopt` takes it over from
     /// Docker, and gives it back
     Adopt(adopt::AdoptArgs),
+    /// Time from one changed line of a Python application of 200 MB until its new page is served, with its
+    /// phases and failed requests: `wharf apply --build` compared with `docker compose up -d --build`, and
+    /// `git push`
+    Deploy(deploy::DeployArgs),
     /// Time to pull and unpack an image of 300 MB in 8 layers, compared with a separate dockerd and the same
     /// local registry
     Pull(pull::PullArgs),
@@ -173,6 +178,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Failover(args) => failover::measure(&args, &mut report)?,
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
         Benchmark::Adopt(args) => adopt::measure(&args, &mut report)?,
+        Benchmark::Deploy(args) => deploy::measure(&args, &dir, &mut report)?,
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,
         Benchmark::Spread(args) => spread::measure(&args, &mut report)?,
         Benchmark::Run(args) => run::measure(&args, &dir, &mut report)?,
