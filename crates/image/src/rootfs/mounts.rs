@@ -34,6 +34,9 @@ pub struct OverlayMount {
     pub target: PathBuf,
     /// User namespace that the layers' file owners are mapped to. If absent, the owners are not changed.
     pub user_namespace: Option<UserNamespace>,
+    /// True if the written data need not survive a power failure. The kernel then ignores syncs. Otherwise,
+    /// the unmount also waits until the whole file system of `upper` is synced, with the data of all others.
+    pub is_volatile: bool,
 }
 
 /// Mount operations with which the store of root filesystems (`storage::snapshot`) works.

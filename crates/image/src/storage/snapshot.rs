@@ -190,6 +190,25 @@ impl Snapshots {
         chain_ids: &[Digest],
         user_namespace: Option<&UserNamespace>,
     ) -> Result<Snapshot, SnapshotError> {
+        self.prepare_overlay(key, chain_ids, user_namespace, /* is_volatile */ false)
+    }
+
+    /// Like [`Snapshots::prepare`], for a root filesystem that is not used again after a power failure.
+    pub(crate) fn prepare_volatile(
+        &self,
+        key: &SnapshotKey,
+        chain_ids: &[Digest],
+    ) -> Result<Snapshot, SnapshotError> {
+        self.prepare_overlay(key, chain_ids, /* user_namespace */ None, /* is_volatile */ true)
+    }
+
+    fn prepare_overlay(
+        &self,
+        key: &SnapshotKey,
+        chain_ids: &[Digest],
+        user_namespace: Option<&UserNamespace>,
+        is_volatile: bool,
+    ) -> Result<Snapshot, SnapshotError> {
         let directory = self.container_path(key);
         let mut lowers = self.layer_paths(chain_ids)?;
         // Overlayfs needs at least one lower layer.
@@ -202,6 +221,7 @@ impl Snapshots {
             target: directory.join("rootfs"),
             lowers,
             user_namespace: user_namespace.cloned(),
+            is_volatile,
         };
         match DirBuilder::new().mode(0o700).create(&directory) {
             Ok(()) => {}

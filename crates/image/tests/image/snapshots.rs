@@ -124,6 +124,21 @@ async fn a_root_filesystem_that_is_not_mounted_is_not_exported_as_empty() {
     assert!(images.find_snapshot(&key("c")).await.unwrap().mounted);
 }
 
+#[tokio::test]
+async fn only_the_root_filesystem_of_a_build_is_never_synced() {
+    // The kernel marks the working directory of a volatile overlay.
+    let is_volatile = |upper: &Path| upper.with_file_name("work").join("work/incompat/volatile").exists();
+    let directory = TestDirectory::new();
+    let images = open_images(&directory);
+    let step = images.prepare_layers(&key("step"), Vec::new()).await.unwrap();
+    assert!(is_volatile(&step.upper));
+    images.remove_snapshot(&key("step")).await.unwrap();
+
+    let snapshots = Snapshots::open(&directory.join("other"), Arc::new(KernelMounter)).unwrap();
+    let container = snapshots.prepare(&key("c"), &[]).unwrap();
+    assert!(!is_volatile(&container.upper));
+}
+
 #[test]
 fn removes_a_root_filesystem_in_use() {
     let directory = TestDirectory::new();

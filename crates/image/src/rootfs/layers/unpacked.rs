@@ -49,13 +49,15 @@ impl Images {
     }
 
     /// Mounts a new root filesystem with the name `key` over unpacked layers. `chain_ids` identify the
-    /// layers, lowest first.
+    /// layers, lowest first. Its files are never synced, so it must not be used after a power failure. A
+    /// layer that is made of it enters the journal of unsynced layers, like a pulled one.
     pub async fn prepare_layers(
         &self,
         key: &SnapshotKey,
         chain_ids: Vec<Digest>,
     ) -> Result<Snapshot, ImagesError> {
         let key = key.clone();
-        self.run_blocking(move |inner| Ok(inner.require_snapshots()?.prepare(&key, &chain_ids)?)).await
+        self.run_blocking(move |inner| Ok(inner.require_snapshots()?.prepare_volatile(&key, &chain_ids)?))
+            .await
     }
 }

@@ -44,6 +44,7 @@ impl OverlayMount {
             work: relative_path(&self.work),
             target: relative_path(&self.target),
             user_namespace: None,
+            is_volatile: self.is_volatile,
         };
         (directory.to_owned(), relative)
     }
@@ -127,7 +128,13 @@ fn mount_overlay_in_thread(overlay: &OverlayMount) -> io::Result<()> {
         match mount_with_parameters(&overlay) {
             // `lowerdir+` requires Linux 6.5, and fsopen requires 5.2. A system call filter may deny fsopen.
             Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::PERM) => {
-                mount_with_options(&overlay)
+                match mount_with_options(&overlay) {
+                    // `volatile` requires Linux 5.10.
+                    Err(error) if overlay.is_volatile && error.kind() == io::ErrorKind::InvalidInput => {
+                        mount_with_options(&OverlayMount { is_volatile: false, ..overlay })
+                    }
+                    result => result,
+                }
             }
             result => Ok(result?),
         }
@@ -157,6 +164,7 @@ pub fn try_overlay(directory: &Path) -> io::Result<()> {
         work: create_directory("work")?,
         target: create_directory("target")?,
         user_namespace: None,
+        is_volatile: false,
     };
     KernelMounter.mount_overlay(&overlay)?;
     KernelMounter.unmount(&overlay.target)
@@ -169,6 +177,9 @@ fn mount_with_parameters(overlay: &OverlayMount) -> rustix::io::Result<()> {
     if overlay::is_in_user_namespace() {
         // Only the host's root may use `trusted.*` attributes, so overlayfs is told to use `user.*`.
         fsconfig_set_flag(&context, "userxattr")?;
+    }
+    if overlay.is_volatile {
+        fsconfig_set_flag(&context, "volatile")?;
     }
     for lower in &overlay.lowers {
         fsconfig_set_string(&context, "lowerdir+", lower.as_path())?;
@@ -197,6 +208,9 @@ fn mount_with_options(overlay: &OverlayMount) -> io::Result<()> {
     if overlay::is_in_user_namespace() {
         options.extend_from_slice(b",userxattr");
     }
+    if overlay.is_volatile {
+        options.extend_from_slice(b",volatile");
+    }
     let options = std::ffi::CString::new(options)?;
     Ok(mount("overlay", &overlay.target, "overlay", MountFlags::empty(), Some(options.as_c_str()))?)
 }
@@ -224,6 +238,7 @@ mod tests {
             work: path("containers/a/work"),
             target: path("containers/a/rootfs"),
             user_namespace: None,
+            is_volatile: false,
         };
         let (directory, relative) = overlay.with_relative_paths();
         assert_eq!(

@@ -266,6 +266,7 @@ mod tests {
             work: create("work"),
             target: create("target"),
             user_namespace: None,
+            is_volatile: false,
         };
         fs::write(overlay.lowers[0].join("user"), "").unwrap();
         lchown(overlay.lowers[0].join("user"), Some(1500), Some(1500)).unwrap();
