@@ -48,8 +48,8 @@ pub struct HealthMonitor {
     pub started: SystemTime,
     /// Last known health, which a previous agent process may have determined.
     pub health: ContainerHealth,
-    /// True if requests may be waiting for the container to become healthy. It is then checked more often at
-    /// first.
+    /// True if requests or a rollout may be waiting for the container to become healthy. It is then checked
+    /// more often at first.
     pub is_awaited: bool,
     /// Notified when the container is paused or resumed.
     pub pauses: watch::Receiver<()>,
@@ -100,7 +100,9 @@ impl HealthMonitor {
                 tracing::debug!(task = self.id, reason, "a health check failed");
             }
             let reason = failure.map(|failure| add_hint(&self.check.test, failure)).unwrap_or_default();
-            let has_failed_first = std::mem::take(&mut is_first) && health == ContainerHealth::Starting;
+            let has_failed_first = !tracker.is_too_early_to_report(age)
+                && std::mem::take(&mut is_first)
+                && health == ContainerHealth::Starting;
             if (has_failed_first || health != previous_health || health == ContainerHealth::Unhealthy)
                 && let Some(result) = on_result(health, &reason)
             {

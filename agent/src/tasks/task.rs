@@ -83,8 +83,8 @@ pub struct TaskAssignment {
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next
     /// attachment.
     pub blocks_metadata: bool,
-    /// Set if requests may be waiting for the task to start. Its health is then checked often until a check
-    /// passes.
+    /// Set if requests or a rollout may be waiting for the task to start. Its health is then checked often
+    /// until a check passes.
     pub is_awaited: bool,
     /// Set if the task behaves as a container of Docker Compose, and not as a task of Swarm.
     pub follows_compose: bool,
@@ -171,7 +171,8 @@ pub struct PluginVolume {
 
 impl TaskAssignment {
     /// Returns whether the task's start may be reported together with later starts. That suits servers for
-    /// which no request or move waits. The end of a short job would replace the report with its start time.
+    /// which no request, rollout or move waits. The end of a short job would replace the report with its
+    /// start time.
     pub(crate) fn allows_late_start_report(&self) -> bool {
         let is_server = self.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::Any);
         is_server && self.desired == DesiredState::Running && !self.is_awaited && self.moving.is_none()

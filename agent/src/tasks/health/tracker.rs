@@ -55,7 +55,17 @@ impl HealthTracker {
     /// Adds checks between the regular checks until the container is healthy. Their failures do not count, so
     /// a slow program has as much time as without them.
     pub fn check_early(&mut self) {
-        self.next_regular_check = (self.health == Health::Starting).then_some(self.interval);
+        // The first regular check that counts would come by this age, however long `interval` is.
+        let after_start_period = self.start_period.saturating_add(self.start_interval);
+        let first = if self.start_period.is_zero() { self.interval } else { after_start_period };
+        self.next_regular_check = (self.health == Health::Starting).then_some(first);
+    }
+
+    /// Returns whether a failed check at this age tells users nothing. The first early checks often come
+    /// before a good program listens.
+    pub fn is_too_early_to_report(&self, age: Duration) -> bool {
+        let first_regular = if self.start_period.is_zero() { self.interval } else { self.start_interval };
+        self.next_regular_check.is_some() && age < first_regular.min(MAX_EARLY_DELAY)
     }
 
     /// Returns the current health.
@@ -170,6 +180,16 @@ mod tests {
         assert_eq!((tracker.health(), age, tracker.delay(age)), (Health::Healthy, ms(300), ms(10_000)));
         assert_eq!(run(ms(29_000)).0.health(), Health::Healthy);
         assert_eq!(run(ms(60_000)).0.health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn early_checks_count_soon_after_the_start_period_and_do_not_report_their_first_failures() {
+        let mut tracker = HealthTracker::new(&HealthCheck { retries: 1, ..check(4_000) }, Health::Starting);
+        assert!(!tracker.is_too_early_to_report(ms(100)));
+        tracker.check_early();
+        assert!(tracker.is_too_early_to_report(ms(100)) && !tracker.is_too_early_to_report(ms(2_000)));
+        assert_eq!(tracker.record(ms(4_000), false), Health::Starting);
+        assert_eq!(tracker.record(ms(6_000), false), Health::Unhealthy);
     }
 
     #[test]
