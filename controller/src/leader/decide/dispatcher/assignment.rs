@@ -262,9 +262,9 @@ impl Assignment {
                 && !state.needs_pre_start(service, task.template_version),
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
-            // Requests may wait for a task of a service that scales to zero, so the agent checks its health
-            // more often.
-            is_awaited: service.spec.can_sleep(),
+            // Requests may wait for a task of a service that scales to zero, and a rollout waits for its new
+            // tasks, so the agent checks their health more often.
+            is_awaited: service.spec.can_sleep() || is_awaited_by_rollout(service, task),
             follows_compose,
             origin: Some(describe_origin(service, task)),
             // These two matter when the task stops or starts, and are sent again with each desired state.
@@ -342,6 +342,12 @@ fn may_survive_unhealthy_start(state: &State, service: &Service, task: &Task) ->
         && state.follows_compose(service)
         && !configures_updates
         && !was_healthy
+}
+
+/// Returns whether an update or a rollback waits for a task to become healthy.
+fn is_awaited_by_rollout(service: &Service, task: &Task) -> bool {
+    let rollout = service.rollout.as_ref();
+    rollout.is_some_and(|rollout| rollout.state.is_active() && rollout.to == task.template_version)
 }
 
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
@@ -519,6 +525,32 @@ mod tests {
         assert!(survives(&fixture));
         fixture.report(report(task, node, TaskState::Running));
         assert!(!survives(&fixture));
+    }
+
+    #[test]
+    fn only_the_new_tasks_of_a_rollout_are_checked_early() {
+        use crate::base::test_commands::apply_shop;
+        use wharf_cluster::command::{Command, NewTask};
+
+        let mut fixture = Fixture::new();
+        let node = fixture.node;
+        let old = fixture.place();
+        fixture.report(report(old, node, TaskState::Running));
+        let is_awaited = |fixture: &Fixture, task: TaskId| {
+            Assignment::new(node, 1, 1).build_full(&fixture.state, [task], &NO_DRAINING).tasks[0].is_awaited
+        };
+        assert!(!is_awaited(&fixture, old));
+        let mut web = wharf_cluster::model::ServiceSpec::default();
+        web.template.container.image = "web:2".to_owned();
+        fixture.execute(apply_shop([("web", web)]));
+        let service = fixture.state.task(old).unwrap().service;
+        let template_version = fixture.state.service(service).unwrap().rollout.as_ref().unwrap().to;
+        let (slot, desired) = (Slot::Replica(2), DesiredState::Running);
+        let tasks = vec![NewTask { service, slot, template_version, desired, hold_until: None }];
+        fixture.execute(Command::CreateTasks { tasks });
+        let new = fixture.state.slot_tasks(service, slot).next().unwrap().id;
+        fixture.execute(Command::PlaceTasks { placements: vec![(new, node)] });
+        assert!(is_awaited(&fixture, new) && !is_awaited(&fixture, old));
     }
 
     #[test]
