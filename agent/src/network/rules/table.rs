@@ -3,7 +3,7 @@
 //!
 //! | chains | purpose |
 //! |---|---|
-//! | `tunnel_*`, `guard` | accept tunnel packets only from other nodes, and do not track them |
+//! | `tunnel_*`, `guard` | drop forged packets of containers and of tunnels; do not track tunnel packets |
 //! | `filter_connections` to `container_to_node` | isolate networks, and enforce allowed sources |
 //! | `forward` to `mark_output` | reject connections without a target, and handle packet marks |
 //! | `published_ports` to `output` | destination NAT for virtual IPs, published ports and DNS |
@@ -23,7 +23,7 @@ use crate::network::wireguard::{NODE_NETWORK, WIREGUARD_DEVICE, WIREGUARD_PORT};
 /// Idioms in the script:
 ///
 /// * `fib daddr type local` selects packets to addresses of the node.
-/// * `fib saddr . iif oif 0` selects packets whose source address is not reached through the interface that
+/// * `fib saddr . iif oif != 0` selects packets whose source address is reached through the interface that
 ///   they came from.
 /// * The priority -100 is the one that `dstnat` stands for. `nft` accepts that name only in the hook
 ///   `prerouting`.
@@ -122,8 +122,8 @@ fn render_sets() -> String {
     )
 }
 
-/// Renders the chains that accept tunnel packets only from other nodes, and exempt them from connection
-/// tracking.
+/// Renders the chains that run before connection tracking. They drop packets of containers with forged source
+/// addresses, accept tunnel packets only from other nodes, and exempt these from the tracking.
 fn render_tunnel_chains(bridge: &BridgeConfig) -> String {
     let group = bridge.group;
     let tunnels = bridge.tunnel_group();
@@ -147,9 +147,15 @@ fn render_tunnel_chains(bridge: &BridgeConfig) -> String {
     ip6 saddr {NODE_NETWORK} iifname \"{WIREGUARD_DEVICE}\" notrack accept
     fib daddr type local drop
   }}
+  # Gets the packets of containers whose source address is not routed to their link. Link-local addresses need no route.
+  chain check_sender {{
+    ip6 saddr fe80::/10 accept
+    drop
+  }}
   chain {GUARD_CHAIN} {{
     type filter hook prerouting priority raw; policy accept;
-    iifgroup {group} accept
+    iifgroup {group} fib saddr . iif oif != 0 accept
+    iifgroup {group} goto check_sender
     # A client may use one source port for connections through several nodes. The conntrack zone of the node keeps them
     # apart; the later connection gets another port on the way to the task.
     iifgroup {tunnels} ct original zone set ether saddr map @origin_zones
@@ -180,10 +186,10 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
   # loopback addresses.
   chain filter_connections {{
     type filter hook prerouting priority mangle; policy accept;
-    meta l4proto . th dport @limited_ports jump check_source
-    ip daddr . meta l4proto . th dport @limited_on jump check_source
+    ct state established goto filter_established
+    ct state untracked udp dport {VXLAN_PORT} iifgroup != {group} accept
+    jump check_limits
     iifgroup {group} goto from_container
-    ct state established accept
     ip daddr 127.0.0.0/8 iifgroup {tunnels} drop
     ct state != new accept
     iifgroup {tunnels} goto mark_origin
@@ -191,7 +197,16 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
     ip daddr @container_subnets drop
     ip6 daddr {IPV6_NETWORK} drop
   }}
+  # Nearly all packets end here. The first packet of their connection has passed the other rules.
+  chain filter_established {{
+    ct direction original goto check_limits
+    ct mark and {ORIGIN_MASK:#x} != 0 iifgroup {group} {mark_reply}
+  }}
   # Checks each packet to a limited port, not only the first one, so that a narrower limit also ends open connections.
+  chain check_limits {{
+    meta l4proto . th dport @limited_ports jump check_source
+    ip daddr . meta l4proto . th dport @limited_on jump check_source
+  }}
   chain check_source {{
     ct direction reply return
     iif \"lo\" return
@@ -207,12 +222,9 @@ fn render_isolation_chains(bridge: &BridgeConfig) -> String {
   chain mark_origin {{
     ct mark set ether saddr map @origin_marks
   }}
-  # Rejects forged source addresses, and connections to networks that the container isn't in.
+  # Rejects connections to networks that the container isn't in.
   chain from_container {{
-    meta nfproto ipv4 fib saddr . iif oif 0 drop
-    ip6 saddr != fe80::/10 fib saddr . iif oif 0 drop
     ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply {mark_reply}
-    ct state established return
     ip daddr {DOCKER_DNS_ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 return
     ip daddr 127.0.0.0/8 drop
     ct state related return
