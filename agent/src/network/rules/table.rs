@@ -132,6 +132,8 @@ fn render_tunnel_chains(bridge: &BridgeConfig) -> String {
   # leave through the WireGuard device or are dropped.
   chain tunnel_output {{
     type filter hook output priority raw; policy accept;
+    # Shortcut of `tunnel_output_untracked` for the most frequent packets.
+    udp dport {VXLAN_PORT} ip daddr @peers notrack accept
     udp dport {{ {VXLAN_PORT}, {WIREGUARD_PORT} }} goto tunnel_output_untracked
   }}
   chain tunnel_output_untracked {{
@@ -156,6 +158,8 @@ fn render_tunnel_chains(bridge: &BridgeConfig) -> String {
     type filter hook prerouting priority raw; policy accept;
     iifgroup {group} fib saddr . iif oif != 0 accept
     iifgroup {group} goto check_sender
+    # Shortcut of `tunnel_input` for the most frequent packets.
+    udp dport {VXLAN_PORT} ip saddr @peers notrack accept
     # A client may use one source port for connections through several nodes. The conntrack zone of the node keeps them
     # apart; the later connection gets another port on the way to the task.
     iifgroup {tunnels} ct original zone set ether saddr map @origin_zones
@@ -283,6 +287,7 @@ fn render_rejection_chains(bridge: &BridgeConfig) -> String {
   }}
   chain reject_output {{
     type filter hook output priority filter; policy accept;
+    ct state untracked accept
     # The mark of `mark_output` has selected the route, and must not route the tunnel's own packets.
     ct mark and {ORIGIN_MASK:#x} != 0 ct direction reply meta mark set 0
     # In this hook, packets with a translated destination still have their old output interface.
