@@ -2,12 +2,15 @@
 //! address, compared with Docker's networks and direct links. The nodes are network namespaces on this
 //! machine, and the clients and servers are the program `tests/guest/traffic.rs`.
 
+mod floor;
+
 use crate::{
     docker::Docker,
     report::{Report, Spread},
 };
 use anyhow::{Context, ensure};
 use clap::Args;
+use floor::Floor;
 use std::{
     collections::BTreeMap,
     path::Path,
@@ -19,11 +22,11 @@ use wharf_tests::{Cluster, Host, Options, Process, Switch, import_program, wait_
 #[derive(Args, Debug)]
 pub struct NetworkArgs {
     /// Number of rounds. Each measures every path once
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 
     /// Duration of each measurement
-    #[arg(long, default_value_t = 2, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 1, value_name = "SECONDS")]
     seconds: u32,
 
     /// Number of containers behind the address of the larger service
@@ -40,6 +43,8 @@ const PORT: u16 = 5000;
 /// Measured quantities: argument of `traffic`, unit and number of counts per unit.
 const KINDS: [(&str, &str, f64); 3] =
     [("bits", "Gbit/s", 1e9), ("requests", "requests/s", 1.0), ("connections", "connections/s", 1.0)];
+/// Name of the path with which the others between two nodes are compared.
+const OVERLAY: &str = "Docker, two nodes, overlay";
 
 /// Measured path from a client to a server.
 struct NetworkPath<'a> {
@@ -53,6 +58,11 @@ struct NetworkPath<'a> {
 impl<'a> NetworkPath<'a> {
     fn new(name: impl Into<String>, address: impl Into<String>, client: impl Fn() -> Command + 'a) -> Self {
         NetworkPath { name: name.into(), client: Box::new(client), address: address.into() }
+    }
+
+    /// Returns whether the path does the same job as Docker's overlay network.
+    fn is_like_overlay(&self) -> bool {
+        self.name.contains("two nodes") && !self.name.contains("encrypted")
     }
 
     /// Runs the client for some seconds. Returns the number of bits, requests or connections per second.
@@ -80,6 +90,8 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
     let (image, root) = import_program(&cluster, "traffic", tag);
     let traffic = root.path().join("bin/traffic");
     let direct = DirectLinks::new(&traffic, directory.path())?;
+    let bare_floor = Floor::new(&traffic, directory.path(), /* is_tracked */ false)?;
+    let tracked_floor = Floor::new(&traffic, directory.path(), /* is_tracked */ true)?;
     let switch = Switch::new();
     let hosts = [1, 2].map(|last| switch.add_host(&format!("d{last}"), last));
     let docker = if args.without_docker {
@@ -88,21 +100,27 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
         Some(Swarm::new(&hosts, directory.path(), root.path(), args.backends)?)
     };
     let mut paths = direct.paths();
+    paths.extend([bare_floor.path(), tracked_floor.path()]);
     paths.extend(start_wharf_services(&cluster, &image, args.backends)?);
     if let Some(docker) = &docker {
         paths.extend(docker.paths()?);
     }
+    // The machine's speed drifts. So compared paths follow each other, and every other round runs backwards.
+    paths.sort_by_key(NetworkPath::is_like_overlay);
+    let mut order = Vec::from_iter(0..paths.len());
     // Measured values by the indexes of their kind in `KINDS` and of their path in `paths`.
     let mut results: BTreeMap<(usize, usize), Vec<f64>> = BTreeMap::new();
     for round in 1..=args.rounds {
         for (kind, (name, ..)) in KINDS.iter().enumerate() {
             eprintln!("round {round} of {}: {name} on {} paths", args.rounds, paths.len());
-            for (index, path) in paths.iter().enumerate() {
-                results.entry((kind, index)).or_default().push(path.measure(name, args.seconds)?);
+            for &index in &order {
+                results.entry((kind, index)).or_default().push(paths[index].measure(name, args.seconds)?);
             }
         }
+        order.reverse();
     }
-    for ((kind, index), values) in results {
+    let overlay = paths.iter().position(|path| path.name == OVERLAY);
+    for (&(kind, index), values) in &results {
         let (_, unit, size) = KINDS[kind];
         let spread = Spread::of(values.iter().map(|value| value / size));
         let name = &paths[index].name;
@@ -110,6 +128,13 @@ pub fn measure(args: &NetworkArgs, dir: &Path, report: &mut Report) -> anyhow::R
         let Spread { median, min, max, .. } = spread;
         println!("{name}: median {median:.digits$} {unit} ({min:.digits$} to {max:.digits$})");
         report.add(&format!("{name} ({unit})"), &spread);
+        if let Some(overlay) = overlay.filter(|overlay| *overlay != index && paths[index].is_like_overlay()) {
+            // Each value is divided by Docker's value of the same round.
+            let pairs = values.iter().zip(&results[&(kind, overlay)]);
+            let ratio = Spread::of(pairs.map(|(own, docker)| own / docker));
+            println!("  {:.2} of Docker's overlay ({:.2} to {:.2})", ratio.median, ratio.min, ratio.max);
+            report.add(&format!("{name} ({unit}, relative to Docker's overlay)"), &ratio);
+        }
     }
     Ok(())
 }
@@ -279,7 +304,7 @@ impl Swarm {
         let client = || one.command(&["exec", "client", "/bin/traffic"]);
         let mut paths = vec![
             NetworkPath::new("Docker, one node, bridge", task_address(one, "here", "near")?, client),
-            NetworkPath::new("Docker, two nodes, overlay", task_address(two, "there", "far")?, client),
+            NetworkPath::new(OVERLAY, task_address(two, "there", "far")?, client),
         ];
         // dockerd has loaded this part of the kernel if it exists. Without it, the addresses of services have
         // no route.
