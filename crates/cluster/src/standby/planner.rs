@@ -71,6 +71,9 @@ pub struct Planner {
     /// Answers of the agents to the question whether they can be an arbiter.
     able_arbiters: BTreeMap<NodeId, bool>,
     term_age: Duration,
+    /// Age of the term after which no other controller has granted a lease. Unknown below the feature level
+    /// that assures this.
+    alone_since: Option<Duration>,
     /// Age of the term at the last request of each node, which may have renewed its leases.
     requests: BTreeMap<NodeId, Duration>,
 }
@@ -107,6 +110,7 @@ impl Planner {
             lost_stores: LostStores::default(),
             able_arbiters: BTreeMap::new(),
             term_age: Duration::ZERO,
+            alone_since: None,
             requests: BTreeMap::new(),
         }
     }
@@ -144,6 +148,10 @@ impl Planner {
 
     /// Returns the commands that are due. The state accepts each of them.
     pub fn decide(&mut self, state: &State, now: Timestamp) -> Vec<Command> {
+        // Until the level was raised, a deposed leader with an older program could still grant leases.
+        if state.level() >= Level::LEASES_WITHIN_TERMS && self.alone_since.is_none() {
+            self.alone_since = Some(self.term_age);
+        }
         let units = state.list_standby_units();
         let mut ids: BTreeSet<&str> = units.iter().map(|unit| &*unit.record.order.unit).collect();
         ids.extend(state.volumes().filter_map(|volume| Some(&*volume.find_ended_order()?.unit)));
@@ -447,13 +455,11 @@ impl Planner {
 
     /// Returns whether the leases have ended for which neither the standby nor the arbiter answers.
     fn has_outlasted_grants(&self, state: &State, unit: &Unit<'_>) -> bool {
-        // Earlier leaders may have granted leases until this term began.
-        let granted = self.requests.get(&unit.record.order.writer).copied().unwrap_or_default();
+        let Some(alone_since) = self.alone_since else { return false };
+        let requested = self.requests.get(&unit.record.order.writer).copied().unwrap_or_default();
         // Nobody knows the last grant of an arbiter that was removed from the cluster.
         let is_arbiter_removed = unit.record.arbiter.is_some() && unit.find_arbiter(state).is_none();
-        state.level() >= Level::LEASES_WITHIN_TERMS
-            && !is_arbiter_removed
-            && self.term_age >= granted + FENCE_TIME
+        !is_arbiter_removed && self.term_age >= requested.max(alone_since) + FENCE_TIME
     }
 
     /// Returns the step that records that the copy is too old and why, or that it is recent again.
