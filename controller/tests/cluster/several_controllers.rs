@@ -14,8 +14,10 @@ use crate::{
 };
 use wharf_cluster::level::Level;
 use wharf_controller::{ControllerError, base::settings::StartMode, raft::RaftConfig};
+use wharf_identity::connect;
 use wharf_proto::v1::{
-    self, ApplyStackRequest, GetRequest, Kind, RemoveControllerRequest, TransferLeadershipRequest, object,
+    self, ApplyStackRequest, GetRequest, Kind, RemoveControllerRequest, SyncStandbysRequest,
+    TransferLeadershipRequest, neighbour_api_client::NeighbourApiClient, object,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,4 +309,29 @@ async fn a_leader_that_has_ended_is_replaced_before_the_election_timeout() {
         cluster.wait_for_voters(3).await;
     }
     panic!("each election took at least {shortest_timeout:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_for_a_lease_is_refused_after_the_term_in_which_it_has_arrived() {
+    let mut cluster = Cluster::start(2).await;
+    let agent = Agent::start(&cluster, "one").await;
+    let (leader, mut client) = wait_for("an answer of the leader", || async {
+        let leader = cluster.leader().await;
+        let mut client = NeighbourApiClient::new(connect(&cluster.address(leader), &agent.cell).await.ok()?);
+        client.sync_standbys(SyncStandbysRequest::default()).await.ok()?;
+        Some((leader, client))
+    })
+    .await;
+
+    // The request waits for a majority, which returns only in a later term. Its leader knows nothing of it.
+    let follower = 1 - leader;
+    cluster.kill(follower).await;
+    let end_term = async {
+        let core = cluster.controller(leader).core().clone();
+        wait_for("the end of the term", || async { (!core.is_leading()).then_some(()) }).await;
+        cluster.restart(follower).await;
+    };
+    let (answer, ()) = tokio::join!(client.sync_standbys(SyncStandbysRequest::default()), end_term);
+    let refusal = answer.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
 }
