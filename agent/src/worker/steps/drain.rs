@@ -5,10 +5,13 @@
 //! 2. Wait briefly until the container has no connections to its listening ports.
 //! 3. Wait longer, for the task's `drain` time, for connections from the nodes' proxies. Each is an HTTP
 //!    request in progress.
+//!
+//! In the node's network, only the ports at which the container's own processes listen count.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -38,15 +41,19 @@ impl Runner {
         let worker = &self.worker;
         let id = self.id;
         let released = worker.wait_until(|| worker.released.lock().contains(&id).then_some(()));
-        // A container in the network of another one gets no release. It gives the proxies the whole time.
+        // A container without a network of its own gets no release. It gives the proxies the whole time.
         if timeout(task.release_timeout, released).await.is_err() && task.awaits_release {
             tracing::warn!(task = %id, "stopping a container although other nodes may still open connections to it");
         }
         let Some(started) = &self.started else { return };
+        let pid = started.pid;
+        let own_sockets =
+            tokio::task::spawn_blocking(move || list_own_sockets(pid)).await.unwrap_or_default();
+        let own_sockets = own_sockets.as_ref();
         let start = Instant::now();
         let mut quiet_since = start;
         while start.elapsed() < DRAIN_TIMEOUT && quiet_since.elapsed() < QUIET_TIME {
-            if !list_clients(started.pid).is_empty() {
+            if !list_clients(pid, own_sockets).is_empty() {
                 quiet_since = Instant::now();
             }
             sleep(POLL_INTERVAL).await;
@@ -54,17 +61,42 @@ impl Runner {
         // Proxies have closed their idle connections, so each remaining connection of a proxy is a request
         // that a stop would abort.
         let proxies = worker.components.network.node_addresses();
-        let has_requests = || list_clients(started.pid).iter().any(|client| proxies.contains(client));
+        // In the node's network, proxies have no addresses of their own, so every client may be one.
+        let is_proxy = |client: &Ipv4Addr| own_sockets.is_some() || proxies.contains(client);
+        let has_requests = || list_clients(pid, own_sockets).iter().any(is_proxy);
         while start.elapsed() < task.drain && has_requests() {
             sleep(REQUEST_POLL_INTERVAL).await;
         }
     }
 }
 
-/// Returns the clients of the listening ports in the network namespace of a process.
-fn list_clients(pid: i32) -> Vec<Ipv4Addr> {
+/// Returns the inodes of the sockets of a container in the node's network, and `None` for other containers.
+/// Its processes are those in the mount namespace of its first one.
+fn list_own_sockets(pid: i32) -> Option<BTreeSet<u64>> {
+    let read_namespace = |process: &Path, kind: &str| fs::read_link(process.join("ns").join(kind)).ok();
+    let first = Path::new("/proc").join(pid.to_string());
+    if read_namespace(&first, "net")? != read_namespace(Path::new("/proc/self"), "net")? {
+        return None;
+    }
+    let mounts = read_namespace(&first, "mnt")?;
+    let list = |directory: &Path| -> Vec<_> {
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    };
+    let mut processes = list(Path::new("/proc"));
+    processes.retain(|process| read_namespace(process, "mnt").as_ref() == Some(&mounts));
+    let files = processes.iter().flat_map(|process| list(&process.join("fd")));
+    let inodes = files.filter_map(|file| {
+        let target = fs::read_link(file).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse::<u64>().ok()
+    });
+    Some(inodes.collect())
+}
+
+/// Returns the clients of the listening ports in the network namespace of a process. With `own_sockets`, only
+/// the ports of these sockets count.
+fn list_clients(pid: i32, own_sockets: Option<&BTreeSet<u64>>) -> Vec<Ipv4Addr> {
     let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default();
-    parse_clients(&table("tcp"), &table("tcp6"))
+    parse_clients(&table("tcp"), &table("tcp6"), own_sockets)
 }
 
 /// Returns the address of each client of a listening port, from the kernel's tables of TCP connections
@@ -73,7 +105,7 @@ fn list_clients(pid: i32) -> Vec<Ipv4Addr> {
 /// ```text
 /// 1: 0200000A:0050 0500000A:D431 01 ...      10.0.0.2:80 has the client 10.0.0.5
 /// ```
-fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
+fn parse_clients(v4: &str, v6: &str, own_sockets: Option<&BTreeSet<u64>>) -> Vec<Ipv4Addr> {
     const ESTABLISHED: &str = "01";
     const SYN_RECEIVED: &str = "03";
     const LISTENING: &str = "0A";
@@ -89,7 +121,11 @@ fn parse_clients(v4: &str, v6: &str) -> Vec<Ipv4Addr> {
         let Some((address, port)) = local.split_once(':') else { continue };
         match state {
             LISTENING => {
-                listening.insert(port);
+                // The inode is the sixth word after the state.
+                let inode = words.nth(5).and_then(|word| word.parse::<u64>().ok());
+                if own_sockets.is_none_or(|own| inode.is_some_and(|inode| own.contains(&inode))) {
+                    listening.insert(port);
+                }
             }
             // Connections over loopback come from the container itself. The bytes of an address are in
             // reverse order, so 127.0.0.1 ends with 7F.
@@ -117,8 +153,26 @@ mod tests {
     const HEAD: &str = "  sl  local_address rem_address   st tx_queue rx_queue\n";
 
     #[test]
+    fn in_the_network_of_the_node_only_the_ports_of_the_container_count() {
+        let table = "0: 00000000:0050 00000000:0000 0A 0:0 00:0 0 0 0 700 1\n\
+                     1: 00000000:0016 00000000:0000 0A 0:0 00:0 0 0 0 800 1\n\
+                     2: 0200400A:0050 0300400A:9C4E 01 0:0 00:0 0 0 0 701 1\n\
+                     3: 0200400A:0016 0400400A:9C4E 01 0:0 00:0 0 0 0 801 1";
+        assert_eq!(parse_clients(table, "", Some(&BTreeSet::from([700]))), [Ipv4Addr::new(10, 64, 0, 3)]);
+        assert!(parse_clients(table, "", Some(&BTreeSet::new())).is_empty());
+    }
+
+    #[test]
+    fn the_sockets_of_a_process_in_the_network_of_the_node_are_found() {
+        use std::os::{fd::AsRawFd, unix::fs::MetadataExt};
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let inode = fs::metadata(format!("/proc/self/fd/{}", listener.as_raw_fd())).unwrap().ino();
+        assert!(list_own_sockets(std::process::id().try_into().unwrap()).unwrap().contains(&inode));
+    }
+
+    #[test]
     fn only_connections_to_listening_ports_count() {
-        let has_incoming_connections = |v4: &str, v6: &str| !parse_clients(v4, v6).is_empty();
+        let has_incoming_connections = |v4: &str, v6: &str| !parse_clients(v4, v6, None).is_empty();
         let table = |lines: &[&str]| format!("{HEAD}{}", lines.join("\n"));
         // Port 0050 is 80, and the address 0200400A is 10.64.0.2.
         let listens = "   0: 00000000:0050 00000000:0000 0A 00000000:00000000";
@@ -128,7 +182,7 @@ mod tests {
         let ipv6_loopback = "   4: 00000000000000000000000001000000:0050 00000000000000000000000001000000:9C50 01 00000000:00000000";
         assert!(!has_incoming_connections(&table(&[listens]), &table(&[ipv6_loopback])));
         let mapped = "   5: 0000000000000000FFFF00000200400A:0050 0000000000000000FFFF00000001400A:9C50 01";
-        let clients = parse_clients(&table(&[listens, incoming]), &table(&[mapped]));
+        let clients = parse_clients(&table(&[listens, incoming]), &table(&[mapped]), None);
         assert_eq!(clients, [Ipv4Addr::new(10, 64, 0, 3), Ipv4Addr::new(10, 64, 1, 0)]);
         assert!(has_incoming_connections(
             &table(&[incoming]),

@@ -10,8 +10,8 @@ use wharf_cluster::{
     expand::{TaskContext, expand},
     ids::{NodeId, TaskId},
     model::{
-        ContainerSpec, DesiredState, NetworkDriver, Node, NodeState, Service, Slot, Task, TaskState,
-        choose_hostname,
+        ContainerSpec, DesiredState, NetworkDriver, NetworkMode, Node, NodeState, Service, Slot, Task,
+        TaskState, choose_hostname,
     },
     routing::{find_network_owner, must_hold_requests},
     state::State,
@@ -43,10 +43,13 @@ pub(super) fn is_draining(state: &State, task: &Task) -> bool {
         && state.service(task.service).is_some_and(|service| !service.removing)
 }
 
-/// Returns whether a task is draining in the network of another task. It is no endpoint, so nothing releases
-/// it.
+/// Returns whether a task is draining in the network of another task or of its node. It is no endpoint, so
+/// nothing releases it.
 pub(super) fn is_draining_guest(state: &State, task: &Task) -> bool {
-    is_draining(state, task) && find_network_owner(state, task).is_some()
+    let uses_host_network = || {
+        state.template_of(task).is_some_and(|template| template.container.network_mode == NetworkMode::Host)
+    };
+    is_draining(state, task) && (find_network_owner(state, task).is_some() || uses_host_network())
 }
 
 /// Returns whether a task was lost with its node, and no successor runs yet. Such a task is better than none,
