@@ -194,6 +194,8 @@ fn preview_command(
     warnings.extend(standbys::create_warnings(state, &after, &spec.name));
     for service in after.services_of(&spec.name) {
         warnings.extend(notes::explain_left_volume(state, service).map(|text| (service.name.clone(), text)));
+        let failures = crate::routing::warn_about_update(state, &after, service);
+        warnings.extend(failures.into_iter().map(|text| (service.name.clone(), text)));
     }
     notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
     Ok(Preview {

@@ -30,6 +30,7 @@ mod notes;
 mod ports;
 mod reach;
 mod shadows;
+mod updates;
 mod versions;
 
 pub use crate::state::{list_declaring_services, read_declarations};
@@ -39,6 +40,7 @@ pub use ports::{PortOwner, runs_proxy};
 pub(crate) use ports::{is_traefik, publishes_port};
 pub use reach::needs_ingress;
 pub use shadows::describe_shadow;
+pub(crate) use updates::warn_about_update;
 
 use crate::{
     command::Command,

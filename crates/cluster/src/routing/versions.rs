@@ -1,6 +1,7 @@
 //! Finds the ports at which the tasks of a service's other versions get the requests of a route. During an
 //! update, old tasks still listen at the port that the route had with their version.
 
+use super::read_declarations;
 use crate::{
     model::{Protocol, Service, TaskTemplate, local_name::local_name},
     state::route_labels::select_route_labels,
@@ -51,6 +52,21 @@ fn find_lowest_port(template: &TaskTemplate) -> Option<u16> {
 }
 
 impl VersionRoutes {
+    /// Returns the routes of the current version of a service, if it declares any.
+    pub(super) fn read_current(service: &Service, reads_traefik: bool) -> Option<Self> {
+        let declared = read_declarations(local_name(&service.name.service), &service.spec, reads_traefik)?;
+        let lowest_port =
+            find_lowest_port(&service.spec.template).into_iter().chain(declared.exposed_port).min();
+        Some(VersionRoutes { version: service.template_version, declared, lowest_port })
+    }
+
+    /// Returns the first router that has another port in `old`.
+    pub(super) fn find_changed_router(&self, old: &VersionRoutes) -> Option<&Router> {
+        self.declared.routers.iter().find(|router| {
+            old.find_port(router).zip(self.find_port(router)).is_some_and(|(before, now)| before != now)
+        })
+    }
+
     /// Returns the port that this version had for the requests of a router, if it had such a route.
     pub(super) fn find_port(&self, router: &Router) -> Option<Port> {
         // The name alone does not identify a route. The short form numbers its routes, so a new entry in the
