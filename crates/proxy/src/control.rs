@@ -52,6 +52,7 @@ struct Control {
 
 impl Control {
     fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
+        self.proxy.pools.lock().mark_agent_seen();
         stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
         let (message, sockets) = receive_whole(stream)?;

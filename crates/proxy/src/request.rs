@@ -115,7 +115,8 @@ async fn answer(
         return Ok(create_response(StatusCode::OK, "text/plain", text));
     }
     if head.uri.path() == HEALTH_PATH {
-        return Ok(pages::report_health(routes.find_unhealthy_reason()));
+        let outdated = proxy.pools.lock().are_outdated().then_some("no agent, and tasks are gone");
+        return Ok(pages::report_health(routes.find_unhealthy_reason().or(outdated)));
     }
     routes.handshakes.check(record.client(), &origin)?;
     let Some(route) = find_route(routes, &mut head, &origin, record.client())? else {

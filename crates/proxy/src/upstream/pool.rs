@@ -46,6 +46,12 @@ const FAILURE_TIME: Duration = Duration::from_secs(1);
 /// 5 s, which could race with a request, so the proxy closes them first.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
+/// Time without a connection of the agent after which it counts as gone. It connects every second.
+const AGENT_TIME: Duration = Duration::from_secs(10);
+/// Time for which a failed connection makes a proxy without an agent unhealthy. It ends, because the proxy
+/// then gets no requests that could show that the task is back.
+const OUTDATED_TIME: Duration = Duration::from_secs(60);
+
 /// Task that gets requests.
 pub(crate) struct Server {
     /// Value of the sticky cookie that keeps a client with this task. It is the same on all nodes.
@@ -235,6 +241,8 @@ pub(crate) struct Pools {
     /// Sockets of the tasks that have left their pools.
     departed: Vec<Weak<OpenSockets>>,
     canary_stats: CanaryStatsByUpdate,
+    /// Time at which the agent last connected.
+    agent_seen: Instant,
 }
 
 impl Pools {
@@ -245,7 +253,28 @@ impl Pools {
             pools: HashMap::new(),
             departed: Vec::new(),
             canary_stats: CanaryStatsByUpdate::default(),
+            agent_seen: Instant::now(),
         }
+    }
+
+    pub(crate) fn mark_agent_seen(&mut self) {
+        self.agent_seen = Instant::now();
+    }
+
+    /// Returns whether the agent is gone, and all tasks of a pool have failed since. They were probably
+    /// replaced, and only other nodes know their successors. Neither sign is enough alone: a proxy works
+    /// without its agent, and a broken service fails on all nodes.
+    pub(crate) fn are_outdated(&self) -> bool {
+        let is_gone = |server: &Arc<Server>| {
+            let failed = *server.failed.lock();
+            !server.is_console
+                && failed.is_some_and(|time| time > self.agent_seen && time.elapsed() < OUTDATED_TIME)
+        };
+        self.agent_seen.elapsed() > AGENT_TIME
+            && self.list_live().any(|(_, pool)| {
+                let servers = pool.servers.read();
+                !servers.is_empty() && servers.iter().all(is_gone)
+            })
     }
 
     /// Returns the pools that are still in use.

@@ -22,6 +22,22 @@ fn the_health_check_fails_without_routes_and_during_a_drain() {
 }
 
 #[test]
+fn the_health_check_fails_while_the_agent_and_the_tasks_are_gone() {
+    let [healthy, outdated] = [Scheme::Http; 2].map(|scheme| Bench::start(scheme, echo));
+    let check = |bench: &Bench| bench.exchange(b"GET /.well-known/wharf/health HTTP/1.0\r\n\r\n");
+    healthy.set_tasks(&[[127, 0, 0, 1].into()]);
+    // The task listens only at the first address.
+    outdated.set_tasks(&[[127, 0, 0, 2].into()]);
+    assert!(outdated.get("/", "").contains(" 502 "));
+    crate::bench::wait_until("the check fails", || check(&outdated).contains(" 503 "));
+    assert!(healthy.get("/", "").contains(" 200 OK"));
+    assert!(check(&healthy).contains(" 200 OK"), "the loss of the agent alone is no reason");
+    outdated.call(&Request::GetCounters, &[]);
+    assert!(outdated.get("/", "").contains(" 502 "));
+    assert!(check(&outdated).contains(" 200 OK"), "a broken service alone is no reason");
+}
+
+#[test]
 fn regular_expressions_mean_what_they_mean_in_go() {
     // Each has a text that it matches, and one that it does not.
     let cases = [
