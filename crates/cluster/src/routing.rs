@@ -13,6 +13,7 @@
 //! * `reach`: the network in which proxies reach a service; `ports`: the ports that services leave to the
 //!   proxies
 //! * `versions`: the ports of the tasks that an update has not replaced yet; `drain`: their time to finish
+//! * `updates`: what a plan says about updates that would fail requests
 //! * `console`: the route of the console's host name; [`addresses`]: the DNS records of host names
 //! * [`certificates`]: the certificates that routes need; `notes`: what a plan says about routes
 

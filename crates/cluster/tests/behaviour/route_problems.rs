@@ -161,3 +161,48 @@ fn a_certificate_from_the_future_is_replaced() {
     let is_due_at = |days: u64| is_due(&world.state, Issuer::Cluster, "a.test", Timestamp(days * day));
     assert_eq!([1, 71].map(is_due_at), [true, false]);
 }
+
+#[test]
+fn the_plan_of_an_update_names_a_node_that_is_down() {
+    let mut world = World::at_newest_level(2);
+    let labels = "wharf.route=shop.test:80";
+    let update = || {
+        change_services(create_stack("shop", labels), |spec| {
+            spec.template.container.labels.insert("release".to_owned(), "2".to_owned());
+        })
+    };
+    apply(&mut world, "shop", labels);
+    let warning = "will not learn of the new tasks";
+    assert!(!list_notes(&world, update()).contains(warning));
+    let other = usize::from(world.running("shop/web")[0].node == Some(world.node(0)));
+    world.lose_node(world.node(other));
+    let notes = list_notes(&world, update());
+    assert!(notes.contains(warning), "{notes}");
+    assert!(!list_notes(&world, create_stack("shop", labels)).contains(warning));
+}
+
+#[test]
+fn the_plan_warns_of_a_new_port_in_the_network_of_another_service() {
+    use wharf_cluster::model::{Condition, Dependency, NetworkMode};
+    let create = |port: u16, release: u8| {
+        let mut command = create_stack("shop", &format!("wharf.route=shop.test:{port}\nrelease={release}"));
+        let Command::ApplyStack { spec, .. } = &mut command else { panic!("the command has no stack") };
+        let mut vpn = spec.services["web"].clone();
+        vpn.template.container.labels.clear();
+        spec.services.insert("vpn".to_owned(), vpn);
+        let web = spec.services.get_mut("web").unwrap();
+        web.template.container.networks.clear();
+        web.template.container.network_mode = NetworkMode::None;
+        web.template.container.shared_namespaces.network = Some("vpn".to_owned());
+        let started = Dependency { condition: Condition::Started, required: true, restart: false };
+        web.depends_on.insert("vpn".to_owned(), started);
+        command
+    };
+    let mut world = World::at_newest_level(1);
+    world.request(create(8080, 1)).unwrap();
+    world.run_until_idle();
+    for (port, warns) in [(8080, false), (8081, true)] {
+        let notes = list_notes(&world, create(port, 2));
+        assert_eq!(notes.contains("listens at both ports"), warns, "{notes}");
+    }
+}
