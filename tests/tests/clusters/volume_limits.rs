@@ -102,6 +102,22 @@ fn check_later_limits(cluster: &Cluster, image: &str, node: &str) {
     check_limit(cluster, node, 20);
 }
 
+/// Takes the steps that the refusal to add a limit to a volume names.
+fn check_steps_to_a_limit(cluster: &Cluster, image: &str) {
+    let repository = cluster.path("repository");
+    fs::create_dir(&repository).expect("create a directory");
+    let password = cluster.write_file("password", "3f1c0b7a9d5e48c2a6b4d8e0f2a1c3b5");
+    cluster.run_line(&format!("backup --repository {repository} --password-file {password}"));
+    cluster.run_line("volume create plain --node a1");
+    cluster.run_line(&format!("run --rm -v plain:/data {image} touch /data/kept"));
+    cluster.run_line("volume backup plain");
+    cluster.run_line("volume create plain2 --node a1 -o size=8M");
+    cluster.run_line("volume restore plain2 --backup latest --of plain --yes");
+    let script = "ls /data; dd if=/dev/zero of=/data/large bs=256K count=128 2>&1; rm /data/large; true";
+    let output = cluster.run_ok(&["run", "--rm", "-v", "plain2:/data", image, "sh", "-c", script]);
+    assert!(output.contains("kept") && output.contains("quota exceeded"), "{output}");
+}
+
 /// Creates the volume `large` on a1, whose disk has no room for a second copy. `prepare` gets its file while
 /// that is empty.
 fn create_large_volume(cluster: &Cluster, image: &str, prepare: impl FnOnce(&str)) {
@@ -130,6 +146,7 @@ fn a_limit_follows_its_volume_and_is_never_ignored() {
         || Vec::from_iter(fs::read_dir(&disks[0].0).unwrap().flatten().map(|entry| entry.file_name()));
     wait_until("the old copy is deleted", 60, list_entries, |names| names.iter().all(|name| name == "small"));
     check_later_limits(&cluster, &image, "a2");
+    check_steps_to_a_limit(&cluster, &image);
 
     // The snapshot has to share the data of the file.
     create_large_volume(&cluster, &image, |file| run(&format!("chattr +C {file}")));
