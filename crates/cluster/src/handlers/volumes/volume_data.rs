@@ -248,11 +248,14 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let lost_standby_in_restore = volume.standby_history.expects_data;
     let switches_data =
         state.level() >= Level::VOLUME_COPIES && is_new_node && node.volumes.has_data_of(name);
+    let is_stranded = |task: &Task| {
+        let lacks_data = task.node.is_some_and(|task_node| volume.missing_on.contains(&task_node));
+        lacks_data || (lost_standby_in_restore && node.volumes.has_data_of(name))
+    };
     let can_stop = |task: &Task| {
         let task_node = task.node.and_then(|task_node| state.node(task_node));
-        let lacks_data = task.node.is_some_and(|task_node| volume.missing_on.contains(&task_node));
         let follows = switches_data && matches!(task.slot, Slot::Replica(_));
-        (lacks_data || follows || (lost_standby_in_restore && node.volumes.has_data_of(name)))
+        (follows || is_stranded(task))
             && task_node.is_some_and(|task_node| task_node.status.state == NodeState::Ready)
     };
     let tasks_elsewhere = || state.tasks_using_volume(name).filter(|task| task.node != Some(id));
@@ -266,7 +269,7 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
         };
         return Err(Rejection::Precondition(format!("task {user} uses volume {name} on {place}; {advice}")));
     }
-    if switches_data && tasks_elsewhere().next().is_some() {
+    if tasks_elsewhere().any(|task| !is_stranded(task)) {
         check_users_start_again(state, volume)?;
     }
     let other_nodes = volume.nodes.keys().filter(|other| **other != id);
