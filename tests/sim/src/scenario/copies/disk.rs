@@ -191,6 +191,7 @@ impl Disk {
     /// Takes a step as the writer. Returns whether a round may follow.
     fn write(&mut self, store: &mut Store, users: &Users) -> bool {
         store.behind_since = None;
+        store.compare_required_round(users);
         let (present, missing): (Vec<&'static str>, Vec<&'static str>) =
             store.volumes.iter().copied().partition(|name| store.live.contains_key(name));
         store.seen.extend(present);

@@ -217,6 +217,7 @@ impl Machine {
             store.follow(node, unit, now);
             store.existing.clone_from(&store.volumes);
             let writer = unit.record.order.writer;
+            store.require_round(planner.find_required_round(state, unit).filter(|_| writer == node));
             store.existing.retain(|name| {
                 state.volume(name).is_some_and(|volume| state.expects_data_on(volume, writer))
             });

@@ -11,7 +11,7 @@ use wharf_cluster::{
     model::StandbyPhase,
     standby::{
         Leftover, Member, Observations, Report, Unit, add_ancestors, find_round_time, grants_lease,
-        is_writer_outdated, name_round,
+        is_writer_outdated, lacks_round, name_round,
     },
 };
 
@@ -56,6 +56,8 @@ pub(super) struct Store {
     copy_epoch: u64,
     standby_has_copy: bool,
     outdated_epoch: Option<u64>,
+    required_round: Option<Timestamp>,
+    lacks_required_round: bool,
     unchecked_until: Duration,
     granted: Option<Duration>,
     observations: Observations,
@@ -67,7 +69,8 @@ impl Store {
     }
 
     pub(super) fn is_outdated(&self) -> bool {
-        self.is_active_writer() && self.outdated_epoch == Some(self.member.order().epoch)
+        self.is_active_writer()
+            && (self.lacks_required_round || self.outdated_epoch == Some(self.member.order().epoch))
     }
 
     fn is_unchecked(&self, now: Timestamp) -> bool {
@@ -113,6 +116,7 @@ impl Store {
     pub(super) fn boot(&mut self, now: Timestamp) {
         self.granted = None;
         self.seen_epoch = 0;
+        self.required_round = None;
         self.unchecked_until = read_clock(now) + CHECK_TIME;
     }
 
@@ -120,13 +124,15 @@ impl Store {
         let lacks_data =
             self.is_active_writer() && self.expected.iter().any(|name| !self.live.contains_key(name));
         let error = if lacks_data || self.is_outdated() { "its data is missing or old" } else { "" };
+        let report = self.member.report(&mut self.observations, read_clock(now));
         Report {
             lacks_data,
+            round_time: report.copy_age.and(self.find_copy_time()),
             is_unchecked: self.is_unchecked(now),
             awaits_promotion: self.awaits_promotion,
             blocking_tasks: self.blocking_tasks.clone(),
             error: error.to_owned(),
-            ..self.member.report(&mut self.observations, read_clock(now))
+            ..report
         }
     }
 
@@ -153,6 +159,27 @@ impl Store {
         self.seen.retain(|name| self.volumes.contains(name));
         self.standby_has_copy = record.has_copy;
         self.leftover = None;
+    }
+
+    /// Notes the round that the leader's order requires of a writer.
+    pub(super) fn require_round(&mut self, round: Option<Timestamp>) {
+        self.required_round = round;
+        self.lacks_required_round &= round.is_some();
+    }
+
+    /// Looks for that round, and asks the leader to stop the tasks if it is missing.
+    pub(super) fn compare_required_round(&mut self, users: &Users) {
+        if let Some(time) = self.required_round
+            && !self.live.is_empty()
+        {
+            let ancestors =
+                Vec::from_iter(self.live.values().flat_map(|data| data.ancestors.iter().cloned()));
+            self.lacks_required_round = lacks_round(&self.list_rounds(), &ancestors, time);
+        }
+        if self.lacks_required_round {
+            let volumes = self.volumes.clone();
+            self.close(&volumes, users);
+        }
     }
 
     /// Returns whether no task uses these volumes. Asks the leader to stop those that do.
