@@ -90,7 +90,8 @@ fn check_copy_by_hand(cluster: &Cluster) {
     }
     wait_for_list(cluster, "a1,a2 (other data)");
     wait_for_list(cluster, "found");
-    cluster.run_line("volume use shop_data --node a2");
+    cluster.expect_refusal("volume use shop_data --node a2", "may be older");
+    cluster.run_line("volume use shop_data --node a2 --force");
     cluster.run_line("scale shop/db=1");
     assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, "a2");
     cluster.run_line("exec shop/db -- test -e /data/go");

@@ -24,7 +24,7 @@ use super::{
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::regroup,
     limits::loses_quorum,
-    users::{list_unfenced_tasks, select_stoppable},
+    users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
 };
 use crate::{
     command::Command,
@@ -158,6 +158,7 @@ impl Planner {
         self.reports.retain(|(unit, _), _| ids.contains(&**unit));
         self.lost_stores.update(state, &units, &self.reports, now);
         self.blocking_tasks.extend(units.iter().flat_map(|unit| list_unfenced_tasks(state, unit)));
+        self.blocking_tasks.extend(list_unfenced_starts(state));
         let steps = units
             .iter()
             .filter_map(|unit| Some(unit.create_change(self.choose_step(state, unit, &units, now)?)));

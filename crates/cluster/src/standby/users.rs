@@ -5,7 +5,7 @@
 
 use super::Unit;
 use crate::{
-    ids::TaskId,
+    ids::{NodeId, TaskId},
     level::Level,
     model::{CopyRole, Task, TaskState, Volume},
     state::State,
@@ -67,4 +67,22 @@ pub(super) fn list_unfenced_tasks(state: &State, unit: &Unit<'_>) -> Vec<TaskId>
         task.node == Some(writer) && task.is_wanted() && !may_go_on
     });
     unfenced.map(|task| task.id).collect()
+}
+
+/// Returns the tasks that an agent without leases would start after a recovery. No unit exists then, but
+/// the data of the former writer and standby is still in their stores.
+pub(super) fn list_unfenced_starts(state: &State) -> Vec<TaskId> {
+    let mut tasks = Vec::new();
+    for volume in state.volumes() {
+        let Some(order) = volume.find_ended_order() else { continue };
+        let is_unfenced = |id: NodeId| {
+            (order.writer == id || order.standby == Some(id))
+                && state.node(id).is_some_and(|node| node.description.ignores_leases())
+        };
+        let starts = state.tasks_using_volume(&volume.name).filter(|task| {
+            task.is_wanted() && task.status.state < TaskState::Running && task.node.is_some_and(is_unfenced)
+        });
+        tasks.extend(starts.map(|task| task.id));
+    }
+    tasks
 }

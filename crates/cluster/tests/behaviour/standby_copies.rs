@@ -1,12 +1,15 @@
 //! What plans and the state record about standbys and their copies.
 
-use crate::standbys::{DATA, LOGS, create_stack, lead, read_record, start};
-use crate::world::World;
+use crate::standbys::{
+    DATA, LOGS, check_choice, create_live_copy, create_stack, find_third_node, lead, read_record, recover,
+    report_copy, report_no_volumes, report_volumes, start,
+};
+use crate::world::{World, spec::replicated};
 use std::{sync::Arc, time::Duration};
 use wharf_cluster::{
     command::Command,
     ids::{NodeId, Timestamp},
-    model::{Availability, CopyRole, VolumeCopy},
+    model::{Availability, CopyRole, DesiredState, NodeDescription, TaskState, VolumeCopy},
     preview::preview,
     standby::{
         Planner, Report, format_kept_snapshot_name, format_standby_snapshot_name, lacks_round, name_round,
@@ -118,4 +121,60 @@ fn an_older_disk_waits_for_a_choice_while_its_new_standby_has_no_copy() {
     world.request(Command::UseVolume { name: DATA.to_owned(), node: writer }).unwrap();
     assert_eq!(find_required_round(&world), None);
     world.recreate_replica();
+}
+
+/// Sets the number of the database's replicas.
+fn scale(world: &mut World, replicas: u32) {
+    let mut spec = create_stack(&[DATA, LOGS]);
+    spec.services.get_mut("db").expect("the stack has a database").mode = replicated("db:1", replicas).mode;
+    world.request(Command::ApplyStack { spec, expected_version: None }).expect("the stack is valid");
+    world.run_for(1_000);
+}
+
+#[test]
+fn an_idle_volume_starts_from_data_of_unknown_age_only_with_force() {
+    let (mut world, writer, standby) = start();
+    let third = find_third_node(&world, [writer, standby]);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_volumes(&mut world, third, &[DATA]);
+    scale(&mut world, 0);
+    assert!(check_choice(&world, third, "").unwrap_err().contains("may be older"));
+    world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
+    assert!(check_choice(&world, third, "").unwrap_err().contains("(standby"));
+    let volume = world.state.volume(DATA).unwrap();
+    assert_eq!(world.state.check_copy_choice(volume, third, "", true, world.now), Ok(()));
+}
+
+#[test]
+fn a_choice_after_a_recovery_skips_the_comparison_only_with_force() {
+    let (mut world, writer, standby) = start();
+    let before = read_record(&world);
+    recover(&mut world);
+    report_volumes(&mut world, writer, &[DATA, LOGS]);
+    report_no_volumes(&mut world, &[writer]);
+    report_copy(&mut world, writer, &create_live_copy(&before));
+    assert_eq!(check_choice(&world, writer, ""), Ok(()), "there is no copy to compare");
+    let copy = VolumeCopy { role: CopyRole::Standby, epoch: before.order.epoch, ..VolumeCopy::default() };
+    report_copy(&mut world, standby, &copy);
+    assert!(check_choice(&world, writer, "").unwrap_err().contains("goes on by itself"));
+}
+
+#[test]
+fn a_downgraded_writer_starts_no_task_after_a_recovery() {
+    let (mut world, writer, _) = start();
+    world.agents.get_mut(&writer).unwrap().connected = false;
+    scale(&mut world, 2);
+    let waiting =
+        world.tasks("shop/db").into_iter().find(|task| task.status.state < TaskState::Running).unwrap();
+    assert_eq!(waiting.node, Some(writer));
+    recover(&mut world);
+    let decide = |world: &World| Planner::new(world.now).decide(&world.state, world.now);
+    assert!(decide(&world).is_empty());
+
+    let present = NodeDescription::clone(&world.state.node(writer).unwrap().description);
+    let description = NodeDescription { keeps_standbys: false, has_directories: false, ..present };
+    world.propose(Command::DescribeNode { node: writer, description }).unwrap();
+    let commands = decide(&world);
+    let [Command::SetDesired { tasks }] = &commands[..] else { panic!("{commands:?}") };
+    assert_eq!(*tasks, [(waiting.id, DesiredState::Shutdown)]);
 }

@@ -90,7 +90,7 @@ pub(crate) fn lead(world: &mut World, age: Duration) {
     world.run_for(1_000);
 }
 
-fn find_third_node(world: &World, others: [NodeId; 2]) -> NodeId {
+pub(crate) fn find_third_node(world: &World, others: [NodeId; 2]) -> NodeId {
     world.state.nodes().map(|node| node.id).find(|id| !others.contains(id)).unwrap()
 }
 
@@ -214,18 +214,18 @@ fn a_recovered_state_trusts_no_roles() {
     assert!(world.state.list_standby_units().is_empty());
 }
 
-fn recover(world: &mut World) {
+pub(crate) fn recover(world: &mut World) {
     let backup = world.state.clone();
     world.restore_backup(backup);
 }
 
-fn report_volumes(world: &mut World, node: NodeId, names: &[&str]) {
+pub(crate) fn report_volumes(world: &mut World, node: NodeId, names: &[&str]) {
     let held = Some(names.iter().map(|name| (*name).to_owned()).collect());
     world.propose(Command::ReportVolumes { node, held }).unwrap();
 }
 
 /// Lets all nodes but `except` report that they have no volumes.
-fn report_no_volumes(world: &mut World, except: &[NodeId]) {
+pub(crate) fn report_no_volumes(world: &mut World, except: &[NodeId]) {
     let nodes: Vec<NodeId> = world.state.nodes().map(|node| node.id).collect();
     for node in nodes.into_iter().filter(|node| !except.contains(node)) {
         report_volumes(world, node, &[]);
@@ -275,12 +275,12 @@ fn an_older_agent_has_to_save_a_copy_that_may_be_the_last() {
 }
 
 /// Reports the same copy of both volumes.
-fn report_copy(world: &mut World, node: NodeId, copy: &VolumeCopy) {
+pub(crate) fn report_copy(world: &mut World, node: NodeId, copy: &VolumeCopy) {
     let copies = [DATA, LOGS].map(|name| (Arc::from(name), vec![copy.clone()])).into();
     world.propose(Command::ReportVolumeCopies { node, copies }).unwrap();
 }
 
-fn create_live_copy(record: &Standby) -> VolumeCopy {
+pub(crate) fn create_live_copy(record: &Standby) -> VolumeCopy {
     let unit = record.order.unit.to_string();
     VolumeCopy { epoch: record.order.epoch, unit, ancestors: vec!["a".repeat(32)], ..VolumeCopy::default() }
 }
@@ -290,7 +290,7 @@ fn create_former_copy(epoch: u64) -> VolumeCopy {
     VolumeCopy { role: CopyRole::Former, snapshot, epoch, ..VolumeCopy::default() }
 }
 
-fn check_choice(world: &World, node: NodeId, snapshot: &str) -> Result<(), String> {
+pub(crate) fn check_choice(world: &World, node: NodeId, snapshot: &str) -> Result<(), String> {
     let volume = world.state.volume(DATA).unwrap();
     world.state.check_copy_choice(volume, node, snapshot, false, world.now).map_err(|obstacle| obstacle.0)
 }

@@ -30,7 +30,9 @@ fn a_former_writer_does_not_start_on_its_old_data() {
     trial.cluster.start_agent(find_index(&writer));
     wait_for_advice(&trial, "to choose the data");
     for name in [VOLUME, "shop_index"] {
-        trial.cluster.run_ok(&["volume", "use", name, "--node", &writer]);
+        // The choice needs no force once the node has reported the epoch of its data.
+        let choose = || trial.cluster.run(&["volume", "use", name, "--node", &writer]);
+        wait_until("the later data is chosen", TIMEOUT, choose, |output| output.status.success());
     }
     trial.wait_for_snapshot(&former, &snapshot);
     assert_eq!(trial.wait_for_copy().0, writer);

@@ -319,7 +319,7 @@ impl State {
         };
         let Some(best) = copies.iter().find(is_better).filter(|_| !is_forced) else {
             return match chosen {
-                Some(chosen) if !is_forced => self.check_unused(volume, chosen, &copies, now),
+                Some(chosen) if !is_forced => self.check_compared(volume, chosen, &copies, now),
                 _ => Ok(()),
             };
         };
@@ -340,29 +340,43 @@ impl State {
         )))
     }
 
-    /// Checks that the choice of a node's other data takes no task away from the live data. The other data
-    /// has no known age, and is probably older.
-    fn check_unused(
+    /// Checks that no copy may be better than the `chosen` data, although none is known to be.
+    fn check_compared(
         &self,
         volume: &Volume,
         chosen: &KnownCopy<'_>,
         copies: &[KnownCopy<'_>],
         now: Timestamp,
     ) -> Result<(), Obstacle> {
-        // After a recovery, the tasks of a unit only wait, and its node in the state may be a former writer.
-        if chosen.role != CopyRole::Former || !chosen.is_in_place() || volume.standby_history.expects_data {
+        let name = &volume.name;
+        let is_recovered = volume.standby_history.expects_data;
+        let mut rivals = copies.iter().filter(|copy| self.is_credible_about_copies(copy.node, volume));
+        if chosen.role == CopyRole::Live {
+            // The choice would end the epoch, maybe before the writer has noticed that its disk is older.
+            let resumes = volume.find_ended_order().is_some() && self.check_writer_known(volume).is_ok();
+            let standby = rivals.find(|copy| copy.role == CopyRole::Standby && copy.epoch == chosen.epoch);
+            let Some(standby) = standby.filter(|_| resumes) else { return Ok(()) };
+            return Err(Obstacle(format!(
+                "volume {name} goes on by itself when {} has compared its data with the copy on {}; to skip \
+                 that, add --force",
+                chosen.node.name,
+                standby.describe(now)
+            )));
+        }
+        if chosen.role != CopyRole::Former || !chosen.is_in_place() {
             return Ok(());
         }
-        let name = &volume.name;
-        let used = self.tasks_using_volume(name).filter(|task| task.is_wanted()).find_map(|task| {
-            copies.iter().find(|copy| copy.role == CopyRole::Live && task.node == Some(copy.node.id))
+        // Other data is probably older. But the node that a recovered state names may be a former writer.
+        let rival = rivals.find(|copy| {
+            (copy.role == CopyRole::Live && !is_recovered)
+                || (copy.role != CopyRole::Snapshot && chosen.epoch == 0 && copy.epoch > 0)
         });
-        let Some(live) = used else { return Ok(()) };
+        let Some(rival) = rival else { return Ok(()) };
         Err(Obstacle(format!(
-            "the tasks of volume {name} would leave the data on {}, which is kept, and start with the other data \
-             on {}; to go on, add --force",
-            live.describe(now),
-            chosen.describe(now)
+            "volume {name} would start with the other data on {}, which may be older than the data on {}; both \
+             are kept; to go on, add --force",
+            chosen.describe(now),
+            rival.describe(now)
         )))
     }
 }

@@ -24,7 +24,7 @@ impl Cluster {
             }
         }
         self.checks_starts &= match step {
-            Step::TakeSnapshot(_) | Step::SwitchOn(_) => true,
+            Step::TakeSnapshot(_) | Step::SwitchOn(_) | Step::Use(..) => true,
             // The backup may be from before the key, the removal of a node, or a person's choice.
             Step::RestoreCluster => false,
             Step::RevertDisk(index) => is_sound && self.has_saved_present_epochs(index),

@@ -110,8 +110,6 @@ impl Cluster {
             Step::CreateDirectory(name, index) => {
                 self.machines[index].disk.open(name, /* ignores_stores */ false);
             }
-            // A downgrade takes no time here, so the older agent could start a task that is on its way.
-            Step::Downgrade(_) if self.guests.is_some() => {}
             Step::Downgrade(index) => self.set_downgraded(index, true),
             Step::SetAvailability(index, availability) => {
                 self.request(Command::SetAvailability { node: self.machines[index].id, availability });
@@ -314,23 +312,13 @@ impl Cluster {
             self.coverage.refusals += 1;
             return false;
         }
-        // The product knows no age of other data that a node has under the volume's name, so it asks for no
-        // force. Usually the running tasks prevent that choice.
-        let is_of_unknown_age = self.is_left_to_guests
-            && snapshot.is_empty()
-            && self.state.list_copies(volume).iter().any(|copy| {
-                copy.node.id == node
-                    && copy.role == CopyRole::Former
-                    && copy.snapshot.is_empty()
-                    && copy.epoch == 0
-            });
         let has_succeeded = if snapshot.is_empty() {
             self.request(Command::UseVolume { name: name.to_owned(), node })
         } else {
             self.switch_to_snapshot(name, node, snapshot)
         };
         // The choice of a writer applies to its whole unit.
-        if has_succeeded && (is_forced || is_of_unknown_age) {
+        if has_succeeded && is_forced {
             VOLUMES.into_iter().for_each(|name| self.find_account(name).accept_any_data());
         }
         has_succeeded
