@@ -1,5 +1,5 @@
 //! Checks whether a task may run on a node. The scheduler and the state machine use the same check, so that
-//! neither accepts a placement that the other rejects.
+//! the state machine accepts what the scheduler chooses. Only the leader adds `unwritten_copies`.
 
 mod csi;
 mod local_ports;
@@ -9,6 +9,7 @@ mod namespaces;
 mod node_subnets;
 mod preemption;
 mod shared_paths;
+mod unwritten_copies;
 
 pub(crate) use crate::state::eligibility::check_port_addresses;
 pub use crate::state::{

@@ -16,7 +16,7 @@
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `verdict`: judges a service in its releases; `legacy`: failures in clusters that store no releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
-//! * `first_writes`: starts replicas on one node first, if they can write to a relative path
+//! * `first_writes`: lets the writers of a relative path change their node together
 //! * `handover`: lets tasks continue on a drained node until their successors run
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full

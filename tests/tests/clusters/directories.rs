@@ -473,13 +473,13 @@ fn check_copies_in_place(cluster: &Cluster, local: &Project<'_>) {
     assert_eq!(fs::read_to_string(previous).unwrap(), "new");
 }
 
-/// Files that nobody writes are the same on all nodes. The first write brings all tasks to its node.
+/// Replicas that can write to a directory share one copy of it, even before the first write.
 fn check_unwritten_files(cluster: &Cluster, site: &Project<'_>) {
     for (path, text) in [("compose.yaml", SITE), ("nginx.conf", NGINX), ("public/index.html", "hello")] {
         site.write(path, text);
     }
-    site.apply(&[]);
-    assert_eq!(list_nodes(cluster, "site/web").len(), 2);
+    assert_contains(&site.apply(&[]), &["with :ro, they can spread"]);
+    assert_eq!(list_nodes(cluster, "site/web").len(), 1);
     let read_tag = |task| run_when_ready(cluster, task, "wget -SO- http://127.0.0.1:8080/ 2>&1 | grep ETag");
     assert_eq!(read_tag("site/web.1"), read_tag("site/web.2"));
     assert_contains(&cluster.run_line("volume ls"), &["site_dir.public", "unwritten"]);

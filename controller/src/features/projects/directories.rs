@@ -356,7 +356,7 @@ impl<'a> Staging<'a> {
         let place = match binding {
             Some(Binding::PerNode) => "Each node keeps what its containers write",
             Some(Binding::OnWrite) if !self.has_node(&mount.volume) => {
-                "It binds no task to a node until a container writes there"
+                "All tasks that can write there run on one node; with :ro, they can spread"
             }
             _ => "All tasks that use it run on the node that has it",
         };

@@ -14,7 +14,7 @@
 
 use super::{
     Candidate, Reason, csi::CsiLocations, namespaces::NamespaceUsers, node_subnets::NodeSubnets,
-    shared_paths::SharedPaths,
+    shared_paths::SharedPaths, unwritten_copies::UnwrittenCopies,
 };
 use crate::{
     access::check_late_volume,
@@ -51,6 +51,8 @@ pub struct Locations<'a> {
     node_subnets: NodeSubnets<'a>,
     csi: CsiLocations<'a>,
     shared_paths: SharedPaths<'a>,
+    /// `None` in the state machine.
+    unwritten_copies: Option<UnwrittenCopies<'a>>,
     /// Services that use the namespaces of others.
     pub(super) namespace_users: OnceCell<NamespaceUsers<'a>>,
 }
@@ -66,8 +68,14 @@ impl<'a> Locations<'a> {
             node_subnets: NodeSubnets::new(state, state.networks_by_name()),
             csi: CsiLocations::new(state),
             shared_paths: SharedPaths::new(state),
+            unwritten_copies: None,
             namespace_users: OnceCell::new(),
         }
+    }
+
+    /// Like [`Locations::new`], but also keeps the writers of unwritten directories on one node.
+    pub(crate) fn for_leader(state: &'a State) -> Self {
+        Locations { unwritten_copies: Some(UnwrittenCopies::new(state)), ..Locations::new(state) }
     }
 
     /// Checks whether the volumes and networks of `candidate` allow it to run on `node`, which has `load`.
@@ -81,6 +89,9 @@ impl<'a> Locations<'a> {
         self.check_volumes(candidate, node)?;
         self.state.check_directories(candidate, node)?;
         self.shared_paths.check(candidate, node)?;
+        if let Some(copies) = &self.unwritten_copies {
+            copies.check(candidate, node.id)?;
+        }
         self.node_subnets.check(&candidate.template.container, node, load)
     }
 
@@ -416,6 +427,9 @@ impl<'a> Locations<'a> {
         }
         events.extend(self.state.reserve_directories(candidate, node));
         self.shared_paths.add_placement(candidate, node);
+        if let Some(copies) = &mut self.unwritten_copies {
+            copies.add_placement(candidate, node);
+        }
         self.node_subnets.add_placement(&candidate.template.container, node, &mut events);
         events
     }

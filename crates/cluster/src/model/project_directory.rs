@@ -70,6 +70,14 @@ impl ContainerSpec {
             _ => None,
         })
     }
+
+    /// Returns the names of the project volumes that the container can write to.
+    pub(crate) fn list_writable_directories(&self) -> impl Iterator<Item = &str> {
+        self.mounts.iter().filter_map(|mount| match &mount.kind {
+            MountKind::Directory(directory) if !mount.read_only => Some(directory.volume.as_str()),
+            _ => None,
+        })
+    }
 }
 
 impl Service {
@@ -99,8 +107,8 @@ impl Volume {
         self.spec.directory.as_ref()?.node
     }
 
-    /// Returns whether the volume is a directory that no container has written to, so its tasks may still run
-    /// on any node.
+    /// Returns whether the volume is a directory that no container has written to, so its tasks may still go
+    /// to any node.
     #[must_use]
     pub fn is_unwritten_directory(&self) -> bool {
         self.find_binding() == Some(Binding::OnWrite) && self.nodes.is_empty()

@@ -5,7 +5,7 @@
 //! `must_leave_node` says that a task has to move eventually, and `cannot_stay` that it has to give up its
 //! slot now.
 
-use super::{Limits, reconciliation::Start};
+use super::{Limits, first_writes, reconciliation::Start};
 use crate::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_placement_rules},
@@ -118,10 +118,13 @@ impl<'a> Context<'a> {
     }
 
     /// Returns when the first task of a slot may run. It has to wait while a task of a removed service with
-    /// the same name may still write to the same data.
+    /// the same name may still write to the same data, or a writer of its directories is leaving a node.
     pub(super) fn choose_first_start(&self, slot: Slot) -> Start {
-        let claim = SlotClaim::new(self.service.id, slot, self.service.template_version);
-        if self.state.find_blocking_task(claim).is_some() {
+        let version = self.service.template_version;
+        let claim = SlotClaim::new(self.service.id, slot, version);
+        if self.state.find_blocking_task(claim).is_some()
+            || first_writes::find_leaving_writer(self, slot, version, /* node */ None).is_some()
+        {
             Start::Later { not_before: None }
         } else {
             Start::Now

@@ -1,52 +1,63 @@
-//! Starts the first replicas of a service on one node, if they can write to a relative path such as `./data`.
+//! Lets the tasks that can write to a relative path, such as `./data`, change their node together.
 //!
-//! Such a path has a copy on each node until a node reports a write. Most programs that write at all do so
-//! when they start, and their replicas would each write to another copy. So the tasks on other nodes are only
-//! prepared during a *probation*. If a write is reported by its end, they are replaced without having run.
+//! Until a node reports a write, each node can make a copy of the path. The scheduler puts all writers on one
+//! node. When they leave it, none may run on the new node while another still runs on the old one.
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
-    ids::Timestamp,
-    model::{Mode, Mount, MountKind, Task},
+    ids::NodeId,
+    model::{DesiredState, Slot, Task},
 };
-use std::{cmp::Reverse, time::Duration};
+use std::time::Duration;
 
-/// Time from the start of the first task. Agents look for writes every 5 seconds.
-const PROBATION_TIME: Duration = Duration::from_secs(10);
+/// Time between checks for the end of another service's task, which does not reconcile this service.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns whether the service has several replicas that could write to different copies, and none of its
-/// tasks has shown yet that it starts without writing.
-pub(super) fn is_on_probation(context: &Context<'_>) -> bool {
-    let spec = &context.service.spec;
-    let may_split = |mount: &Mount| {
-        let MountKind::Directory(directory) = &mount.kind else { return false };
-        !mount.read_only
-            && context.state.volume(&directory.volume).is_some_and(|volume| volume.is_unwritten_directory())
-    };
-    matches!(spec.mode, Mode::Replicated { replicas: 2.. })
-        && spec.template.container.mounts.iter().any(may_split)
-        && list_probation_ends(context).all(|end| end > context.now)
+/// Returns a writer of another slot that may still run on a node which it is leaving, other than `node`.
+pub(super) fn find_leaving_writer<'a>(
+    context: &Context<'a>,
+    slot: Slot,
+    version: u64,
+    node: Option<NodeId>,
+) -> Option<&'a Task> {
+    list_other_writers(context, slot, version).into_iter().find(|other| {
+        let own_node = other.node.and_then(|node| context.state.node(node));
+        let is_leaving = !other.is_wanted() || own_node.is_some_and(|node| node.must_release_tasks());
+        is_leaving && other.node != node && other.desired != DesiredState::Ready && context.is_live(other)
+    })
 }
 
-/// Returns whether a prepared task has to wait for the end of the probation, and requests a reconciliation
-/// for that time.
+/// Returns whether a prepared task has to wait for the end of a writer on another node.
 pub(super) fn delay_start(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBuilder) -> bool {
-    if !is_on_probation(context) {
-        return false;
+    let leaving = find_leaving_writer(context, task.slot, task.template_version, task.node);
+    if leaving.is_some_and(|other| other.service != task.service) {
+        changes.reconcile_at(context.service.id, context.now.plus(CHECK_INTERVAL));
     }
-    if let Some(end) = list_probation_ends(context).min() {
-        changes.reconcile_at(context.service.id, end);
-    }
-    // A task that may run already has chosen the node. Otherwise the oldest task with a node does.
-    let tasks = context.state.tasks_of(context.service.id);
-    let placed = tasks.filter(|other| other.is_wanted() && context.is_live(other));
-    let first = placed.min_by_key(|other| (Reverse(other.desired), other.id));
-    first.is_none_or(|first| first.node != task.node)
+    leaving.is_some()
 }
 
-/// Returns the end of the probation for each task that has started. The earliest one applies.
-fn list_probation_ends<'a>(context: &Context<'a>) -> impl Iterator<Item = Timestamp> + use<'a> {
-    let started = context.state.tasks_of(context.service.id).filter(|task| task.status.has_started());
-    // Unlike `started`, these two times do not depend on the clock of the node.
-    started.map(|task| task.status.running.unwrap_or(task.status.since).plus(PROBATION_TIME))
+/// Returns whether a lost task must not get its slot back, because its successor has joined a writer that
+/// would not return with it.
+pub(super) fn is_left_behind(context: &Context<'_>, task: &Task) -> bool {
+    let state = context.state;
+    let would_return = |other: &Task| {
+        let mut earlier = state.slot_tasks(other.service, other.slot);
+        earlier.any(|earlier| earlier.is_recoverable() && earlier.node == task.node)
+    };
+    task.lost
+        && list_other_writers(context, task.slot, task.template_version).into_iter().any(|other| {
+            other.is_wanted()
+                && other.node != task.node
+                && other.node.is_some_and(|node| state.has_slot_been_on(task.service, task.slot, node))
+                && !would_return(other)
+        })
+}
+
+/// Returns the tasks of other slots that can write to an unwritten directory of this template version.
+fn list_other_writers<'a>(context: &Context<'a>, slot: Slot, version: u64) -> Vec<&'a Task> {
+    let (state, service) = (context.state, context.service);
+    let Some(template) = service.templates.get(&version) else { return Vec::new() };
+    let volumes = state.list_unwritten_mounts(&template.spec.container, slot);
+    let writers = volumes.flat_map(|volume| state.list_directory_writers(volume));
+    writers.filter(|other| (other.service, other.slot) != (service.id, slot)).collect()
 }

@@ -6,6 +6,7 @@
 
 use super::{
     context::{Context, SlotTasks},
+    first_writes,
     reconciliation::ReconciliationBuilder,
 };
 use crate::{
@@ -92,7 +93,7 @@ fn choose_best_task<'a>(
     let competing_successors = present.iter().copied().filter(|task| is_successor(task));
     competing_returned
         .chain(competing_successors)
-        .filter(|task| !context.cannot_stay(task))
+        .filter(|task| !context.cannot_stay(task) && !first_writes::is_left_behind(context, task))
         .min_by_key(|task| rank(context, task, changes))
 }
 

@@ -4,8 +4,8 @@
 use super::{
     canary,
     context::{Context, SlotTasks},
-    fallback, first_writes,
-    reconciliation::{ReconciliationBuilder, Start},
+    fallback,
+    reconciliation::ReconciliationBuilder,
     restart,
     rollout::{self, ReconciledSlot},
 };
@@ -79,7 +79,6 @@ fn add_slots(
     let others = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !with_data.contains(slot));
     let free = with_data.iter().copied().chain(others).filter(|slot| !taken.contains(slot));
     let version = fallback::choose_version(context);
-    let is_on_probation = first_writes::is_on_probation(context);
     for slot in free.take(missing) {
         // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates
         // more.
@@ -94,7 +93,6 @@ fn add_slots(
             || context.choose_first_start(slot),
             |previous| restart::choose_start(context, previous),
         );
-        let start = if is_on_probation { Start::Later { not_before: None } } else { start };
         changes.create_task(context.service.id, slot, version, start);
     }
 }

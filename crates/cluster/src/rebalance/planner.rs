@@ -318,7 +318,7 @@ impl Planner {
             if !movable.tasks.get(&node)?.contains(&task) {
                 return None;
             }
-            let locations = Locations::new(&self.state);
+            let locations = Locations::for_leader(&self.state);
             // A node without a report may be short of memory too, so no task moves to it.
             let targets = self.rate_nodes(movable).into_iter().filter(|to| {
                 self.reports.contains_key(&to.node)
@@ -353,7 +353,7 @@ impl Planner {
         // The task to move is chosen only after the nodes. Until then, any task stands in for it, with the
         // memory of the largest one.
         let any_task = *movable.tasks.values().flatten().next()?;
-        let locations = Locations::new(&self.state);
+        let locations = Locations::for_leader(&self.state);
         let nodes = self.rate_nodes(movable);
         let is_source =
             |from: &&NodeRating| self.sources.contains(&from.node) && movable.tasks.contains_key(&from.node);

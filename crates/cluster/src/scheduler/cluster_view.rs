@@ -90,7 +90,7 @@ impl<'a> ClusterView<'a> {
             let hidden = Reservation::default();
             NodeEntry { node, load: Cow::Borrowed(load), expected, hidden }
         });
-        let locations = Locations::new(state);
+        let locations = Locations::for_leader(state);
         ClusterView {
             entries: entries.collect(),
             applied_locations: locations.clone(),

@@ -18,7 +18,10 @@ use wharf_cluster::{
     handlers::check_command,
     ids::NodeId,
     level::Level,
-    model::{Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec},
+    model::{
+        Availability, Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec,
+    },
+    orchestrator::Scope,
 };
 
 /// Service of a Compose file. Each mount is at its source without the dot.
@@ -146,6 +149,13 @@ impl Shop {
     fn list_nodes(&self, name: &str) -> BTreeSet<NodeId> {
         self.list_tasks(name).iter().filter_map(|task| task.node).collect()
     }
+
+    /// Checks that `web` runs this number of tasks, all on one node, and returns the node.
+    fn find_only_node(&self, replicas: usize) -> NodeId {
+        let (tasks, nodes) = (self.list_tasks("web"), Vec::from_iter(self.list_nodes("web")));
+        assert_eq!((tasks.len(), nodes.len()), (replicas, 1), "{:?}", self.world.tasks("shop/web"));
+        nodes[0]
+    }
 }
 
 fn describe_agent(world: &mut World, index: usize, has_directories: bool) {
@@ -159,10 +169,10 @@ fn describe_agent(world: &mut World, index: usize, has_directories: bool) {
 fn a_directory_binds_its_tasks_only_from_the_first_write_on() {
     let mut shop = Shop::new(3);
     shop.apply([("web", declare_writer(3, &["./a"]))].into());
-    assert_eq!(shop.list_nodes("web").len(), 3);
-    shop.world.lose_node(shop.world.node(0));
+    let first = shop.find_only_node(3);
+    shop.world.lose_node(first);
     shop.settle();
-    assert_eq!((shop.list_tasks("web").len(), shop.list_nodes("web").len()), (3, 2));
+    assert_ne!(shop.find_only_node(3), first);
 
     let writer = shop.list_tasks("web").remove(0);
     shop.write(&writer, "./a");
@@ -176,27 +186,60 @@ fn a_directory_binds_its_tasks_only_from_the_first_write_on() {
 }
 
 #[test]
-fn replicas_that_write_when_they_start_have_one_copy() {
+fn writers_stay_together_when_they_are_scaled_updated_and_drained() {
     let mut shop = Shop::new(3);
-    shop.project = [("web", declare_writer(3, &["./a"]))].into();
-    shop.world.request(Command::ApplyStack { spec: shop.create_spec(), expected_version: None }).unwrap();
-    shop.world.run_for(5_000);
-    let early = shop.list_tasks("web");
-    assert_eq!(early.len(), 1, "{early:?}");
-    shop.write(&early[0], "./a");
-    shop.settle();
-    assert_eq!((shop.list_tasks("web").len(), shop.list_nodes("web")), (3, [early[0].node.unwrap()].into()));
-    let tasks = shop.world.tasks("shop/web");
-    assert!(
-        tasks.iter().all(|task| task.node == early[0].node || task.status.started.is_none()),
-        "{tasks:?}"
-    );
+    shop.apply([("web", declare_writer(1, &["./a"]))].into());
+    let first = shop.find_only_node(1);
+    shop.run(Command::ScaleServices { replicas: vec![("shop/web".parse().unwrap(), 3)] });
+    assert_eq!(shop.find_only_node(3), first);
+    shop.apply([("web", declare_writer(3, &["./a"]))].into());
+    assert_eq!(shop.find_only_node(3), first);
+    shop.run(Command::SetAvailability { node: first, availability: Availability::Drained });
+    assert_ne!(shop.find_only_node(3), first);
 }
 
 #[test]
-fn replicas_that_write_late_on_two_nodes_keep_both_copies_and_stop_diverging() {
+fn writers_are_together_after_their_lost_node_has_returned() {
+    for replicas in [2, 3] {
+        let mut shop = Shop::new(3);
+        shop.apply([("web", declare_writer(2, &["./a"]))].into());
+        let first = shop.find_only_node(2);
+        shop.world.lose_node(first);
+        shop.settle();
+        shop.run(Command::ScaleServices { replicas: vec![("shop/web".parse().unwrap(), replicas)] });
+        shop.world.return_node(first);
+        shop.settle();
+        shop.find_only_node(replicas as usize);
+    }
+}
+
+#[test]
+fn a_writer_that_cannot_join_the_others_waits_with_a_reason() {
+    let mut shop = Shop::new(2);
+    shop.project = [("web", declare_writer(2, &["./a"]))].into();
+    let mut spec = shop.create_spec();
+    spec.services.get_mut("web").unwrap().template.placement.max_replicas_per_node = 1;
+    shop.run(Command::ApplyStack { spec, expected_version: None });
+    shop.find_only_node(1);
+    let reason = shop.world.unplaced_reason("shop/web");
+    assert!(reason.contains("shop_dir.a") && reason.contains(":ro"), "{reason}");
+}
+
+#[test]
+fn writers_that_an_earlier_leader_has_spread_go_on_and_keep_both_copies() {
     let mut shop = Shop::new(3);
-    shop.apply([("web", declare_writer(3, &["./a"]))].into());
+    shop.project = [("web", declare_writer(3, &["./a"]))].into();
+    shop.world.request(Command::ApplyStack { spec: shop.create_spec(), expected_version: None }).unwrap();
+    shop.world.orchestrate(&Scope::All);
+    let tasks = shop.world.tasks("shop/web");
+    let placements =
+        tasks.iter().enumerate().map(|(index, task)| (task.id, shop.world.node(index))).collect();
+    shop.world.propose(Command::PlaceTasks { placements }).unwrap();
+    shop.settle();
+    assert_eq!(shop.list_nodes("web").len(), 3);
+    shop.apply(shop.project.clone());
+    assert_eq!(shop.list_nodes("web").len(), 3);
+
     let writers = shop.list_tasks("web");
     assert_ne!(writers[0].node, writers[1].node);
     shop.write(&writers[0], "./a");

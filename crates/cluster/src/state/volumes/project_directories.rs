@@ -3,8 +3,8 @@
 //! of the project and a container have changed.
 
 use crate::{
-    ids::NodeId,
-    model::{ContainerSpec, Volume, find_volume_owner},
+    ids::{NodeId, ServiceId},
+    model::{ContainerSpec, Slot, Task, Volume, find_volume_owner},
     state::State,
 };
 use std::sync::Arc;
@@ -26,6 +26,36 @@ impl State {
     pub fn find_directory_elsewhere(&self, container: &ContainerSpec, node: NodeId) -> Option<&Arc<Volume>> {
         let mut volumes = container.directory_mounts().filter_map(|mount| self.volume(&mount.volume));
         volumes.find(|volume| volume.is_directory_elsewhere(node))
+    }
+
+    /// Returns the directory volumes that a task in `slot` can write to, and of which no node has data yet.
+    /// The task of a global service has none, because it cannot follow other writers.
+    pub(crate) fn list_unwritten_mounts<'a>(
+        &'a self,
+        container: &'a ContainerSpec,
+        slot: Slot,
+    ) -> impl Iterator<Item = &'a str> {
+        container.list_writable_directories().filter(move |name| {
+            matches!(slot, Slot::Replica(_))
+                && self.volume(name).is_some_and(|volume| volume.is_unwritten_directory())
+                && self.nodes_with_relevant_data(name).next().is_none()
+        })
+    }
+
+    /// Returns the tasks that can write to a directory volume, have a node, and have not ended, without those
+    /// of global services.
+    pub(crate) fn list_directory_writers<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Task> {
+        self.tasks_using_volume(volume).map(|task| &**task).filter(move |task| {
+            matches!(task.slot, Slot::Replica(_))
+                && self.template_of(task).is_some_and(|template| {
+                    template.container.list_writable_directories().any(|name| name == volume)
+                })
+        })
+    }
+
+    /// Returns whether one of the recorded tasks of a slot has this node.
+    pub(crate) fn has_slot_been_on(&self, service: ServiceId, slot: Slot, node: NodeId) -> bool {
+        self.slot_tasks(service, slot).any(|task| task.node == Some(node))
     }
 
     /// Returns the conflicts of a directory volume: the files that were not updated from the project, because
