@@ -2,6 +2,7 @@
 
 mod overload;
 
+use crate::disk::DiskCosts;
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -16,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 use wharf_tests::{
+    find_clusters_directory,
     standby::{Fault, Moment, Outcome, TIMEOUT, Trial},
     wait_until,
 };
@@ -70,13 +72,18 @@ pub fn measure(args: &FailoverArgs, report: &mut Report) -> Result<()> {
     let plain = Client::start(&trial, "plain", &image, "{}", "plain")?;
     println!("one client commits each order to PostgreSQL and then to SQLite");
     let mut rates = Vec::new();
+    let mut plain_disk = DiskCosts::new(&find_clusters_directory())?;
+    let mut copied_disk = DiskCosts::new(&find_clusters_directory())?;
     for _ in 0..args.rounds {
         // The last round must not slow the plain volume down.
         trial.wait_for_copy();
-        rates.push((plain.measure_rate(args.seconds)?, copied.measure_rate(args.seconds)?));
+        let plain_rate = plain_disk.watch(|| plain.measure_rate(args.seconds))?;
+        rates.push((plain_rate, copied_disk.watch(|| copied.measure_rate(args.seconds))?));
     }
     report_counts(report, "orders per second on a plain volume", rates.iter().map(|(plain, _)| *plain));
     report_counts(report, "orders per second with a standby", rates.iter().map(|(_, copied)| *copied));
+    plain_disk.report(report, "on a plain volume");
+    copied_disk.report(report, "with a standby");
     trial.cluster.run_line("down plain --yes");
     kill(copied.pid, Signal::SIGCONT)?;
 

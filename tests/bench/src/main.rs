@@ -9,6 +9,7 @@ mod connection;
 mod console;
 mod controllers;
 mod deploy;
+mod disk;
 mod docker;
 mod docker_socket;
 mod etcd;
