@@ -42,11 +42,12 @@ def mount_store(root):
     image = root.with_suffix(".img")
     root.mkdir()
     run("fallocate", "--length", "256M", image)
-    run("mkfs.btrfs", "--quiet", "--nodiscard", image)
+    run("mkfs.btrfs", "--quiet", "--nodiscard", "--nodesize", "8192", image)
     run("mount", "-t", "btrfs", "-o", "loop,noatime,nodiscard,nodev,nosuid,noexec", image, root)
     try:
         device = run("findmnt", "--noheadings", "--output", "SOURCE", root).strip()
         run("losetup", "--direct-io=on", device)
+        run("btrfs", "balance", "start", "--force", "-mconvert=single,soft", root)
         run("fallocate", "--length", "2G", image)
         run("losetup", "--set-capacity", device)
         run("btrfs", "filesystem", "resize", "max", root)

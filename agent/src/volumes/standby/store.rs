@@ -18,6 +18,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::unistd::{SysconfVar, sysconf};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, IFlags, StatVfsMountFlags, fallocate, ioctl_setflags, statvfs};
 use wharf_files::if_exists;
@@ -51,6 +52,9 @@ const SUBVOLUME_INODE: u64 = 256;
 /// prints only the latest transaction.
 const NO_TRANSACTION: &str = "999999999999999";
 
+/// Size of a block of metadata in a new store. Each `fsync` writes several of them, so this is half of the
+/// default. With 4 KiB, the longest symbolic links and extended attributes of ext4 would not fit.
+const NODE_SIZE: libc::c_long = 8 << 10;
 /// Size of the file of a new store.
 pub(super) const FIRST_SIZE: u64 = 256 << 20;
 /// A tenth of the node's disk is kept free, but at most this number of bytes.
@@ -192,7 +196,8 @@ impl Store {
         DirBuilder::new().recursive(true).mode(0o700).create(self.root())?;
         let image = self.directory.join(IMAGE_FILE);
         let root = self.root().canonicalize()?;
-        if !self.exists() {
+        let is_new = !self.exists();
+        if is_new {
             create_image(&image)?;
         }
         let find_device = || -> io::Result<Option<PathBuf>> {
@@ -212,6 +217,12 @@ impl Store {
         // Direct I/O keeps the data from being cached twice. That is only an optimization, so a failure is
         // ignored.
         let _ = run("losetup", &["--direct-io=on"], &[&found]);
+        if is_new {
+            // A second copy of the metadata would double the writes of each `fsync`. `mkfs.btrfs` could omit
+            // it, but then leaves so little room for metadata that a full store can make no snapshot. After a
+            // failure, the store is only slower.
+            let _ = run("btrfs", &["balance", "start", "--force", "-mconvert=single,soft"], &[&root]);
+        }
         *device = Some(found);
         Ok(())
     }
@@ -418,7 +429,9 @@ fn create_image(image: &Path) -> io::Result<()> {
     // turned off. Other file systems refuse the flag.
     let _ = ioctl_setflags(&file, IFlags::NOCOW);
     fallocate(&file, FallocateFlags::empty(), 0, FIRST_SIZE)?;
-    run("mkfs.btrfs", &["--quiet", "--nodiscard"], &[&unfinished])?;
+    // Many kernels refuse blocks that are smaller than a page of memory.
+    let node_size = NODE_SIZE.max(sysconf(SysconfVar::PAGE_SIZE)?.unwrap_or_default()).to_string();
+    run("mkfs.btrfs", &["--quiet", "--nodiscard", "--nodesize", &node_size], &[&unfinished])?;
     file.sync_all()?;
     fs::rename(&unfinished, image)?;
     wharf_files::sync_parent(image)

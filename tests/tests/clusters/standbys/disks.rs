@@ -1,9 +1,9 @@
-//! A standby on small disks with ext4, which has no quotas: size limits, bad streams and full disks.
+//! A standby on small disks with ext4, which has no quotas: commits, size limits, bad streams, full disks.
 
 use super::{TIMEOUT, Trial, VOLUME, streams};
 use crate::volume_limits::{Disk, check_limit, run};
 use nix::mount::{MsFlags, mount};
-use std::{fs, path::PathBuf};
+use std::{fs, os::unix::fs::FileExt, path::PathBuf, process::Command};
 use wharf_tests::{import_busybox, wait_for, wait_until};
 
 const STACK: &str = "
@@ -31,6 +31,33 @@ pub(super) fn locate_copy(trial: &Trial, node: &str) -> PathBuf {
 
 fn run_script(trial: &Trial, script: &str) -> String {
     trial.cluster.run_ok(&["exec", "shop/db.1", "--", "sh", "-c", script])
+}
+
+/// Checks that a commit reaches the disk, and writes little besides its data.
+fn check_cost_of_commits(trial: &Trial, writer: &str) {
+    let store = locate_store(trial, writer);
+    let found = Command::new("findmnt").args(["--noheadings", "--output", "SOURCE"]).arg(&store).output();
+    let found = String::from_utf8(found.expect("run findmnt").stdout).expect("the output is text");
+    let device = found.trim().rsplit('/').next().expect("the store has a device");
+    let read_counts = || {
+        let text = fs::read_to_string(format!("/sys/block/{device}/stat")).expect("read the statistics");
+        let columns: Vec<u64> = text.split_whitespace().map(|word| word.parse().expect("a number")).collect();
+        (columns[6] / 2, columns[15])
+    };
+    let file = fs::File::create(store.join("live").join(VOLUME).join("journal")).expect("create a file");
+    let mut costs = Vec::new();
+    for _ in 0..21 {
+        let before = read_counts();
+        file.write_all_at(&[1; 4096], 0).expect("write a page");
+        file.sync_data().expect("sync the file");
+        let after = read_counts();
+        costs.push((after.0 - before.0, after.1 - before.1));
+    }
+    // A round adds to the commits that it meets.
+    costs.sort_unstable();
+    let (kib, flushes) = costs[costs.len() / 4];
+    // The page, two blocks of the log and the superblock have 24 KiB. With btrfs's defaults they have 72.
+    assert!(kib <= 32 && flushes > 0, "KiB and flushes of each commit: {costs:?}");
 }
 
 fn check_full_disks(trial: &Trial, writer: &str, standby: &str) {
@@ -95,6 +122,7 @@ fn a_copy_and_its_size_limit_survive_bad_streams_and_full_disks() {
         "echo first >/data/kept; ln -s /data/kept /data/link; cat /data/link; mkfifo /data/pipe",
     );
     let (writer, standby) = trial.wait_for_copy();
+    check_cost_of_commits(&trial, &writer);
     streams::check_bad_streams(&trial, &writer, &standby);
     check_full_disks(&trial, &writer, &standby);
     trial.apply(STACK, &image, "{size: 12M}");
