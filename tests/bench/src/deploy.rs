@@ -7,7 +7,7 @@ mod visitor;
 use crate::report::{Millis, Report, Spread};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use project::{Project, find_tool};
+use project::Project;
 use serde_json::Value;
 use std::{
     io::{self, BufRead, BufReader},
@@ -59,10 +59,10 @@ struct Peer {
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &DeployArgs, dir: &Path, report: &mut Report) -> Result<()> {
     // Debian's dockerd comes without buildx. This version of Compose has its own client for BuildKit.
-    let compose = find_tool("docker-clients/cli-plugins/docker-compose")?;
-    let python = find_tool("servers/orders")?;
+    let compose = crate::tools::find("docker-clients/cli-plugins/docker-compose")?;
+    let python = crate::tools::find("servers/orders")?;
     for tool in ["dockerd/complete", "newest-docker-clients/complete", "ssh-server/sshd"] {
-        find_tool(tool)?;
+        crate::tools::find(tool)?;
     }
     let work = tempfile::tempdir_in(dir).context("cannot create a directory for the project")?;
     let cluster = Cluster::start_with(Options { controllers: 3, agents: 1, ..Options::realistic() });

@@ -1,7 +1,7 @@
 //! The application that both sides deploy: its base image, its Dockerfile and its Compose file.
 
 use super::run;
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -33,13 +33,6 @@ services:
     deploy:
       update_config: {order: start-first}
 "#;
-
-/// Returns the path of something that the tests install in `target`.
-pub(super) fn find_tool(name: &str) -> Result<PathBuf> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target").join(name);
-    ensure!(path.exists(), "target/{name} is missing; to install it: cargo xtask test all adoption images");
-    Ok(path)
-}
 
 /// Directory of the project.
 pub(super) struct Project {
