@@ -34,6 +34,7 @@ pub const PROBLEM_FIELD: &str = ",\"Problem\":";
 
 /// Request to a proxy. It is in effect when the proxy has answered with a [`Reply`].
 #[derive(Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "requests are rare, and exist one at a time")]
 pub enum Request {
     /// Replace the routes.
     SetTable(Table),

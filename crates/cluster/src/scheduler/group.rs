@@ -243,11 +243,13 @@ impl<'a> Group<'a> {
     }
 
     /// Returns whether the suitable nodes of a task depend on its slot: each slot has its own volumes or
-    /// bind-mounted directories, or shares namespaces with the same slot of another service.
+    /// bind-mounted directories, follows the writers of other slots, or shares namespaces with the same slot
+    /// of another service.
     pub(super) fn is_bound_by_slot(&self, view: &ClusterView<'_>) -> bool {
         self.template.container.is_bound_by_slot()
             || self.service.has_image_volumes(&self.template.container)
             || self.state.has_directories(&self.service.name)
+            || self.state.list_unwritten_mounts(&self.template.container, Slot::Replica(1)).next().is_some()
             || view.has_namespace_users(self.service.id)
     }
 
@@ -285,11 +287,15 @@ impl<'a> Group<'a> {
     /// Adds the waiting tasks to `view`, and returns the tasks that have found a node.
     fn try_placement(&self, view: &mut ClusterView<'_>) -> Vec<(&Task, NodeId)> {
         let avoided = BTreeSet::new();
+        let is_bound_by_slot = self.is_bound_by_slot(view);
         let mut queue: Option<NodeQueue<'_>> = None;
         let placed = self.list_next_tasks().filter_map(|task| {
             let candidate = self.candidate(task.slot);
             let node = match task.slot {
                 Slot::Node(node) => view.place_task_on(node, task.id, candidate),
+                Slot::Replica(_) if is_bound_by_slot => {
+                    NodeQueue::new(view, candidate, &avoided).place_task(view, task.id)
+                }
                 Slot::Replica(_) => queue
                     .get_or_insert_with(|| NodeQueue::new(view, candidate, &avoided))
                     .place_task(view, task.id),

@@ -42,6 +42,7 @@ fn the_state_records_which_data_was_left_last() {
     assert_eq!(read(&world), Some((writer, first)));
 
     let second = name_snapshot(&world);
+    world.propose(Command::HoldVolumes { names: vec![DATA.to_owned()], number: 1 }).unwrap();
     world.propose(Command::SwitchVolume { name: DATA.to_owned(), node: writer }).unwrap();
     assert_eq!(read(&world), Some((standby, second)));
     world.recreate_replica();
