@@ -9,8 +9,8 @@
 //!    first.
 //! 2. The groups with the fewest suitable nodes first, with capacity reserved for tasks that wait for
 //!    dependencies.
-//! 3. If the second attempt leaves out a task that the first has placed: the same, without these
-//!    reservations, and with all successors of running tasks first.
+//! 3. If the second attempt leaves out a task that the first has placed, or preempts a further one: the same,
+//!    without these reservations, and with all successors of running tasks first.
 
 use super::{
     Decisions,
@@ -71,7 +71,8 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
     let mut best = Attempt::run(view, rated.iter().map(|rated| rated.group), WaitingTasks::Reserve).decisions;
     let placed: BTreeSet<TaskId> = best.placed.iter().map(|(task, _)| *task).collect();
     let has_lost_placement = first.decisions.placed.iter().any(|(task, _)| !placed.contains(task));
-    if has_lost_placement {
+    let has_further_victim = !list_victims(&best).is_subset(&list_victims(&first.decisions));
+    if has_lost_placement || has_further_victim {
         // Third attempt. A waiting task may never start, so its reservation must not cost another task its
         // node. A successor continues a task that has run, so a new task must not cost it its node either.
         rated.sort_by_key(|rated| {
@@ -81,6 +82,10 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
     }
     best.is_incomplete |= first.decisions.is_incomplete;
     best
+}
+
+fn list_victims(decisions: &Decisions) -> BTreeSet<TaskId> {
+    decisions.preemptions.values().flat_map(|preemption| &preemption.victims).map(|(id, _)| *id).collect()
 }
 
 impl<'a, 'g> Attempt<'a, 'g> {

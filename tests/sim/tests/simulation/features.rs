@@ -52,8 +52,14 @@ fn features_work_together() {
 }
 
 #[test]
+fn room_for_waiting_tasks_costs_no_running_task_its_node() {
+    run_seeds(Variant::Quick, &[36]);
+}
+
+#[test]
 fn features_lose_no_write_with_standbys_and_faults_of_disks() {
-    let counts = run_seeds(Variant::Disks, &list_seeds(STORY_KINDS, Share::Third));
+    // One seed for each story, and some more, of which the last has a preview that writes.
+    let counts = run_seeds(Variant::Disks, &list_seeds(STORY_KINDS + 3, Share::Third));
     let kinds = [
         "damaged disks",
         "deployed commits",
