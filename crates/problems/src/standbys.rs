@@ -98,6 +98,19 @@ fn find_later_left_data<'a>(
     state.list_copies(volume).into_iter().find(is_left).filter(|_| !is_left(abandoned))
 }
 
+fn describe_lost_writes(failover: &Failover) -> String {
+    let Failover { from, to, .. } = failover;
+    if failover.was_outdated {
+        return format!("The data on {from} was older, so the volume goes on with the later data on {to}.");
+    }
+    format!(
+        "Up to {} s of the last writes on {from} may be lost. This includes the {} s of its lease, for which its \
+         tasks may have kept running.",
+        failover.count_lost_seconds(),
+        LEASE.as_secs()
+    )
+}
+
 fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Problem {
     let name = &volume.name;
     let Failover { from, to, snapshot, .. } = failover;
@@ -143,7 +156,12 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
     let (place, remedies) = match (state.node_named(from), kept) {
         (_, Some(copy)) => {
             let snapshot = copy.snapshot;
-            let remedies = offer(&copy, "To go back to it, and put the later writes aside:");
+            let text = if failover.was_outdated {
+                "To go back to this older data, and put the later data aside:"
+            } else {
+                "To go back to it, and put the later writes aside:"
+            };
+            let remedies = offer(&copy, text);
             (format!("{from} has returned, and keeps its data as the snapshot {snapshot}"), remedies)
         }
         (Some(former), None) if former.status.state == NodeState::Ready => {
@@ -156,12 +174,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
             (format!("{from} was removed from the cluster, and its data stays on its machine"), show())
         }
     };
-    let reason = format!(
-        "Up to {} s of the last writes on {from} may be lost. This includes the {} s of its lease, for which its \
-         tasks may have kept running. {place}.",
-        failover.count_lost_seconds(),
-        LEASE.as_secs()
-    );
+    let reason = format!("{} {place}.", describe_lost_writes(failover));
     let title = format!("Volume {name} has failed over from {from} to {to}");
     let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
     Problem { since: failover.at.0, ..problem }

@@ -133,6 +133,10 @@ pub struct Failover {
     pub loss: Millis,
     /// Name of the snapshot in which the previous writer keeps its data when it returns.
     pub snapshot: String,
+    /// True if the previous writer had older data than the new one, so that `loss` says nothing about its
+    /// data. (Since feature level 8.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_outdated: bool,
 }
 
 impl Failover {

@@ -124,6 +124,24 @@ fn an_older_disk_waits_for_a_choice_while_its_new_standby_has_no_copy() {
     world.recreate_replica();
 }
 
+#[test]
+fn an_older_disk_keeps_its_age_after_the_later_data_is_chosen() {
+    let (mut world, writer, standby) = start();
+    let record = read_record(&world);
+    let (epoch, time) = (record.order.epoch, Some(ROUND));
+    report_copy(&mut world, writer, &VolumeCopy { time, is_outdated: true, ..create_live_copy(&record) });
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    (0..4).for_each(|_| lead(&mut world, Duration::from_secs(3)));
+    let snapshot = format_kept_snapshot_name(epoch);
+    let kept = VolumeCopy { role: CopyRole::Former, snapshot, time, epoch, ..VolumeCopy::default() };
+    report_copy(&mut world, writer, &kept);
+
+    let volume = world.state.volume(DATA).unwrap();
+    assert!(volume.standby_history.failovers.last().is_some_and(|last| last.was_outdated), "{volume:?}");
+    let copies = world.state.list_copies(volume);
+    assert_eq!(copies.iter().find(|copy| copy.snapshot == kept.snapshot).unwrap().time, time);
+}
+
 /// Sets the number of the database's replicas.
 fn scale(world: &mut World, replicas: u32) {
     let mut spec = create_stack(&[DATA, LOGS]);

@@ -141,7 +141,15 @@ fn the_writes_since_a_failover_are_found_after_the_way_back() {
     let find = |home: NodeId, epoch: u64| {
         let [from, to] = [home, standby].map(|node| world.state.node_name(node));
         let snapshot = format_kept_snapshot_name(epoch);
-        let failover = Failover { at: world.now, from, to, copied: world.now, loss: Millis(0), snapshot };
+        let failover = Failover {
+            at: world.now,
+            from,
+            to,
+            copied: world.now,
+            loss: Millis(0),
+            snapshot,
+            was_outdated: false,
+        };
         let found = find_abandoned_writes(&world.state, world.state.volume(DATA).unwrap(), &failover);
         found.map(|found| found.snapshot.to_owned())
     };

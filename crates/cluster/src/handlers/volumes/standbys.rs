@@ -226,6 +226,9 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
                 Some(_) => format_kept_snapshot_name(order.epoch),
                 None => format!("{KEPT_PREFIX}{}", order.epoch),
             },
+            was_outdated: volume
+                .find_reported_copy(from, CopyRole::Live)
+                .is_some_and(|copy| copy.is_outdated && copy.epoch == order.epoch),
         });
         events.extend([
             // The record is cleared first, and set again below. Otherwise, `VolumeUnplaced` would see a

@@ -144,8 +144,10 @@ impl State {
                     continue;
                 }
                 // A returned writer only knows the time of its last round, but the failover that of its end.
+                // An older disk has ended long before the failover.
                 let mut failovers = volume.standby_history.failovers.iter();
-                let failover = failovers.find(|failover| failover.snapshot == copy.snapshot);
+                let failover =
+                    failovers.find(|failover| failover.snapshot == copy.snapshot && !failover.was_outdated);
                 let end = failover.map(|failover| failover.copied.plus_millis(failover.loss.0));
                 let known = create(node, copy.role);
                 let time = end.or(copy.time).or(known.time);

@@ -130,9 +130,12 @@ impl Domain for Standbys {
             Event::StandbyPromoted { name, failover: Some(failover), .. } => {
                 let Failover { from, to, snapshot, .. } = &**failover;
                 let seconds = failover.count_lost_seconds();
-                let message = format!(
-                    "from {from} to {to}; {seconds} s of writes may be lost; snapshot {snapshot} on {from}"
-                );
+                let effect = if failover.was_outdated {
+                    format!("{from} had older data")
+                } else {
+                    format!("{seconds} s of writes may be lost")
+                };
+                let message = format!("from {from} to {to}; {effect}; snapshot {snapshot} on {from}");
                 Some(Content::new("volume", name, "failed over", &message))
             }
             Event::StandbyChanged { name, standby: Some(next) } => {
