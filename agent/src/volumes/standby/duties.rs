@@ -172,6 +172,7 @@ impl Duties {
             if self.unit.read().lacks_required_round {
                 self.report_users(&record.volumes);
             }
+            self.unit.note_current_data();
             self.write(record, &contained).await
         } else {
             self.step_back(record, &contained).await
@@ -531,7 +532,8 @@ impl Duties {
         let was_handed_over = |name: &&String| record.member.is_sealed() && record.volumes.contains(name);
         let written: Vec<String> = names.iter().filter(|name| !was_handed_over(name)).cloned().collect();
         let snapshot = format_kept_snapshot_name(record.written_epoch);
-        let time = record.copy.as_deref().and_then(find_round_time);
+        let current_at = self.unit.status.lock().current_at;
+        let time = record.copy.as_deref().and_then(find_round_time).max(current_at);
         let step_snapshot = snapshot.clone();
         let saved = self.run_on_disk(move |placement| {
             written.iter().try_for_each(|name| {

@@ -159,6 +159,8 @@ pub(super) struct Status {
     pub(super) release: Option<Release>,
     /// On a writer, the time at which it was last about to complete a round.
     pub(super) lease_required_at: Option<Duration>,
+    /// Last wall-clock time at which this node was the writer, had its lease, and had the latest data.
+    pub(super) current_at: Option<Timestamp>,
 }
 
 /// File with the deadline that shims enforce.
@@ -335,6 +337,17 @@ impl Unit {
     /// Returns whether tasks may run on this node at present.
     pub(super) fn has_lease(&self) -> bool {
         self.lease.lock().written.is_some_and(|deadline| deadline > read_clock())
+    }
+
+    /// Notes the time of a writer's data. Its last round does not tell it, because idle volumes make none.
+    pub(super) fn note_current_data(&self) {
+        let (record, has_lease) = (self.read(), self.has_lease());
+        let mut status = self.status.lock();
+        if record.is_outdated() {
+            status.current_at = None;
+        } else if has_lease && record.is_active_writer() && record.check_is_latest(&status).is_ok() {
+            status.current_at = Some(now());
+        }
     }
 
     /// Returns the sum of the size limits of the volumes in the store, if all of them have a limit.
