@@ -111,12 +111,17 @@ pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId
     let Some(removal) = removal else { return };
     let local = state.volumes().filter(|volume| !volume.is_shared() && !volume.removing);
     let held = local.filter(|volume| volume.nodes.contains_key(&node) && !volume.unused_on.contains(&node));
-    let volumes = match held.count() {
-        0 => return,
-        1 => "1 volume".to_owned(),
-        count => format!("{count} volumes"),
-    };
-    removal.text = format!("It holds the data of {volumes} (see wharf volume ls). {}", removal.text);
+    let newer =
+        state.volumes().filter(|volume| !volume.removing).filter_map(|volume| state.find_newer_copy(volume));
+    let latest = newer.filter(|copy| copy.node.id == node);
+    for (data, count) in [("data", held.count()), ("latest data", latest.count())] {
+        let volumes = match count {
+            0 => continue,
+            1 => "1 volume".to_owned(),
+            _ => format!("{count} volumes"),
+        };
+        removal.text = format!("It holds the {data} of {volumes} (see wharf volume ls). {}", removal.text);
+    }
 }
 
 fn describe_loss(node: &Node, state: NodeState) -> Problem {

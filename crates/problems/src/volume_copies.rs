@@ -30,6 +30,12 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
         Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
     };
     if let Some(newer) = state.find_newer_copy(volume) {
+        // A person has chosen, and the standby takes over when the lease has ended.
+        let forced = volume.standby.as_ref().filter(|record| record.is_forced);
+        let unit = forced.and_then(|record| state.find_standby_unit(&record.order.unit));
+        if unit.is_some_and(|unit| unit.check_promotable(state).is_ok()) {
+            return None;
+        }
         let copies = state.list_copies(volume);
         let older = copies.iter().find(|copy| copy.snapshot.is_empty() && copy.role != CopyRole::Standby)?;
         let reason = format!(
@@ -37,10 +43,14 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
             older.describe(now),
             newer.describe(now)
         );
-        let remedies = vec![
-            advise("To go on with the later data:", newer.format_command(name)),
-            advise("To go on with the older data:", older.format_command(name) + " --force"),
-        ];
+        let mut remedies = Vec::new();
+        if newer.node.status.state != NodeState::Ready {
+            let text =
+                format!("For the later data, first bring {} back. On its machine, check:", newer.node.name);
+            remedies.push(advise(&text, "systemctl status wharf-agent"));
+        }
+        remedies.push(advise("To go on with the later data:", newer.format_command(name)));
+        remedies.push(advise("To go on with the older data:", older.format_command(name) + " --force"));
         return create(format!("Volume {name} has later data on {}", newer.node.name), reason, remedies);
     }
     let copy = find_former_copy(state, volume)?;

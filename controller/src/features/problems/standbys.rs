@@ -27,7 +27,10 @@ impl Examination {
     /// Repeats the examination of a node whose problem tells about failovers, until these are over.
     pub(super) fn with_failovers(mut self, state: &State, node: NodeId, now: Timestamp) -> Self {
         let is_writer = || state.list_standby_units().iter().any(|unit| unit.record.order.writer == node);
-        if !self.problems.is_empty() && is_writer() {
+        // Its copy becomes the latest data if the writer returns with an older disk.
+        let has_copy =
+            || state.volumes().any(|volume| volume.standby.is_some() && volume.copies.contains_key(&node));
+        if !self.problems.is_empty() && (is_writer() || has_copy()) {
             self.repeat_by(now.plus(INTERVAL));
         }
         self

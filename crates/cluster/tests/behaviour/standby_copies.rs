@@ -142,6 +142,14 @@ fn an_older_disk_keeps_its_age_after_the_later_data_is_chosen() {
     assert_eq!(copies.iter().find(|copy| copy.snapshot == kept.snapshot).unwrap().time, time);
 }
 
+#[test]
+fn the_choice_of_a_lost_standby_says_to_bring_it_back() {
+    let (mut world, _, standby) = start();
+    world.lose_node(standby);
+    let refusal = world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap_err();
+    assert!(refusal.to_string().contains("back first"), "{refusal}");
+}
+
 /// Sets the number of the database's replicas.
 fn scale(world: &mut World, replicas: u32) {
     let mut spec = create_stack(&[DATA, LOGS]);

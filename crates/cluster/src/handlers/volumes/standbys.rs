@@ -287,7 +287,10 @@ pub(super) fn start_move(state: &State, volume: &Volume, to: NodeId) -> Option<E
 pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Option<EventsResult> {
     let unit = find_unit(state, volume)
         .filter(|unit| unit.record.order.standby == Some(node) && unit.record.has_copy)?;
-    if let Err(obstacle) = unit.check_promotable(state).and_then(|_| unit.check_arbiter(state)) {
+    if let Err(mut obstacle) = unit.check_promotable(state).and_then(|_| unit.check_arbiter(state)) {
+        if let Some(away) = state.node(node).filter(|node| node.status.state != NodeState::Ready) {
+            obstacle.0 = format!("{}; bring {} back first", obstacle.0, away.name);
+        }
         return Some(Err(refuse(&unit, &obstacle)));
     }
     let record = match unit.record.order.phase {
