@@ -281,10 +281,18 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
         return None;
     }
     let reason = service.unplaced.get(&service.template)?;
-    let remedies = vec![advise(
-        "Add or activate a node, or lower the service's demands. To compare them:",
-        "wharf get nodes -o wide",
-    )];
+    // The tasks that can write to a path of the project share one node, so a further node would stay empty.
+    let remedies = vec![if reason.contains("mount it with :ro") {
+        advise(
+            "Mount the path with :ro, or lower the service's demands so that one node meets them. Then:",
+            APPLY,
+        )
+    } else {
+        advise(
+            "Add or activate a node, or lower the service's demands. To compare them:",
+            "wharf get nodes -o wide",
+        )
+    }];
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 

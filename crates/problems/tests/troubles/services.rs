@@ -288,3 +288,13 @@ fn an_unhealthy_start_is_a_warning_at_once_and_critical_after_a_minute() {
     assert_eq!(find(create("running", 2 * MINUTE)).unwrap().severity, "critical");
     assert!(find(create("shutdown", 1000)).is_none(), "another task replaces it");
 }
+
+#[test]
+fn writers_of_one_path_are_not_advised_to_add_a_node() {
+    let mut service = create_service();
+    let reason =
+        "the tasks that can write to volume v run together on a1 (to spread them, mount it with :ro)";
+    service.unplaced.insert(service.template, reason.to_owned());
+    let problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+    assert!(problem.remedies[0].text.contains(":ro"), "{problem:?}");
+}
