@@ -144,7 +144,8 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
             "Compare the port at which it listens with that of the route:",
             "wharf get routes -o wide",
         ));
-    } else if (outcomes.is_unanswered || !outcomes.cause.is_empty()) && !route.asleep {
+    } else if (outcomes.is_unanswered || !outcomes.cause.is_empty()) && !route.asleep && route.tasks > 0 {
+        // Without a healthy task, a restart would only begin the wait for one again.
         remedies.push(offer_restart("If its program hangs:", service));
     }
     if has_full_streak {

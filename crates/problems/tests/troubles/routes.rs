@@ -13,6 +13,7 @@ fn judge(counts: RouteRequests, outcomes: &RouteOutcomes, replaced: u64, is_list
         name: "web".to_owned(),
         service: "shop/web".to_owned(),
         urls: vec!["https://shop.test".to_owned()],
+        tasks: 1,
         ..Route::default()
     };
     find_route_errors(&route, Traffic { counts: &counts, outcomes, replaced, is_listed }, Timestamp(NOW))
@@ -106,4 +107,13 @@ fn errors_behind_a_route_are_one_problem_with_the_lost_node_of_the_database() {
     let problems =
         list_at_once(&[Problem { node: "a1".to_owned(), ..errors }, find_node_problem(&node).unwrap()]);
     assert_eq!(problems[1].cause, "node-lost:a1");
+}
+
+#[test]
+fn no_restart_is_offered_while_no_task_is_healthy() {
+    let outcomes = RouteOutcomes { is_unanswered: true, ..fail(5, 0) };
+    let counts = RouteRequests::default();
+    let traffic = Traffic { counts: &counts, outcomes: &outcomes, replaced: 0, is_listed: false };
+    let problem = find_route_errors(&Route::default(), traffic, Timestamp(NOW)).unwrap();
+    assert!(problem.remedies.iter().all(|remedy| !remedy.command.contains("restart")), "{problem:?}");
 }
