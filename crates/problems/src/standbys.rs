@@ -98,6 +98,15 @@ fn find_later_left_data<'a>(
     state.list_copies(volume).into_iter().find(is_left).filter(|_| !is_left(abandoned))
 }
 
+/// Returns whether a person, and no failover or handover, has put the volume on the node of `kept` again.
+fn has_gone_back(volume: &Volume, kept: &KnownCopy<'_>) -> bool {
+    let history = &volume.standby_history;
+    let is_by_failover =
+        |snapshot: &str| history.failovers.iter().any(|failover| failover.snapshot == snapshot);
+    volume.nodes.contains_key(&kept.node.id)
+        && history.left_last.as_ref().is_some_and(|left| !is_by_failover(&left.snapshot))
+}
+
 fn describe_lost_writes(failover: &Failover) -> String {
     let Failover { from, to, .. } = failover;
     if failover.was_outdated {
@@ -161,7 +170,11 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
             } else {
                 "To go back to it, and put the later writes aside:"
             };
-            let remedies = offer(&copy, text);
+            let mut remedies = offer(&copy, text);
+            if has_gone_back(volume, &copy) {
+                remedies.pop();
+                remedies.push(advise("See all copies of the volume:", "wharf volume ls -o wide"));
+            }
             (format!("{from} has returned, and keeps its data as the snapshot {snapshot}"), remedies)
         }
         (Some(former), None) if former.status.state == NodeState::Ready => {
