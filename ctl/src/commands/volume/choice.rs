@@ -10,10 +10,15 @@ use crate::{
     failure::{Failure, Result},
     output::{print_line, sanitize, time::format_age},
 };
+use std::time::Duration;
 use wharf_cluster::model::{CopyRole, NodeState};
 use wharf_proto::v1::{
     Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
 };
+
+/// Number of looks for the former copy that a choice leaves, and the time between them.
+const KEPT_COPY_POLLS: u32 = 12;
+const KEPT_COPY_INTERVAL: Duration = Duration::from_millis(250);
 
 fn is_former(copy: &VolumeCopy) -> bool {
     copy.role == CopyRole::Former.as_str() && !copy.snapshot.is_empty()
@@ -81,15 +86,21 @@ pub(super) async fn use_copy(
         for name in &names {
             print_line(&format!("volume {name} is now on {node}, with the data of {snapshot}"))?;
         }
-        let copied = volume.filter(|volume| volume.standby.is_some());
-        if let Some(home) = copied.and_then(|volume| volume.homes.first())
+        if let Some(before) = volume.filter(|volume| volume.standby.is_some())
+            && let Some(home) = before.homes.first()
             && home.state() == Some(NodeState::Ready)
         {
-            print_line(&format!(
-                "{0} keeps the previous data as a former copy; to see its name: wharf volume ls -o wide; to \
-                 return to it: wharf volume use {name} --node {0} --snapshot NAME --force",
-                sanitize(&home.node)
-            ))?;
+            let advice = match wait_for_kept_copy(client, before, &home.node).await {
+                Some(kept) => format!(
+                    "to return to it: wharf volume use {name} --node {} --snapshot {kept} --force",
+                    home.node
+                ),
+                None => "to see its name: wharf volume ls -o wide".to_owned(),
+            };
+            print_line(&sanitize(&format!(
+                "{} keeps the previous data as a former copy; {advice}",
+                home.node
+            )))?;
         }
     } else {
         client.write(request, async |mut api, request| api.use_volume(request).await).await?;
@@ -109,6 +120,22 @@ pub(super) async fn use_copy(
     warn_of_separation(client, &name).await;
     copies::report_backup_trouble(client, &names).await;
     Ok(())
+}
+
+/// Returns the name under which `node` keeps the data that the volume had `before`, if it reports that soon.
+async fn wait_for_kept_copy(client: &Client, before: &Volume, node: &str) -> Option<String> {
+    let known = list_on_node(before, node);
+    let is_new = |copy: &VolumeCopy| is_former(copy) && known.iter().all(|old| old.snapshot != copy.snapshot);
+    for _ in 0..KEPT_COPY_POLLS {
+        // An error is ignored, because the choice has been made.
+        let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.ok()?);
+        let volume = volumes.iter().find(|volume| volume.name == before.name)?;
+        if let Some(copy) = list_on_node(volume, node).into_iter().find(|copy| is_new(copy)) {
+            return Some(copy.snapshot.clone());
+        }
+        tokio::time::sleep(KEPT_COPY_INTERVAL).await;
+    }
+    None
 }
 
 /// Tells the user where a volume without a standby has left its data. `before` is from before the change.
