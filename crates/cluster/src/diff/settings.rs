@@ -233,7 +233,10 @@ fn add_files(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
     let container = &spec.template.container;
     for mount in &container.mounts {
         let (source, version, location) = match &mount.kind {
-            MountKind::Project { source, version } => (source, version, mount.target.clone()),
+            MountKind::Project { source, version } => {
+                let access = if mount.read_only { " (read-only)" } else { "" };
+                (source, version, format!("{}{access}", mount.target))
+            }
             MountKind::Directory(directory) => {
                 let access = if mount.read_only { "read-only" } else { "writable" };
                 let location = format!("{} ({access}, in volume {})", mount.target, directory.volume);
