@@ -1,7 +1,7 @@
 //! Writes a hint for users that lists what has no backup: volumes, bind mounts, and the replicated state of
 //! the cluster. A missing backup may be intended, so it is only a hint, and is not reported as a problem.
 
-use super::has_data;
+use super::{has_data, locate_repository};
 use crate::{
     access::{Action, Rights, find_service_owner, find_volume_owner},
     ids::NodeId,
@@ -26,6 +26,10 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
     let volumes =
         state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)));
     let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
+    let elsewhere = state
+        .volumes()
+        .filter(|volume| has_backups_only_elsewhere(state, volume) && is_shown(find_volume_owner(volume)));
+    let elsewhere: Vec<String> = elsewhere.map(|volume| volume.name.to_string()).collect();
     // The cluster accepts a repository only together with a first backup of the state, so the state has a
     // backup if there is a repository. Only admins are told, and only in the hint for the whole cluster.
     let lacks_repository = state.cluster_repository().is_none() && rights.is_admin() && stack.is_empty();
@@ -33,6 +37,7 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
     let parts = [
         lacks_repository.then(|| "the cluster's state".to_owned()),
         join_names("volume", &volumes, limit),
+        join_names("volume", &elsewhere, limit).map(|names| format!("{names} in the present repository")),
         join_names("bind mount", &list_bind_mounts(state, &is_shown), limit),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
@@ -63,6 +68,18 @@ fn lacks_backup(volume: &Volume) -> bool {
     // The backups of a volume with data on several nodes can only be from before that.
     let has_backup = volume.backups.last_good.is_some() && volume.nodes.len() <= 1;
     is_data && (has_data(volume) || volume.csi.is_some()) && !volume.removing && !has_backup
+}
+
+/// Returns whether a volume has backups, but none in the repository that it declares now. A restore would not
+/// find them.
+fn has_backups_only_elsewhere(state: &State, volume: &Volume) -> bool {
+    // The list is empty without a backup, and if the results have not named their repository.
+    if volume.backups.repositories.is_empty() || volume.removing || lacks_backup(volume) {
+        return false;
+    }
+    let policy = state.active_backup_policy(volume);
+    let location = policy.and_then(|policy| locate_repository(state, policy, &volume.name));
+    location.is_some_and(|location| !volume.had_backup_in(&location))
 }
 
 /// Returns the writable bind mounts with data of the stacks for which `is_shown` is true, unless the backups
