@@ -19,6 +19,7 @@
 //! * `job`, `job_volume`: the state of a job and of its volumes; `running`: lists and cancels jobs
 //! * `locks`: lets jobs wait for one another; `agent_job`: sends steps to one agent
 //! * `sharing`: tests whether other nodes see a repository in a directory
+//! * `probes`: tests whether the node of a volume has that directory, before the first backup
 //! * `transfer`: copies files between two agents; `rounds`: decides when to end the pre-copy
 
 mod agent_job;
@@ -34,6 +35,7 @@ mod job_volume;
 mod legacy_copy;
 mod locks;
 mod moves;
+mod probes;
 mod registry_backups;
 mod repositories;
 mod restore;
@@ -83,6 +85,7 @@ pub(super) struct Hooks;
 impl Feature for Hooks {
     fn spawn_loops(&self, loops: &mut Loops, core: &Arc<Core>, sessions: &Arc<Sessions>) {
         spawn_outward(loops, core, schedule::run(core.clone(), sessions.clone()));
+        spawn_outward(loops, core, probes::run(core.clone(), sessions.clone()));
         loops.spawn(unfinished::run(core.clone(), sessions.clone()));
     }
 }

@@ -13,7 +13,9 @@ mod repository;
 mod retention;
 
 pub use crate::state::describe_pause;
-pub use checks::{DueCheck, find_due_checks, is_repository_known};
+pub use checks::{
+    DueCheck, UntriedDirectory, find_due_checks, is_repository_known, list_untried_directories,
+};
 pub use cluster_repository::{
     REGISTRY_TAG, SET_REPOSITORY_COMMAND, STATE_FILE, STATE_TAG, Section, find_due_state_backup,
     locate_repository,

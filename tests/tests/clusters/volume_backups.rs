@@ -194,10 +194,17 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
     fs::write(data.join("orders"), "secret orders").expect("write a file");
     chown(&data, Some(7), Some(8)).expect("root may change owners");
 
+    // With a schedule, a missing directory is a failure at once.
+    apply(&cluster, "schedule: '@yearly'");
+    let read_failure = || inspect(&cluster, "shop_first")["failed_backup"]["message"].to_string();
+    wait_until("the directory is missed", 60, read_failure, |failure| failure.contains("does not exist"));
+    apply(&cluster, "");
+
     // A failure stops nothing, and is an event.
     let task = cluster.wait_for_running("shop/db", 1, 60)[0].id.clone();
     let (_, output) = cluster.run_err(&["volume", "backup", "shop_first"]);
     assert!(output.contains(&format!("node a1: the directory {location} does not exist")), "{output}");
+    assert!(!read_failure().contains("ahead of the schedule"), "the second failure is recorded");
     assert!(
         cluster.events().iter().any(|event| event.name == "shop_first" && event.action == "backup failed")
     );

@@ -3,14 +3,18 @@
 //! A repository is checked after its first backup, and then weekly. Volumes that reach the same repository in
 //! the same way share one check.
 
-use super::{Repository, locate_repository};
+use super::{Repository, has_data, locate_repository};
 use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{NodeState, Volume},
     state::State,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// Delay after a check that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(24 * 3600);
@@ -77,6 +81,42 @@ fn find_group_key<'a>(state: &'a State, volume: &'a Volume) -> Option<GroupKey<'
     }
     let node = is_directory(&location).then_some(node);
     Some(GroupKey { stack, location, secrets: &policy.secrets, node })
+}
+
+/// Directory that the scheduled backups of a volume need on its node, and that has none of them yet.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UntriedDirectory {
+    /// Name of the volume.
+    pub volume: Arc<str>,
+    /// Node of the volume.
+    pub node: NodeId,
+    /// Location of the volume's own repository, or of the cluster's.
+    pub path: String,
+}
+
+/// Returns the directories whose absence would only show at the time of a schedule.
+#[must_use]
+pub fn list_untried_directories(state: &State) -> BTreeSet<UntriedDirectory> {
+    state.volumes().filter_map(|volume| find_untried_directory(state, volume)).collect()
+}
+
+fn find_untried_directory(state: &State, volume: &Volume) -> Option<UntriedDirectory> {
+    let policy = state.active_backup_policy(volume).filter(|policy| policy.schedule.is_some())?;
+    let node = find_ready_node(state, volume)?;
+    let is_tried = volume.backups.failure.is_some()
+        || volume.had_backup_in(&locate_repository(state, policy, &volume.name)?);
+    // The sections of the cluster's repository are created by their first backups.
+    let path = if policy.uses_cluster_repository() {
+        &state.cluster_repository()?.policy.repository
+    } else {
+        &policy.repository
+    };
+    let is_needed = has_data(volume) && !volume.removing && volume.csi.is_none() && is_directory(path);
+    (is_needed && !is_tried).then(|| UntriedDirectory {
+        volume: volume.name.clone(),
+        node,
+        path: path.clone(),
+    })
 }
 
 /// Returns the node of a volume, if it has exactly one node, and that node is ready.

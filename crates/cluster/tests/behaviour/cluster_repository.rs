@@ -10,7 +10,7 @@ use crate::{
 use std::sync::Arc;
 use wharf_cluster::{
     access::Rights,
-    backup::{describe_data_without_backup, find_due_state_backup},
+    backup::{describe_data_without_backup, find_due_state_backup, list_untried_directories},
     command::Command,
     ids::Timestamp,
     model::{BackupHistory, BackupPolicy, BackupResult, ClusterRepository, Schedule, StackSpec, VolumeSpec},
@@ -100,6 +100,61 @@ fn data_without_a_backup_is_named() {
     world.request(create_command(&world)).unwrap();
     record(&mut world, None, Some("id"));
     assert_eq!(describe(&world, ""), "");
+}
+
+/// Returns a cluster whose volume has daily backups in the cluster's repository, but none yet.
+fn create_world_with_schedule() -> World {
+    let mut world = World::at_newest_level(1);
+    world.request(create_command(&world)).expect("the repository is valid");
+    let schedule = Some(Schedule { cron: "@daily".to_owned(), ..Schedule::default() });
+    apply(&mut world, Some(BackupPolicy { schedule, ..BackupPolicy::default() }))
+        .expect("the stack is valid");
+    world
+}
+
+fn move_repository(world: &mut World, location: &str) {
+    let mut repository = ClusterRepository::clone(world.state.cluster_repository().expect("it was set"));
+    location.clone_into(&mut repository.policy.repository);
+    let command = Command::SetClusterRepository { repository: Some(Arc::new(repository)) };
+    world.request(command).expect("the repository is valid");
+}
+
+fn record_backup_in(world: &mut World, base: &str) {
+    let result = BackupResult { at: world.now, id: Some("id".into()), message: "".into() };
+    let repository = format!("{base}/volumes/shop_data");
+    let command = Command::RecordBackup { name: "shop_data".to_owned(), due: None, result, repository };
+    world.propose(command).expect("the volume exists");
+}
+
+#[test]
+fn a_volume_is_named_until_a_new_repository_has_a_backup_of_it() {
+    let mut world = create_world_with_schedule();
+    let describe =
+        |world: &World| describe_data_without_backup(&world.state, &Rights::ADMIN, "").unwrap_or_default();
+    record_backup_in(&mut world, "/backups");
+    assert_eq!(describe(&world), "");
+    move_repository(&mut world, "/new");
+    let hint = describe(&world);
+    assert!(hint.starts_with("no backup of volume shop_data in the present repository ("), "{hint}");
+    record_backup_in(&mut world, "/new");
+    assert_eq!(describe(&world), "");
+}
+
+#[test]
+fn the_directory_of_a_schedule_is_untried_until_a_backup_has_a_result() {
+    let mut world = create_world_with_schedule();
+    let list = |world: &World| -> Vec<String> {
+        list_untried_directories(&world.state).into_iter().map(|directory| directory.path).collect()
+    };
+    assert_eq!(list(&world), ["/backups"]);
+    record_backup_in(&mut world, "/backups");
+    assert!(list(&world).is_empty());
+    move_repository(&mut world, "sftp:ann@nas:/backups");
+    assert!(list(&world).is_empty(), "it is no directory");
+    move_repository(&mut world, "/new");
+    assert_eq!(list(&world), ["/new"]);
+    record(&mut world, None, None);
+    assert!(list(&world).is_empty(), "the failure is a problem already");
 }
 
 #[test]
