@@ -7,6 +7,7 @@ use crate::{
     cli::{Format, Status},
     client::{Client, list_request},
     commands::machine::redundancy::fetch_hint,
+    contexts::Contexts,
     failure::{FAILED, Failure, Result},
     output::{
         Ink, Style, print_line, print_value, sanitize,
@@ -23,11 +24,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of consequences below one problem, without `-o wide`.
 const MAX_CONSEQUENCES: usize = 10;
 
-/// Prints the problems.
+/// Prints the problems. `given_context` is the value of `--context`.
 ///
 /// # Errors
 /// With the exit code 1 if there are problems other than past failovers, and if the list cannot be read.
-pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
+pub(crate) async fn print_status(client: &Client, args: &Status, given_context: Option<&str>) -> Result<()> {
+    let context = given_context.filter(|name| !is_current_context(name));
     let stack = args.stack.as_deref().unwrap_or_default();
     client.connect().await?;
     let mut list = list_problems(client, stack).await?;
@@ -35,7 +37,7 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         // This fails if the stack does not exist, so that a misspelled name does not look healthy.
         client.get(&GetRequest { names: vec![stack.to_owned()], ..list_request(Kind::Stack) }).await?;
     }
-    print_list(&list, args)?;
+    print_list(&list, args, context)?;
     // An incomplete list can mean that there is no leader, for which the requests of the hint would wait.
     if matches!(args.output, Format::Table | Format::Wide)
         && !args.watch
@@ -43,7 +45,7 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         && list.incomplete.is_empty()
         && let Some(hint) = fetch_hint(client).await
     {
-        eprintln!("{}", Style::detect().paint(Ink::Faint, &hint));
+        eprintln!("{}", Style::detect().paint(Ink::Faint, &add_context(&hint, context)));
     }
     if !args.watch {
         // A failover is listed for an hour. Whatever it has left to repair is a problem of its own.
@@ -56,7 +58,7 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         match list_problems(client, stack).await {
             Ok(next) => {
                 if !is_reachable || next != list {
-                    print_change(&list, &next, args)?;
+                    print_change(&list, &next, args, context)?;
                 }
                 is_reachable = true;
                 list = next;
@@ -72,24 +74,48 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
     }
 }
 
-fn print_list(list: &Problems, args: &Status) -> Result<()> {
+/// Returns whether commands without `--context` use this context.
+fn is_current_context(name: &str) -> bool {
+    let from_environment = std::env::var("WHARF_CONTEXT").ok();
+    let current = Contexts::open().and_then(|contexts| contexts.select(from_environment.as_deref()));
+    current.is_ok_and(|current| current == name)
+}
+
+/// Adds `--context` to the commands in a text, so that a pasted remedy does not change another cluster, such
+/// as the original of a drill.
+fn add_context(text: &str, context: Option<&str>) -> String {
+    const PROGRAM: &str = "wharf ";
+    let Some(context) = context else { return text.to_owned() };
+    let mut result = text.to_owned();
+    for (start, _) in text.rmatch_indices(PROGRAM) {
+        let end = start + PROGRAM.len();
+        let is_word = start == 0 || text[..start].ends_with([' ', '(', '`']);
+        // This command is for the machine that has the problem, where the context does not exist.
+        if is_word && !text[end..].starts_with("doctor --local") {
+            result.insert_str(end, &format!("--context {context} "));
+        }
+    }
+    result
+}
+
+fn print_list(list: &Problems, args: &Status, context: Option<&str>) -> Result<()> {
     match args.output {
         Format::Json if args.watch => print_line(&serde_json::to_string(list).map_err(Failure::failed)?),
         Format::Yaml if args.watch => print_line("---").and_then(|()| print_value(list, args.output)),
         Format::Json | Format::Yaml => print_value(list, args.output),
         Format::Name => list.problems.iter().try_for_each(|problem| print_line(&sanitize(&problem.id))),
-        Format::Table | Format::Wide => print_text(list, args.output == Format::Wide),
+        Format::Table | Format::Wide => print_text(list, args.output == Format::Wide, context),
     }
 }
 
 /// Prints each root cause with the problems that it has caused, and then a summary.
-fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
+fn print_text(list: &Problems, is_wide: bool, context: Option<&str>) -> Result<()> {
     for (problem, consequences) in split_consequences(&list.problems) {
-        print_line(&format_problem(problem, "", ""))?;
+        print_line(&format_problem(problem, "", "", context))?;
         let shown = if is_wide { consequences.len() } else { consequences.len().min(MAX_CONSEQUENCES) };
         for consequence in &consequences[..shown] {
             let text = if is_wide {
-                format_problem(consequence, "    ", "")
+                format_problem(consequence, "    ", "", context)
             } else {
                 Style::detect().wrap("    causes: ", 6, &[(Ink::Plain, &sanitize(&consequence.title))])
             };
@@ -97,22 +123,24 @@ fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
         }
         let hidden = consequences.len() - shown;
         if hidden > 0 {
-            print_line(&format!("    and {hidden} more; to see all: wharf status -o wide"))?;
+            let command = add_context("wharf status -o wide", context);
+            print_line(&format!("    and {hidden} more; to see all: {command}"))?;
         }
         print_line("")?;
     }
     print_line(&summarize(list, ""))?;
     if !list.without_backup.is_empty() {
-        eprintln!("{}", Style::detect().wrap("", 2, &[(Ink::Plain, &sanitize(&list.without_backup))]));
+        let hint = add_context(&list.without_backup, context);
+        eprintln!("{}", Style::detect().wrap("", 2, &[(Ink::Plain, &sanitize(&hint))]));
     }
     Ok(())
 }
 
 /// Prints a change during `--watch`. The table formats show the problems that have begun and ended. The other
 /// formats repeat the whole list.
-fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()> {
+fn print_change(before: &Problems, after: &Problems, args: &Status, context: Option<&str>) -> Result<()> {
     if !matches!(args.output, Format::Table | Format::Wide) {
-        return print_list(after, args);
+        return print_list(after, args, context);
     }
     // Round down to whole seconds.
     let time = format_timestamp(now_millis() / 1000 * 1000);
@@ -130,7 +158,7 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
         old.id == new.id && old.title == new.title && old.severity == new.severity
     };
     for begun in after.problems.iter().filter(|new| !before.problems.iter().any(|old| is_same(old, new))) {
-        lines.push(format_problem(begun, "", &format!("{time} ")));
+        lines.push(format_problem(begun, "", &format!("{time} "), context));
     }
     // Print nothing if only details have changed, such as a reason. If the lists are equal, the connection
     // has just come back, and the summary is printed to show that.
@@ -143,7 +171,7 @@ fn print_change(before: &Problems, after: &Problems, args: &Status) -> Result<()
 
 /// Returns the lines of a problem: its title, reason, details and remedies. `time` precedes the first line,
 /// after the indent.
-fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
+fn format_problem(problem: &Problem, indent: &str, time: &str, context: Option<&str>) -> String {
     let mut facts = vec![sanitize(&problem.id)];
     if problem.since > 0 {
         facts.push(format!("for {}", format_age(problem.since)));
@@ -163,11 +191,11 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let inner = format!("{indent}    ");
     let wrap = |ink, text: &str| style.wrap(&inner, inner.len() + 2, &[(ink, &sanitize(text))]);
     if !problem.reason.is_empty() {
-        lines.push(wrap(Ink::Plain, &problem.reason));
+        lines.push(wrap(Ink::Plain, &add_context(&problem.reason, context)));
     }
     lines.extend(problem.details.iter().map(|line| wrap(Ink::Faint, &format!("> {line}"))));
     for remedy in &problem.remedies {
-        let command = sanitize(&remedy.command);
+        let command = sanitize(&add_context(&remedy.command, context));
         // A command stays on one line, so that it can be copied.
         let gap = if style.fits(&format!("{inner}{} {command}", remedy.text)) {
             " ".to_owned()
@@ -197,4 +225,26 @@ fn summarize(list: &Problems, start: &str) -> String {
         verdict.push(';');
     }
     Style::detect().wrap(start, 2, &[(ink, &verdict), (Ink::Plain, &sanitize(&list.incomplete))])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_name_a_context_that_is_not_the_current_one() {
+        for (text, expected) in [
+            ("wharf volume rm data", "wharf --context drill volume rm data"),
+            (
+                "lost (wharf volume ls; or: wharf apply)",
+                "lost (wharf --context drill volume ls; or: wharf --context drill apply)",
+            ),
+            ("du /var/lib/wharf /tmp", "du /var/lib/wharf /tmp"),
+            ("wharf-agent reset", "wharf-agent reset"),
+            ("wharf doctor --local", "wharf doctor --local"),
+        ] {
+            assert_eq!(add_context(text, Some("drill")), expected);
+            assert_eq!(add_context(text, None), text);
+        }
+    }
 }
