@@ -265,16 +265,26 @@ async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
         match restore_volume(client, name, node).await {
             Ok(()) => print_line(&sanitize(&format!("restored volume {name} on {}", node.name)))?,
             Err(failure) if volume.homes.is_empty() => {
-                eprintln!("{}", sanitize(&format!("leaving out {name}, which had no data: {}", failure.message)));
+                let cause = explain_failure(&volume, &failure.message);
+                eprintln!("{}", sanitize(&format!("leaving out {name}, which had no data: {cause}")));
             }
             Err(failure) => failures.push(sanitize(&format!(
                 "volume {name} was not restored, and its services wait: {}; to start with an empty one: wharf volume use \
                  {name} --node {} --context {}",
-                failure.message, node.name, client.context
+                explain_failure(&volume, &failure.message), node.name, client.context
             ))),
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("\nerror: "))) }
+}
+
+/// Returns why a volume was not restored. Its repository is only created by its first backup. restic asks the
+/// same question if it cannot read a repository, and that must not look like a missing backup.
+fn explain_failure<'a>(volume: &Volume, message: &'a str) -> &'a str {
+    let is_missing = message.split_once(source::NO_REPOSITORY).is_some_and(|(cause, _)| {
+        cause.contains("does not exist") || cause.contains("no such file or directory")
+    });
+    if is_missing && volume.last_backup.is_none() { "it has no backup" } else { message }
 }
 
 async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> {
@@ -287,4 +297,20 @@ async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> 
     let call = |mut api: Api, request| async move { api.run_volume_job(request).await };
     follow_job(client.write(request, call).await?).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::BackupResult;
+
+    #[test]
+    fn only_a_repository_that_never_existed_means_no_backup() {
+        let fail = |cause: &str| format!("unable to open config file: {cause} Is there a repository at");
+        let (missing, denied) = (fail("file does not exist"), fail("permission denied"));
+        assert_eq!(explain_failure(&Volume::default(), &missing), "it has no backup");
+        assert_eq!(explain_failure(&Volume::default(), &denied), denied);
+        let saved = Volume { last_backup: Some(BackupResult::default()), ..Volume::default() };
+        assert_eq!(explain_failure(&saved, &missing), missing);
+    }
 }

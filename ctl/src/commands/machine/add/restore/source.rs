@@ -21,7 +21,7 @@ use wharf_proto::v1::SavedCopy;
 /// Purposes of the secrets, in the order in which `with_repository` of `restore.sh` takes them.
 const PURPOSES: [&str; 4] = ["access_key", "secret_key", "ssh_key", "known_hosts"];
 /// Part of the error with which all versions of restic say that they find no repository.
-const NO_REPOSITORY: &str = "Is there a repository";
+pub(super) const NO_REPOSITORY: &str = "Is there a repository";
 
 /// Repository, and all that opens it.
 pub(super) struct Source {
