@@ -22,7 +22,7 @@ use crate::{
         cluster::restore::activate,
         machine::{
             facts::{AGENT, CONTROLLER, Machine, REGISTRY},
-            members::{Members, fetch_node_token},
+            members::{Members, fetch_node_token, fetch_proxy},
         },
         registry::replace::plan_settings,
         stacks::{
@@ -46,8 +46,8 @@ use wharf_cluster::{
 use wharf_proto::{
     kinds::REGISTRIES,
     v1::{
-        Kind, Node, RegistryMirrors, RemoveNodeRequest, Service, SetRegistryRequest, Volume,
-        VolumeJobRequest, volume_job_request::What,
+        Kind, ListRoutesRequest, Node, RegistryMirrors, RemoveNodeRequest, Service, SetRegistryRequest,
+        Volume, VolumeJobRequest, volume_job_request::What,
     },
 };
 
@@ -188,7 +188,13 @@ impl<'a> Restore<'a> {
             let before = follow::record_state_of_services(client, &names).await?;
             follow::wait_until_running(client, &Scope::Services(names), &before, wait_timeout).await?;
         }
-        print_line("the cluster is restored, and its services run")?;
+        print_line(&if lacks_proxy(client).await? {
+            format!(
+                "the cluster is restored, but its sites are down: no node runs a proxy; to see why: wharf proxy show --context {context}"
+            )
+        } else {
+            "the cluster is restored, and its services run".to_owned()
+        })?;
         if !self.args.original_is_gone {
             print_line(&format!(
                 "it is silent; if the original is gone for good, and this is no drill, run: {ACTIVATE_COMMAND} --context {context}"
@@ -196,6 +202,14 @@ impl<'a> Restore<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns whether the cluster has routes, and no proxy listens for them.
+async fn lacks_proxy(client: &Client) -> Result<bool> {
+    let Some(proxy) = fetch_proxy(client).await else { return Ok(false) };
+    let request = ListRoutesRequest::default();
+    let routes = client.call_proxy(async |mut api| api.list_routes(request.clone()).await).await?;
+    Ok(!routes.routes.is_empty() && proxy.nodes.iter().all(|node| node.ports.is_empty()))
 }
 
 /// Removes the nodes of the backup, before the first new node joins.
