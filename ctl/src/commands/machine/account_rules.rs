@@ -62,6 +62,15 @@ pub(crate) async fn update_firewalls(
     Ok(())
 }
 
+/// Returns the line of a plan for [`admit_accounts`], if any account has addresses.
+pub(super) async fn describe_plan(client: &Client) -> Option<String> {
+    let wanted = fetch_addresses(client).await.ok().filter(|wanted| !wanted.is_empty())?;
+    Some(format!(
+        "then: on controllers that lack the rules for users and tokens, open {CONTROLLER_PORT} for {}",
+        format_ranges(&wanted)
+    ))
+}
+
 /// Adds the rules that the controllers lack for accounts, as new controllers do.
 pub(super) async fn admit_accounts(client: &Client) -> Result<()> {
     let wanted = match fetch_addresses(client).await {

@@ -25,7 +25,7 @@ mod registries;
 mod restore;
 
 use super::{
-    POLL_INTERVAL, START_TIMEOUT, advise,
+    POLL_INTERVAL, START_TIMEOUT, account_rules, advise,
     checks::{self, Finding},
     facts::{AGENT, CONTROLLER, Facts, Machine, REGISTRY},
     members::{Members, SSH_LABEL, fetch_node_token, fetch_proxy, label_node},
@@ -103,7 +103,10 @@ pub(super) async fn add<'a>(
     print_additions(&additions, new_context.as_deref(), args)?;
     restore.iter().try_for_each(restore::Restore::print_plan)?;
     let standbys_line = registries::describe_plan(&additions, members.as_ref(), controllers_line.is_some());
-    for line in ports.describe().into_iter().chain(controllers_line).chain(standbys_line) {
+    let accounts_line =
+        if members.is_some() { account_rules::describe_plan(open_client()?).await } else { None };
+    for line in ports.describe().into_iter().chain(controllers_line).chain(accounts_line).chain(standbys_line)
+    {
         print_line(&line)?;
     }
     if args.dry_run {
@@ -143,7 +146,7 @@ pub(super) async fn add<'a>(
             additions.into_iter().map(|addition| addition.machine).collect(),
         )
         .await?;
-        super::account_rules::admit_accounts(client).await?;
+        account_rules::admit_accounts(client).await?;
         registries::add_standbys(client, &destinations).await?;
         match &restore {
             Some(restore) => Box::pin(restore.finish(client, &nodes, wait_timeout)).await,

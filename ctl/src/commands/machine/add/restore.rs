@@ -118,6 +118,10 @@ impl<'a> Restore<'a> {
             "restore its state, images and volumes from {}, without the nodes that it had",
             self.source.location
         ))?;
+        print_line(&format!(
+            "then: open {}/tcp of the controllers for the addresses of its users and tokens (--allow), which can be everybody",
+            first::CONTROLLER_PORT
+        ))?;
         print_line(if self.args.original_is_gone {
             "then: take over the channels, schedules, DNS records and repositories of the original"
         } else {
