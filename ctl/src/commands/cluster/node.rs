@@ -105,7 +105,8 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Du
     } else if !yes {
         drain.confirm_stranding().await?;
     }
-    let stranded = evacuate(client, node, (!detach).then_some(wait_timeout)).await?;
+    let stranded =
+        evacuate(client, node, (!detach).then_some(wait_timeout), /* prints_impact */ true).await?;
     let effect = summarize_impact(&stranded);
     if detach {
         return print_line(&format!(
@@ -125,13 +126,14 @@ pub(crate) async fn evacuate(
     client: &Client,
     node: &str,
     wait_timeout: Option<Duration>,
+    prints_impact: bool,
 ) -> Result<Vec<StrandedService>> {
     report_jobs(client, node).await;
     // The public DNS records that lead to the node must be read now, because the drain removes them.
     let withdrawal = Withdrawal::expect(client, node).await;
     let stranded = set_availability(client, node, "drained").await?;
-    for service in &stranded {
-        print_line(&describe_impact(service))?;
+    if prints_impact {
+        stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
     }
     if let Some(wait_timeout) = wait_timeout {
         if let Some(withdrawal) = withdrawal {

@@ -355,13 +355,13 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
         }
     };
     check_again().await?;
-    empty_node(client, node, wait_timeout).await?;
+    empty_node(client, node, wait_timeout, /* prints_impact */ true).await?;
     check_again().await
 }
 
 /// Drains a node, and waits until it has neither tasks nor CSI volumes.
-async fn empty_node(client: &Client, node: &Node, wait_timeout: Duration) -> Result<()> {
-    node::evacuate(client, &node.name, Some(wait_timeout)).await?;
+async fn empty_node(client: &Client, node: &Node, wait_timeout: Duration, prints_impact: bool) -> Result<()> {
+    node::evacuate(client, &node.name, Some(wait_timeout), prints_impact).await?;
     print_line(&sanitize(&format!("{} is drained", node.name)))?;
     wait_for_csi_volumes(client, node, wait_timeout).await
 }

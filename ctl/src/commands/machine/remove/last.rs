@@ -65,7 +65,7 @@ pub(super) async fn end_cluster(
     let steps = async {
         if let Some(own_node) = own_node {
             // The drain also withdraws the node's DNS records, and detaches its CSI volumes.
-            empty_node(client, own_node, wait_timeout).await?;
+            empty_node(client, own_node, wait_timeout, /* prints_impact */ false).await?;
             shell.call(&["stop_programs", AGENT]).await?;
             node::remove(client, &own_node.name, /* force */ true).await?;
         }
@@ -97,7 +97,9 @@ fn remove_contexts(cluster: &str, addresses: &[String]) -> Result<()> {
             continue;
         }
         if !context.addresses.iter().all(|address| addresses.contains(address)) {
-            print_line(&format!("context {name} stays, because it names other controllers"))?;
+            print_line(&format!(
+                "context {name} stays: it leads to other machines, such as the original of a drill"
+            ))?;
             continue;
         }
         if docker_contexts::remove_contexts(&context.cert_pem)? {
