@@ -84,18 +84,18 @@ pub(super) async fn save_controllers(client: &Client) -> Result<()> {
     })
 }
 
-/// Removes the outer address of a removed controller from the context. The automatic updates of the context
-/// only drop addresses that the cluster has once reported, so they would keep this one.
+/// Removes the addresses of a removed controller from the context. The automatic updates of the context would
+/// drop its own address only at the next connection, and never the outer one, which no cluster reports.
 pub(in crate::commands::machine) fn forget_controller(
     client: &Client,
     controller: &Controller,
     nodes: &[Node],
 ) -> Result<()> {
-    let Some(outer) = find_outer_address(controller, nodes) else { return Ok(()) };
+    let outer = find_outer_address(controller, nodes);
     update_context(client, |contexts, name| {
         let mut context = contexts.load(name)?;
-        context.addresses.retain(|address| *address != outer);
-        contexts.save(&context)
+        context.addresses.retain(|address| *address != controller.address && Some(address) != outer.as_ref());
+        if context.addresses.is_empty() { Ok(()) } else { contexts.save(&context) }
     })
 }
 
