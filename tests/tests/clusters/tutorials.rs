@@ -154,14 +154,17 @@ fn check_default_restart_policy(reader: &Reader) {
 fn the_first_guide_works_on_one_server() {
     let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
     let repository = cluster.path("repository");
-    fs::create_dir(&repository).unwrap();
     // The example's name is not in DNS, and gets its certificate from the cluster's CA.
     let curl = format!(
         "wharf certificate authority >ca.pem && curl -sSf --retry 30 --retry-delay 1 --retry-all-errors \
          --noproxy '*' --cacert ca.pem --connect-to ::{}: https:",
         cluster.agent_host(0).address
     );
-    let replacements = [("/mnt/nas/wharf", repository.as_str()), ("curl https:", curl.as_str())];
+    let replacements = [
+        ("ssh root@203.0.113.7 ", ""),
+        ("/mnt/nas/wharf", repository.as_str()),
+        ("curl https:", curl.as_str()),
+    ];
     let reader = Reader::open(&cluster, "one-server.md", &replacements);
 
     assert_contains(&reader.follow("2. Set up backups"), "created backup");
