@@ -544,7 +544,7 @@ fn the_plan_says_why_a_volume_gets_no_standby() {
     let notes = list_notes(&create_world(), &[DATA]);
     assert!(notes.contains("shop/db also needs volume shop_logs, which has no x-wharf-standby"), "{notes}");
     let notes = list_notes(&World::at_newest_level(3), &[DATA, LOGS]);
-    assert!(notes.contains("it needs btrfs-progs"), "{notes}");
+    assert!(notes.contains("it needs btrfs-progs") && notes.contains("loop devices"), "{notes}");
 }
 
 /// Reports that the database has written to a path that only its image declares.

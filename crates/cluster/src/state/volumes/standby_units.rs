@@ -31,12 +31,14 @@ pub struct Unit<'a> {
 }
 
 /// Checks that a node has the software to keep volumes with a standby.
-fn check_standby_support(node: &Node) -> Result<(), Obstacle> {
+fn check_standby_support(node: &Node, level: Level) -> Result<(), Obstacle> {
     if node.description.keeps_standbys {
         return Ok(());
     }
+    // The text can become part of an event, which older levels must replay unchanged.
+    let loop_devices = if level < Level::MISSING_PROGRAMS { "" } else { " and loop devices" };
     Err(Obstacle(format!(
-        "{} cannot keep volumes with a standby (it needs btrfs-progs, a kernel with btrfs, and a current agent as root)",
+        "{} cannot keep volumes with a standby (it needs btrfs-progs, a kernel with btrfs{loop_devices}, and a current agent as root)",
         node.name
     )))
 }
@@ -205,7 +207,7 @@ impl State {
         if node.availability != Availability::Active {
             return Err(Obstacle(format!("{} is {}", node.name, node.availability)));
         }
-        check_standby_support(node)
+        check_standby_support(node, self.level())
     }
 
     /// Checks that a service could move to `node` together with its volumes.
@@ -302,7 +304,7 @@ impl State {
             return Some(Obstacle("it has different data on several nodes".to_owned()));
         }
         if volume.standby.is_none()
-            && let Err(obstacle) = check_standby_support(writer)
+            && let Err(obstacle) = check_standby_support(writer, self.level())
         {
             return Some(obstacle);
         }
@@ -350,7 +352,7 @@ impl State {
         if needs_first_writer
             && self.nodes().any(|other| other.description.keeps_standbys && other.is_schedulable())
         {
-            return check_standby_support(node);
+            return check_standby_support(node, self.level());
         }
         Ok(())
     }
