@@ -171,3 +171,14 @@ pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>
         problem.reason = format!("{}. It needs volume {name}. {age}", problem.reason.trim_end_matches('.'));
     }
 }
+
+/// Replaces the advice to delete a volume without a backup in a restored cluster. The machine of its former
+/// node may still serve the original, so it must not be asked to join.
+pub fn advise_empty_start(problem: &mut Problem, volume: StrandedVolume<'_>) {
+    let StrandedVolume { name, other_node, .. } = volume;
+    let deletion = format!("wharf volume rm {name}");
+    if let Some(remedy) = problem.remedies.iter_mut().find(|remedy| remedy.command == deletion) {
+        let command = format!("wharf volume use {name} --node {}", quote(other_node.unwrap_or("NODE")));
+        *remedy = advise("To start with an empty volume:", command);
+    }
+}

@@ -51,8 +51,8 @@ mod updates;
 mod volume_copies;
 
 pub use backups::{
-    NodeAbsence, StrandedVolume, describe_unshared_repository, explain_stranded_volume, find_backup_problem,
-    find_overdue_time, find_unshared_warning,
+    NodeAbsence, StrandedVolume, advise_empty_start, describe_unshared_repository, explain_stranded_volume,
+    find_backup_problem, find_overdue_time, find_unshared_warning,
 };
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};

@@ -109,6 +109,9 @@ pub(super) fn examine_service(
                     wharf_problems::advise_spare_copy(problem, state, volume.name, now);
                     explain_takeover(problem, state, volume.name);
                 }
+                if volume.absence == NodeAbsence::Removed && state.is_silent() {
+                    wharf_problems::advise_empty_start(problem, volume);
+                }
                 mentions_backup_age = true;
             } else if unplaced().any(|task| has_busy_volume(state, task)) {
                 explain_busy_volume(problem);

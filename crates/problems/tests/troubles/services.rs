@@ -3,8 +3,8 @@
 use crate::{HOUR, MINUTE, NOW, list_commands};
 use wharf_cluster::ids::Timestamp;
 use wharf_problems::{
-    NodeAbsence, StrandedVolume, explain_stranded_volume, find_ended_server, find_next_deadline,
-    find_service_problem, list_at_once,
+    NodeAbsence, StrandedVolume, advise_empty_start, explain_stranded_volume, find_ended_server,
+    find_next_deadline, find_service_problem, list_at_once,
 };
 use wharf_proto::{
     display::format_running,
@@ -144,6 +144,18 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
             "{problem:?}"
         );
     }
+}
+
+#[test]
+fn a_restored_cluster_does_not_ask_for_the_machine_of_the_original() {
+    let mut problem = Problem::default();
+    let absence = NodeAbsence::Removed;
+    let volume =
+        StrandedVolume { name: "data", node: "a1", absence, last_backup: None, other_node: Some("a2") };
+    explain_stranded_volume(&mut problem, volume, Timestamp(NOW));
+    advise_empty_start(&mut problem, volume);
+    assert!(list_commands(&problem).ends_with(&["wharf volume use data --node a2"]), "{problem:?}");
+    assert!(problem.remedies.iter().all(|remedy| !remedy.text.contains("join")), "{problem:?}");
 }
 
 #[test]
