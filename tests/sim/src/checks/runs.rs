@@ -29,6 +29,8 @@ enum Run {
 struct Progress {
     /// Milliseconds between due times.
     interval: u64,
+    /// Another time zone makes a new schedule, which owes no run for earlier times.
+    time_zone: String,
     /// Last due time that has a run, or else the time at which the job got its schedule.
     handled: Timestamp,
     /// True if the run of that time was skipped. Such a run also stands for the times that were missed with
@@ -50,11 +52,12 @@ pub struct Runs {
     pub count: u64,
 }
 
-/// Returns the milliseconds between the due times of a job. All simulated schedules have the form
-/// `@every 10s`.
-fn find_interval(service: &Service) -> Option<u64> {
-    let seconds = service.spec.active_schedule()?.cron.strip_prefix("@every ")?.strip_suffix('s')?;
-    seconds.parse::<u64>().ok().map(|seconds| seconds * 1_000)
+/// Returns the milliseconds between the due times of a job, and its time zone. All simulated schedules have
+/// the form `@every 10s`.
+fn find_times(service: &Service) -> Option<(u64, String)> {
+    let schedule = service.spec.active_schedule()?;
+    let seconds = schedule.cron.strip_prefix("@every ")?.strip_suffix('s')?;
+    seconds.parse::<u64>().ok().map(|seconds| (seconds * 1_000, schedule.time_zone.clone()))
 }
 
 impl Progress {
@@ -106,12 +109,12 @@ impl Runs {
     }
 
     fn follow_schedule(&mut self, state: &State, id: ServiceId) {
-        match state.service(id).and_then(|service| find_interval(service)) {
-            None => self.jobs.retain(|job, _| *job != id),
-            Some(interval) if self.jobs.get(&id).is_some_and(|job| job.interval == interval) => {}
-            Some(interval) => {
-                self.jobs.insert(id, Progress { interval, handled: state.now(), was_skipped: false });
-            }
+        let Some((interval, time_zone)) = state.service(id).and_then(|service| find_times(service)) else {
+            self.jobs.remove(&id);
+            return;
+        };
+        if !self.jobs.get(&id).is_some_and(|job| job.interval == interval && job.time_zone == time_zone) {
+            self.jobs.insert(id, Progress { interval, time_zone, handled: state.now(), was_skipped: false });
         }
     }
 
