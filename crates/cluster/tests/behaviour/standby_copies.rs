@@ -1,4 +1,4 @@
-//! What plans and the state record about standbys and their copies.
+//! Tests of the records of standbys and their copies, in plans and in the state.
 
 use crate::standbys::{
     DATA, LOGS, check_choice, create_live_copy, create_stack, find_third_node, lead, read_record, recover,
