@@ -6,7 +6,7 @@ use crate::{
     cli::NodeCommand,
     client::{Client, into_nodes, into_volumes, list_request, request_id},
     failure::{Failure, Result},
-    output::{print_line, time::format_age},
+    output::{print_line, sanitize, time::format_age},
     watch::{Update, Watch},
 };
 use futures::StreamExt;
@@ -16,11 +16,12 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
+use wharf_client::problems::list_problems;
 use wharf_cluster::{
     model::{CopyRole, NodeState, RUN_STACK},
     trust::{TRUST_LABEL, is_labelled_trusted},
 };
-use wharf_problems::find_unshared_warning;
+use wharf_problems::{Kind as ProblemKind, TypedProblem, find_unshared_warning};
 use wharf_proto::v1::{
     DeclareNodesDownRequest, GetRequest, Kind, Node, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
     SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, Volume, object,
@@ -204,8 +205,29 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
             "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
         );
     }
+    for loss in list_later_data(client, node).await {
+        eprintln!("warning: {}", sanitize(&loss));
+    }
     report_directories(client, node).await;
     Ok(())
+}
+
+/// Describes the volumes that wait for a choice because `node`, a name or an ID, has later data than their
+/// own node. Only the problems tell that, because the list of copies does not show an older disk.
+pub(crate) async fn list_later_data(client: &Client, node: &str) -> Vec<String> {
+    // Errors are ignored, because the removal follows, and reports a missing node or connection itself.
+    let nodes = into_nodes(client.get(&list_request(Kind::Node)).await.unwrap_or_default());
+    let name = nodes.iter().find(|found| found.id == node).map_or(node, |found| found.name.as_str());
+    let problems = list_problems(client, "").await.unwrap_or_default().problems;
+    let ending = format!(" has later data on {name}");
+    let waiting = problems.iter().filter(|problem| problem.kind() == Some(ProblemKind::FailoverWaiting));
+    let volumes = waiting.filter_map(|problem| problem.title.strip_prefix("Volume ")?.strip_suffix(&ending));
+    Vec::from_iter(volumes.map(|volume| {
+        format!(
+            "node {name} has the latest data of volume {volume}, whose own node has older data; to choose \
+             the data first: wharf status"
+        )
+    }))
 }
 
 /// Returns the name of a volume's standby, the node to which it is continuously replicated, if that has a

@@ -289,14 +289,14 @@ async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Resul
     };
     let volumes =
         into_volumes(client.get(&GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }).await?);
-    let mut losses = Vec::new();
+    let mut losses = node::list_later_data(client, &node.name).await;
     // CSI volumes and shared volumes keep their data outside of the node.
     let is_local = |volume: &Volume| volume.csi.is_none() && !volume.shared;
     for volume in
         volumes.iter().filter(|volume| is_local(volume) && !volume.removing && !is_moved(&volume.name))
     {
-        // A home is a node with the volume's current data. If the volume has homes, other copies are
-        // outdated, and their loss does not matter. If it has none, a copy may be the only data.
+        // A home is a node with the volume's current data. If the volume has homes, the remaining copies
+        // are outdated, and their loss does not matter. If it has none, a copy may be the only data.
         let places = if volume.homes.is_empty() { &volume.copies } else { &volume.homes };
         if places.iter().any(|place| place.node_id == node.id) {
             losses.push(format!(

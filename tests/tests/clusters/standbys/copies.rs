@@ -75,6 +75,9 @@ fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
     restart_with_older_disk(trial, writer);
     let status = trial.wait_for_problem("failover-waiting");
     assert!(status.contains(&format!("has later data on {standby}")), "{status}");
+    // Without --yes, the command ends at its question.
+    let warning = format!("{standby} has the latest data of volume {VOLUME}");
+    trial.cluster.expect_refusal(&format!("node rm {standby}"), &warning);
     let copied = fs::read_to_string(locate_copy(trial, standby).join(VOLUME).join("file"));
     assert_eq!(copied.expect("the standby has its copy"), "new\n");
     let choose_writer = format!("volume use {VOLUME} --node {writer}");
