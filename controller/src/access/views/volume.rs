@@ -185,6 +185,10 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
         Some((_, node)) if node.status.state != model::NodeState::Ready => "unreachable",
         Some((record, _)) if record.order.phase != model::StandbyPhase::Steady => "taking over",
         Some((record, _)) if !record.has_copy => "copying",
+        // A writer with an older disk sends no rounds, so such a copy also has a delay.
+        Some((_, node)) if state.find_newer_copy(volume).is_some_and(|copy| copy.node.id == node.id) => {
+            "ahead"
+        }
         Some((record, _)) if record.delay.is_some() => "behind",
         Some(_) => "ready",
     };

@@ -234,7 +234,7 @@ pub(crate) async fn list_later_data(client: &Client, node: &str) -> Vec<String> 
 /// usable copy and is not `node`. `node` is a name or an ID.
 fn find_other_standby<'a>(volume: &'a Volume, node: &str) -> Option<&'a str> {
     let standby = volume.standby.as_ref()?;
-    let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "taking over");
+    let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "ahead" | "taking over");
     let is_other = standby.node != node && standby.node_id != node;
     (has_copy && is_other).then_some(standby.node.as_str())
 }

@@ -75,6 +75,7 @@ fn check_older_disk(trial: &mut Trial, writer: &str, standby: &str) {
     restart_with_older_disk(trial, writer);
     let status = trial.wait_for_problem("failover-waiting");
     assert!(status.contains(&format!("has later data on {standby}")), "{status}");
+    trial.cluster.wait_for_output("volume ls", &[&format!("{standby} (standby, ahead")]);
     // Without --yes, the command ends at its question.
     let warning = format!("{standby} has the latest data of volume {VOLUME}");
     trial.cluster.expect_refusal(&format!("node rm {standby}"), &warning);
