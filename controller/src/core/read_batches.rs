@@ -2,10 +2,12 @@
 //!
 //! The replica also combines the reads that arrive during a round. But it has a thread of its own, so it
 //! starts round after round for a few reads each, while hundreds of calls queue on the main runtime. The
-//! batches here are formed on the main runtime: they grow with its queue, and a single read does not wait.
+//! batches here are formed on the main runtime: they grow with its queue. A single read asks the replica
+//! itself, because the tasks and timers of a batch would wake other threads several times.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use futures::{FutureExt, future::BoxFuture};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::raft::ReadError;
@@ -26,25 +28,31 @@ pub(crate) struct ReadBatches {
     sender: mpsc::Sender<oneshot::Sender<ReadResult>>,
     /// The limit of the replica counts only whole batches.
     permits: Semaphore,
+    /// Starts a confirmation by a quorum.
+    confirm: Arc<dyn Fn() -> BoxFuture<'static, ReadResult> + Send + Sync>,
 }
 
 impl ReadBatches {
     /// Starts a tokio task that calls `read_index` once for each batch, until the queue is dropped. A batch
     /// fails after `timeout`, because the replica's own timeout does not run while its thread is blocked.
-    pub(crate) fn start<F>(timeout: Duration, read_index: impl Fn() -> F + Send + 'static) -> Self
+    pub(crate) fn start<F>(timeout: Duration, read_index: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ReadResult> + Send + 'static,
     {
+        let confirm = Arc::new(move || {
+            let confirmation = tokio::time::timeout(timeout, read_index());
+            confirmation.map(|result| result.unwrap_or(Err(ReadError::Stalled))).boxed()
+        });
         let (sender, mut queue) = mpsc::channel::<oneshot::Sender<ReadResult>>(MAX_WAITING);
+        let confirm_batch = confirm.clone();
         tokio::spawn(async move {
             let mut waiting = Vec::new();
             while queue.recv_many(&mut waiting, MAX_WAITING).await > 0 {
                 // The batch is closed before its confirmation starts. A later read must see later writes.
                 let batch = std::mem::take(&mut waiting);
-                let confirmation = read_index();
+                let confirmation = confirm_batch();
                 let replies = tokio::spawn(async move {
-                    let result = tokio::time::timeout(timeout, confirmation).await;
-                    let result = result.unwrap_or(Err(ReadError::Stalled));
+                    let result = confirmation.await;
                     for reply in batch {
                         let _ = reply.send(result.clone());
                     }
@@ -56,12 +64,16 @@ impl ReadBatches {
                 }
             }
         });
-        ReadBatches { sender, permits: Semaphore::new(MAX_WAITING) }
+        ReadBatches { sender, permits: Semaphore::new(MAX_WAITING), confirm }
     }
 
     /// Like [`crate::raft::RaftHandle::read_index`].
     pub(crate) async fn read_index(&self) -> ReadResult {
         let _permit = self.permits.try_acquire().map_err(|_| ReadError::Overloaded)?;
+        let is_alone = self.permits.available_permits() == MAX_WAITING - 1;
+        if is_alone {
+            return (self.confirm)().await;
+        }
         let (reply, response) = oneshot::channel();
         self.sender.send(reply).await.map_err(|_| ReadError::Stopped)?;
         response.await.unwrap_or(Err(ReadError::Stopped))
@@ -91,11 +103,14 @@ mod tests {
         });
         let early_reads = join_all((0..100).map(|_| batches.read_index()));
         let late_read = async {
-            let first_round = rounds.recv().await.unwrap();
-            // The second round starts although the first round hangs.
+            // The first read was alone, and the other 99 share a round.
+            let hanging = [rounds.recv().await.unwrap(), rounds.recv().await.unwrap()];
+            // The next round starts although these hang.
             let confirm = async { rounds.recv().await.unwrap().send(Ok(2)).unwrap() };
             let (result, ()) = tokio::join!(batches.read_index(), confirm);
-            first_round.send(Ok(1)).unwrap();
+            for round in hanging {
+                round.send(Ok(1)).unwrap();
+            }
             result
         };
         let all = async { tokio::join!(early_reads, late_read) };
