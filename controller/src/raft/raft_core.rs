@@ -266,6 +266,9 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
                 return Ok(());
             }
         }
+        if kind == MessageType::MsgHeartbeatResponse {
+            self.reads.note_response(&message);
+        }
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "raft dropped a message");
         }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use ::raft::eraftpb::{ConfChangeV2, Entry, EntryType};
-use ::raft::{GetEntriesContext, Storage as _};
+use ::raft::{GetEntriesContext, StateRole, Storage as _};
 use protobuf_for_raft::Message as _;
 
 use super::pending::PendingWrite;
@@ -20,6 +20,8 @@ use crate::raft::storage::Store;
 /// Size of applied entries, in bytes, after which a round ends, so that a long backlog does not delay
 /// messages.
 const MAX_ROUND_BYTES: usize = 512 << 10;
+/// Size of committed entries, in bytes, that a follower collects while further commits are about to follow.
+const MAX_DELAYED_BYTES: usize = 4 << 10;
 /// Approximate memory that an entry needs besides its data, in bytes.
 const ENTRY_BYTES: usize = 64;
 
@@ -49,6 +51,8 @@ pub(super) struct ApplyQueue<T> {
     replies: Vec<PendingReply<T>>,
     /// True if the round ended before all entries were applied.
     has_more: bool,
+    /// Tick of the last round.
+    last_round_at: u64,
 }
 
 impl<T> ApplyQueue<T> {
@@ -61,6 +65,7 @@ impl<T> ApplyQueue<T> {
             last_committed: 0,
             replies: Vec::new(),
             has_more: false,
+            last_round_at: 0,
         }
     }
 
@@ -131,13 +136,24 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         self.apply_queue.has_more
     }
 
+    /// Returns whether the queued entries can wait for the next commit, at most until the next tick. A
+    /// follower then acknowledges new entries sooner, and copies and publishes its state once for several.
+    fn can_delay_round(&self) -> bool {
+        let (raft, queue) = (&self.raw.raft, &self.apply_queue);
+        let expects_commit =
+            raft.state == StateRole::Follower && raft.raft_log.committed < raft.raft_log.last_index();
+        let is_short = queue.bytes < MAX_DELAYED_BYTES && queue.last_loaded == queue.last_committed;
+        expects_commit && is_short && queue.last_round_at == self.now && !self.reads.has_confirmed()
+    }
+
     /// Applies committed entries until the queue is empty, the round is full, or a membership change has to
     /// wait for the disk.
     pub(super) fn apply_committed(&mut self) -> Result<(), CoreError> {
         self.apply_queue.has_more = false;
-        if self.is_installing_snapshot() {
+        if self.is_installing_snapshot() || self.can_delay_round() {
             return Ok(());
         }
+        self.apply_queue.last_round_at = self.now;
         let mut bytes = 0;
         loop {
             self.read_missing_entries()?;

@@ -4,10 +4,14 @@
 //! A *round* is one ReadIndex request and its response. Reads that arrive during a round share the next
 //! round. A round without a response is never abandoned, because the response may only be slow. A later round
 //! is started in addition, and the response to any round also confirms the reads of all earlier rounds.
+//!
+//! While rounds follow each other closely, the leader asks only the quorum that has answered first. If one of
+//! these members fails, the next regular heartbeat carries the question to all.
 
 use std::collections::VecDeque;
 
-use ::raft::{RawNode, StateRole};
+use ::raft::eraftpb::Message;
+use ::raft::{Raft, RawNode, StateRole};
 
 use crate::raft::reply::{ReadError, Reply};
 use crate::raft::storage::{LogView, Store};
@@ -15,6 +19,8 @@ use wharf_cluster::planted_bugs::{self, Bug};
 
 /// Largest number of reads that are not confirmed yet.
 const MAX_WAITING: usize = 1 << 16;
+/// Number of ticks after which a round asks all members again, because others may be faster by now.
+const RANKING_TICKS: u64 = 2;
 
 /// A read whose caller waits for the reply.
 struct Reader {
@@ -30,6 +36,8 @@ struct Round {
     /// Leader that was asked. The round is repeated if another leader is elected.
     leader: u64,
     readers: Vec<Reader>,
+    /// Members in the order of their responses. `None` if only some were asked.
+    responders: Option<Vec<u64>>,
 }
 
 /// Pending reads, by stage: waiting for a round, in a round, and confirmed but not applied yet.
@@ -51,6 +59,10 @@ pub(super) struct Reads {
     rounds: VecDeque<Round>,
     /// Reads with the log index that has to be applied before their replies.
     confirmed: VecDeque<(u64, Vec<Reader>)>,
+    /// Members that have confirmed the last round which asked all, the fastest first.
+    ranking: Vec<u64>,
+    /// Tick from which `ranking` is outdated.
+    ranking_expires_at: u64,
 }
 
 impl Reads {
@@ -87,15 +99,53 @@ impl Reads {
             return;
         }
         self.sequence += 1;
+        let quorum = self.choose_quorum(raft);
         let round = Round {
             sequence: self.sequence,
             started_at: self.now,
             leader: raft.leader_id,
             readers: std::mem::take(&mut self.waiting),
+            responders: quorum.is_none().then(Vec::new),
         };
         let context = self.encode_round_id(round.sequence);
         self.rounds.push_back(round);
+        let earlier_count = raw.raft.msgs.len();
         raw.read_index(context);
+        if let Some(quorum) = quorum {
+            let questions = raw.raft.msgs.split_off(earlier_count);
+            raw.raft.msgs.extend(questions.into_iter().filter(|question| quorum.contains(&question.to)));
+        }
+    }
+
+    /// Returns the fewest members that can confirm the next round at once, or `None` if all are to be asked.
+    fn choose_quorum<D: Store>(&self, raft: &Raft<LogView<D>>) -> Option<Vec<u64>> {
+        let is_retry = !self.rounds.is_empty();
+        if raft.state != StateRole::Leader || is_retry || self.ranking_expires_at <= self.now {
+            return None;
+        }
+        let members = raft.prs();
+        let mut quorum = vec![self.id];
+        for &id in self.ranking.iter().filter(|id| members.conf().voters().contains(**id)) {
+            // A member that still writes entries responds only after its disk.
+            if members.get(id)?.matched < raft.raft_log.last_index() {
+                return None;
+            }
+            quorum.push(id);
+            if members.has_quorum(&quorum.iter().copied().collect()) {
+                return Some(quorum);
+            }
+        }
+        None
+    }
+
+    /// Notes a member's response to a heartbeat, which may be its response to the latest round.
+    pub(super) fn note_response(&mut self, response: &Message) {
+        if !self.rounds.is_empty()
+            && *response.context == *self.encode_round_id(self.sequence)
+            && let Some(Round { responders: Some(responders), .. }) = self.rounds.back_mut()
+        {
+            responders.push(response.from);
+        }
     }
 
     /// Returns whether a round should start now. If no round is in progress, one starts as soon as a read
@@ -123,8 +173,17 @@ impl Reads {
     pub(super) fn confirm(&mut self, context: &[u8], index: u64) {
         let position = self.rounds.iter().position(|round| self.encode_round_id(round.sequence) == context);
         if let Some(position) = position {
+            if let Some(responders) = self.rounds[position].responders.take() {
+                self.ranking = responders;
+                self.ranking_expires_at = self.now + RANKING_TICKS;
+            }
             self.confirmed.extend(self.rounds.drain(..=position).map(|round| (index, round.readers)));
         }
+    }
+
+    /// Returns whether reads wait only for entries to be applied.
+    pub(super) fn has_confirmed(&self) -> bool {
+        !self.confirmed.is_empty()
     }
 
     /// Replies to confirmed reads whose index was applied.

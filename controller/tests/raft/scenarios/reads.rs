@@ -61,3 +61,82 @@ fn a_response_to_a_read_from_before_a_restart_is_ignored() {
     // The checker fails if the old response confirms the new read.
     sim.run_until("the read to succeed", |sim| sim.checker.observations().reads == 1);
 }
+
+/// Reads at the leader, and returns the members that it asks.
+fn list_asked(sim: &mut Sim) -> Vec<u64> {
+    sim.read(1);
+    let mut asked = Vec::from_iter(sim.packets_in_flight.iter().map(|packet| packet.to));
+    asked.sort_unstable();
+    asked
+}
+
+#[test]
+fn close_reads_ask_only_the_fastest_quorum_and_survive_its_loss() {
+    let mut sim = Sim::with_voters(5);
+    sim.run_round();
+    assert_eq!(list_asked(&mut sim), [2, 3, 4, 5]);
+    sim.packets_in_flight.retain(|packet| packet.to > 3);
+    sim.run_until_idle();
+    assert_eq!(list_asked(&mut sim), [4, 5]);
+    sim.run_until_idle();
+    assert_eq!(sim.checker.observations().reads, 2);
+
+    sim.crash(5);
+    assert_eq!(list_asked(&mut sim), [4, 5]);
+    sim.run_until_idle();
+    assert_eq!(sim.checker.observations().reads, 2, "two of five members are no quorum");
+    // A heartbeat is sent in every second round.
+    sim.run_round();
+    sim.run_round();
+    assert_eq!(sim.checker.observations().reads, 3);
+}
+
+#[test]
+fn a_read_asks_all_members_after_a_pause_or_while_they_write() {
+    let mut sim = Sim::with_voters(3);
+    sim.read(1);
+    for _ in 0..3 {
+        sim.run_round();
+    }
+    assert_eq!(list_asked(&mut sim), [2, 3]);
+    sim.run_until_idle();
+    sim.propose(1);
+    sim.packets_in_flight.clear();
+    assert_eq!(list_asked(&mut sim), [2, 3]);
+}
+
+/// Commits a command with replica 2, which learns of that only from the next entry. Replica 3 is away.
+fn commit_before_next_entry(sim: &mut Sim) -> usize {
+    sim.propose(1);
+    sim.persist_all(1);
+    sim.deliver_all();
+    sim.persist_all(2);
+    sim.deliver_all();
+    let count = sim.applied_commands(1).len();
+    sim.propose(1);
+    sim.deliver_all();
+    assert_eq!(sim.status(2).commit, sim.status(1).commit);
+    assert_eq!(sim.applied_commands(2).len(), count - 1, "the follower waits for the next commit");
+    count
+}
+
+#[test]
+fn a_follower_applies_a_delayed_command_for_a_read_or_at_the_next_tick() {
+    let mut sim = Sim::with_voters(3);
+    sim.run_round();
+    sim.crash(3);
+    let count = commit_before_next_entry(&mut sim);
+    sim.tick(2);
+    assert_eq!(sim.applied_commands(2).len(), count);
+
+    sim.run_until_idle();
+    commit_before_next_entry(&mut sim);
+    // The leader's own write is pending, so the next entry is not committed.
+    sim.persist_all(2);
+    sim.read(2);
+    for _ in 0..4 {
+        sim.deliver_all();
+    }
+    assert!(sim.status(1).commit < sim.status(1).last_index);
+    assert_eq!(sim.checker.observations().reads, 1);
+}
