@@ -4,7 +4,6 @@ use crate::report::Report;
 use anyhow::Context;
 use serde_json::json;
 use std::{
-    fs::OpenOptions,
     io::{Seek, SeekFrom, Write},
     path::Path,
     time::{Duration, Instant},
@@ -18,13 +17,8 @@ const PAGE_COUNT: u32 = 256;
 
 /// Measures the time to write a page and call fdatasync, in a file in `dir`.
 pub fn measure(dir: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let path = dir.join("fsync-probe");
-    let mut file = OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .open(&path)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let mut file =
+        tempfile::tempfile_in(dir).with_context(|| format!("cannot create a file in {}", dir.display()))?;
     file.write_all(&vec![1; PAGE_SIZE * PAGE_COUNT as usize])?;
     file.sync_all()?;
     let mut times = Vec::new();
@@ -41,5 +35,5 @@ pub fn measure(dir: &Path, report: &mut Report) -> anyhow::Result<()> {
     let p99 = micros(times[times.len() * 99 / 100]);
     println!("disk: write of a page with fdatasync: p50 {p50:.0} us, p99 {p99:.0} us");
     report.add("fdatasync", &json!({ "p50_us": p50, "p99_us": p99 }));
-    std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
+    Ok(())
 }
