@@ -1,11 +1,13 @@
 //! Costs of a volume with a standby: slower commits, and the outage and lost writes of a failover.
 
+mod floor;
 mod overload;
 
 use crate::disk::DiskCosts;
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result};
 use clap::Args;
+use floor::Floor;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -66,26 +68,9 @@ impl Client {
 
 /// Runs the benchmark and prints the results.
 pub fn measure(args: &FailoverArgs, report: &mut Report) -> Result<()> {
+    let floor = Floor::create()?;
     let mut trial = Trial::start(3, &[]);
-    let image = trial.cluster.import_server("orders");
-    let copied = Client::start(&trial, "shop", &image, "{x-wharf-standby: {}}", "log")?;
-    let plain = Client::start(&trial, "plain", &image, "{}", "plain")?;
-    println!("one client commits each order to PostgreSQL and then to SQLite");
-    let mut rates = Vec::new();
-    let mut plain_disk = DiskCosts::new(&find_clusters_directory())?;
-    let mut copied_disk = DiskCosts::new(&find_clusters_directory())?;
-    for _ in 0..args.rounds {
-        // The last round must not slow the plain volume down.
-        trial.wait_for_copy();
-        let plain_rate = plain_disk.watch(|| plain.measure_rate(args.seconds))?;
-        rates.push((plain_rate, copied_disk.watch(|| copied.measure_rate(args.seconds))?));
-    }
-    report_counts(report, "orders per second on a plain volume", rates.iter().map(|(plain, _)| *plain));
-    report_counts(report, "orders per second with a standby", rates.iter().map(|(_, copied)| *copied));
-    plain_disk.report(report, "on a plain volume");
-    copied_disk.report(report, "with a standby");
-    trial.cluster.run_line("down plain --yes");
-    kill(copied.pid, Signal::SIGCONT)?;
+    measure_commits(args, &trial, &floor, report)?;
 
     let mut outcomes = Vec::new();
     for _ in 0..args.rounds {
@@ -105,6 +90,40 @@ pub fn measure(args: &FailoverArgs, report: &mut Report) -> Result<()> {
     report_times(report, "time of the lost orders", &list(|outcome| outcome.loss));
     report_times(report, "loss that the cluster has reported", &list(|outcome| outcome.reported));
     overload::measure(&trial, report)
+}
+
+/// Compares the rates of commits. Afterwards, only the client with the standby runs.
+fn measure_commits(args: &FailoverArgs, trial: &Trial, floor: &Floor, report: &mut Report) -> Result<()> {
+    let image = trial.cluster.import_server("orders");
+    let bind = format!("{{driver_opts: {{type: none, o: bind, device: {}}}}}", floor.locate_data());
+    let copied = Client::start(trial, "shop", &image, "{x-wharf-standby: {}}", "log")?;
+    let plain = Client::start(trial, "plain", &image, "{}", "plain")?;
+    let fastest = Client::start(trial, "floor", &image, &bind, "floor")?;
+    println!("one client commits each order to PostgreSQL and then to SQLite");
+    println!("the floor is a btrfs in a file without copies, checksums of data, or copy-on-write");
+    let cases = [("on a plain volume", &plain), ("at the floor", &fastest), ("with a standby", &copied)];
+    let create_costs = || DiskCosts::new(&find_clusters_directory());
+    let mut costs = [create_costs()?, create_costs()?, create_costs()?];
+    let mut rates = [const { Vec::new() }; 3];
+    for _ in 0..args.rounds {
+        // The standby's last round must not slow the other clients down.
+        trial.wait_for_copy();
+        for (index, (_, client)) in cases.iter().enumerate() {
+            rates[index].push(costs[index].watch(|| client.measure_rate(args.seconds))?);
+        }
+    }
+    for (index, (volume, _)) in cases.iter().enumerate() {
+        report_counts(report, &format!("orders per second {volume}"), rates[index].iter().copied());
+        if index > 0 {
+            let ratios = Spread::of(rates[index].iter().zip(&rates[0]).map(|(rate, plain)| rate / plain));
+            println!("  {:.2} of a plain volume ({:.2} to {:.2})", ratios.median, ratios.min, ratios.max);
+            report.add(&format!("orders {volume}, ratio to a plain volume"), &ratios);
+        }
+        costs[index].report(report, volume);
+    }
+    trial.cluster.run_line("down plain --yes");
+    trial.cluster.run_line("down floor --yes");
+    Ok(kill(copied.pid, Signal::SIGCONT)?)
 }
 
 fn report_counts(report: &mut Report, what: &str, counts: impl Iterator<Item = f64>) {
