@@ -179,6 +179,8 @@ fn objects_of_other_stacks_cannot_be_used_taken_or_reserved() {
         ),
         Command::LabelFile { kind: FileKind::Config, name: "bank_key".to_owned(), labels: own_labels.into() },
         Command::RemoveVolume { name: "bank_data".to_owned(), force: true },
+        // This command creates a missing volume.
+        Command::UseVolume { name: "bank_later".to_owned(), node: world.node(0) },
         Command::RemoveService { service: "run/vault".parse().unwrap(), volumes: true },
         Command::ScaleServices {
             replicas: ["shop/web", "bank/web"].map(|name| (name.parse().unwrap(), 0)).into(),

@@ -13,7 +13,7 @@
 
 use super::{backups, find_volume, project_directories, standbys};
 use crate::{
-    access::{Subject, User},
+    access::{Subject, User, check_volume},
     event::Event,
     handlers::{
         nodes::find_node,
@@ -22,7 +22,9 @@ use crate::{
     },
     ids::NodeId,
     level::Level,
-    model::{AuditEntry, DesiredState, Node, NodeState, Slot, StandbyPhase, Task, Volume, VolumeSpec},
+    model::{
+        AuditEntry, DesiredState, Node, NodeState, RUN_STACK, Slot, StandbyPhase, Task, Volume, VolumeSpec,
+    },
     state::{
         Rejection, State,
         volumes::{check_not_moved_or_held, check_users_start_again},
@@ -186,7 +188,11 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
 /// * If the node is the volume's standby and has a complete copy, a failover begins.
 /// * Otherwise the volume is assigned to the node, and leaves its other nodes.
 pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
-    let check = move |user: User| Subject::Volume(name).check_change(user.state, user.rights);
+    let check = move |user: User| match user.state.volume(name) {
+        Some(_) => Subject::Volume(name).check_change(user.state, user.rights),
+        // The new volume has no label, and its name may be one that another stack needs.
+        None => check_volume(user.state, user.rights, RUN_STACK, name, &VolumeSpec::default()),
+    };
     let audit = move |state: &State| {
         AuditEntry::for_volume(state, "volume.use", name).with_detail(state.node_name(id))
     };
