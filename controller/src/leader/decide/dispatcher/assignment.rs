@@ -262,9 +262,11 @@ impl Assignment {
                 && !state.needs_pre_start(service, task.template_version),
             joins_ingress: container.joins_ingress,
             blocks_metadata: !may_reach_metadata(state, service, task),
-            // Requests may wait for a task of a service that scales to zero, and a rollout waits for its new
-            // tasks, so the agent checks their health more often.
-            is_awaited: service.spec.can_sleep() || is_awaited_by_rollout(service, task),
+            // Requests may wait for a task of a service that scales to zero or has lost a node, and a rollout
+            // waits for its new tasks, so the agent checks their health more often.
+            is_awaited: service.spec.can_sleep()
+                || is_awaited_by_rollout(service, task)
+                || has_changed_node(state, task),
             follows_compose,
             origin: Some(describe_origin(service, task)),
             // These two matter when the task stops or starts, and are sent again with each desired state.
@@ -348,6 +350,13 @@ fn may_survive_unhealthy_start(state: &State, service: &Service, task: &Task) ->
 fn is_awaited_by_rollout(service: &Service, task: &Task) -> bool {
     let rollout = service.rollout.as_ref();
     rollout.is_some_and(|rollout| rollout.state.is_active() && rollout.to == task.template_version)
+}
+
+/// Returns whether a task replaces one of another node, as after a failover or a drain.
+fn has_changed_node(state: &State, task: &Task) -> bool {
+    let earlier = state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
+    let previous = earlier.filter(|other| other.node.is_some()).max_by_key(|other| other.id);
+    previous.is_some_and(|previous| previous.node != task.node)
 }
 
 /// Returns whether a task may reach the cloud's metadata service, which hands out the machine's credentials.
@@ -551,6 +560,27 @@ mod tests {
         let new = fixture.state.slot_tasks(service, slot).next().unwrap().id;
         fixture.execute(Command::PlaceTasks { placements: vec![(new, node)] });
         assert!(is_awaited(&fixture, new) && !is_awaited(&fixture, old));
+    }
+
+    #[test]
+    fn a_successor_on_another_node_is_checked_early() {
+        use wharf_cluster::command::{Command, NewTask};
+
+        let mut fixture = Fixture::new();
+        let first = fixture.place();
+        let Task { service, slot, template_version, .. } = **fixture.state.task(first).unwrap();
+        let description =
+            wharf_cluster::model::NodeDescription { hostname: "other".to_owned(), ..Default::default() };
+        fixture.execute(Command::RegisterNode { description });
+        let other = fixture.state.nodes().find(|node| node.id != fixture.node).unwrap().id;
+        fixture.report(report(first, fixture.node, TaskState::Failed));
+        let desired = DesiredState::Running;
+        let tasks = vec![NewTask { service, slot, template_version, desired, hold_until: None }];
+        fixture.execute(Command::CreateTasks { tasks });
+        let second = fixture.state.slot_tasks(service, slot).map(|task| task.id).max().unwrap();
+        fixture.execute(Command::PlaceTasks { placements: vec![(second, other)] });
+        let full = Assignment::new(other, 1, 1).build_full(&fixture.state, [second], &NO_DRAINING);
+        assert!(full.tasks[0].is_awaited);
     }
 
     #[test]
