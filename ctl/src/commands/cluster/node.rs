@@ -179,10 +179,7 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
     {
         if let Some(standby) = find_other_standby(&volume, node) {
-            eprintln!(
-                "volume {} has a copy on its standby {standby}; wharf status shows its failover",
-                volume.name
-            );
+            eprintln!("volume {} has a copy on its standby {standby}", volume.name);
         } else if has_data_elsewhere(&volume, node) {
             other_copies.push(volume.name);
         } else {
@@ -205,10 +202,34 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
             "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
         );
     }
+    report_standby_copies(client, node).await?;
     for loss in list_later_data(client, node).await {
         eprintln!("warning: {}", sanitize(&loss));
     }
     report_directories(client, node).await;
+    Ok(())
+}
+
+/// Lists the copies that `node`, a name or an ID, keeps as a standby or from an earlier role. A request for
+/// the volumes of a node leaves these out.
+async fn report_standby_copies(client: &Client, node: &str) -> Result<()> {
+    for volume in into_volumes(client.get(&list_request(Kind::Volume)).await?) {
+        let has_copy = |role: CopyRole| {
+            let mut copies = volume.all_copies.iter().filter(|copy| copy.role == role.as_str());
+            copies.any(|copy| copy.node == node || copy.node_id == node)
+        };
+        let name = &volume.name;
+        if has_copy(CopyRole::Standby) {
+            eprintln!(
+                "node {node} is the standby of volume {name}, which cannot fail over until it has another"
+            );
+        }
+        if has_copy(CopyRole::Former) {
+            eprintln!(
+                "node {node} has a former copy of volume {name}, perhaps with writes that no other copy has"
+            );
+        }
+    }
     Ok(())
 }
 
