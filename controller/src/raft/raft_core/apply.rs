@@ -143,7 +143,13 @@ impl<S: StateMachine, D: Store> RaftCore<S, D> {
         let expects_commit =
             raft.state == StateRole::Follower && raft.raft_log.committed < raft.raft_log.last_index();
         let is_short = queue.bytes < MAX_DELAYED_BYTES && queue.last_loaded == queue.last_committed;
-        expects_commit && is_short && queue.last_round_at == self.now && !self.reads.has_confirmed()
+        // raft-rs starts no election while a membership change waits.
+        let is_command = |entry: &Entry| entry.entry_type == EntryType::EntryNormal as i32;
+        expects_commit
+            && is_short
+            && queue.last_round_at == self.now
+            && !self.reads.has_confirmed()
+            && queue.entries.iter().all(is_command)
     }
 
     /// Applies committed entries until the queue is empty, the round is full, or a membership change has to

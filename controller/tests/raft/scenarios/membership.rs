@@ -148,3 +148,21 @@ fn a_restart_keeps_committed_membership_changes() {
     sim.start(1);
     assert_eq!(sim.status(1).voters, [1, 2, 3]);
 }
+
+#[test]
+fn a_follower_applies_a_membership_change_although_further_entries_follow() {
+    let mut sim = Sim::with_voters(3);
+    sim.run_round();
+    sim.change(1, MembershipRequest::Demote { id: 3 });
+    sim.persist_all(1);
+    sim.deliver_all();
+    sim.persist_all(2);
+    sim.deliver_all();
+    // The next entry announces the commit, and is not committed itself.
+    sim.propose(1);
+    sim.deliver_all();
+    sim.persist_all(2);
+    let status = sim.status(2);
+    assert!(status.commit < status.last_index, "{status:?}");
+    assert_eq!(status.voters, [1, 2]);
+}
