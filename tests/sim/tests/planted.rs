@@ -79,8 +79,8 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::ReadUnconfirmed => 12,
         Bug::PlacementUnchecked | Bug::MovingVolumeUsed | Bug::LateRunsDropped => 19,
         Bug::SentBeforeDurable => 30,
-        Bug::LostRunRepeated => 66,
-        Bug::VoteForgotten | Bug::ReportsGoBack => 39,
+        Bug::LostRunRepeated | Bug::ReportsGoBack => 66,
+        Bug::VoteForgotten => 39,
         Bug::NodeLossIgnored => 41,
         _ => 1,
     }
