@@ -77,7 +77,7 @@ fn first_seed(bug: Bug) -> u64 {
         Bug::StoppedWithoutReplacement | Bug::RequestsForgotten => 4,
         Bug::MonitorIgnored | Bug::FailedVersionRestored => 10,
         Bug::ReadUnconfirmed => 12,
-        Bug::PlacementUnchecked | Bug::MovingVolumeUsed | Bug::LateRunsDropped => 19,
+        Bug::PlacementUnchecked | Bug::LateRunsDropped => 19,
         Bug::SentBeforeDurable => 30,
         Bug::LostRunRepeated | Bug::ReportsGoBack => 66,
         Bug::VoteForgotten => 39,
