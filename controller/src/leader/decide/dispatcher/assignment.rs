@@ -573,6 +573,8 @@ mod tests {
             wharf_cluster::model::NodeDescription { hostname: "other".to_owned(), ..Default::default() };
         fixture.execute(Command::RegisterNode { description });
         let other = fixture.state.nodes().find(|node| node.id != fixture.node).unwrap().id;
+        let ready = wharf_cluster::model::NodeState::Ready;
+        fixture.execute(Command::SetNodeStates { nodes: vec![(other, ready, String::new())] });
         fixture.report(report(first, fixture.node, TaskState::Failed));
         let desired = DesiredState::Running;
         let tasks = vec![NewTask { service, slot, template_version, desired, hold_until: None }];
