@@ -179,7 +179,13 @@ pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
     for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
     {
         if let Some(standby) = find_other_standby(&volume, node) {
-            eprintln!("volume {} has a copy on its standby {standby}", volume.name);
+            // `report_standby_copies` names the data of a former writer.
+            if volume.homes.iter().any(|home| home.node == node || home.node_id == node) {
+                let name = &volume.name;
+                eprintln!(
+                    "node {node} is the writer of volume {name}, which has a copy on its standby {standby}"
+                );
+            }
         } else if has_data_elsewhere(&volume, node) {
             other_copies.push(volume.name);
         } else {
