@@ -1,10 +1,10 @@
 # Releases for the tests of upgrades. On machines, each is a directory in $work, which has the name of its version.
 # shellcheck shell=bash disable=SC2154 # cloud.sh and the test set the variables.
 
-# The last released version, and its feature level. test-previous builds its programs.
+# The last released version, and its feature level. build-previous builds its programs.
 # shellcheck disable=SC2034
-released_commit=734aa59e0
-released_level=7
+released_commit=b1792f816
+released_level=8
 # A test on machines starts at this level, and its upgrade raises it. So it is the released level only if the source has a newer one.
 start_level=$released_level
 grep -q "Level = Level($((released_level + 1)));" "$root_dir/crates/cluster/src/level.rs" || start_level=$((released_level - 1))

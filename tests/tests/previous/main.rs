@@ -1,5 +1,5 @@
 //! Tests with the real programs of the previous release: the upgrade from them, and their client and agent in
-//! a cluster of the present programs. `tools/scripts/test-previous` builds them, and runs these tests.
+//! a cluster of the present programs. `tools/scripts/build-previous` builds them.
 
 mod agents;
 mod client;
