@@ -5,6 +5,7 @@ mod agents;
 mod cleanup;
 mod client;
 mod controllers;
+mod logs;
 mod programs;
 mod reader;
 mod registry;
@@ -20,6 +21,7 @@ use nix::mount::{MsFlags, mount};
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 use tempfile::TempDir;
 
@@ -121,6 +123,8 @@ pub struct Cluster {
     /// Disks of the agents, if the options ask for them.
     pub(crate) volatile_disks: Vec<VolatileDisk>,
     switch: Switch,
+    /// Texts of the errors that the test has declared.
+    allowed_errors: Mutex<Vec<String>>,
 }
 
 impl Cluster {
@@ -173,6 +177,7 @@ impl Cluster {
             volatile_disks: Vec::new(),
             switch,
             reader: reader::Reader::default(),
+            allowed_errors: Mutex::default(),
         };
         cluster.start_members();
         cluster
@@ -280,10 +285,6 @@ impl Cluster {
         self.run.path().join(name).to_str().expect("temporary paths are UTF-8").to_owned()
     }
 
-    fn log_path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(format!("{name}.log"))
-    }
-
     /// Returns the path of a program under test.
     #[must_use]
     pub fn program_path(&self, name: &str) -> PathBuf {
@@ -298,14 +299,6 @@ impl Cluster {
         let path = self.path(name);
         fs::write(&path, text).expect("a file can be written");
         path
-    }
-
-    /// Returns the log of a member, for example `c1`, `a1` or `registry`.
-    #[must_use]
-    pub fn read_log(&self, name: &str) -> String {
-        fs::read(self.log_path(name))
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
     }
 }
 

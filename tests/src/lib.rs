@@ -20,6 +20,7 @@ mod http;
 mod image;
 pub mod ledger;
 pub mod linear;
+mod log_scan;
 mod membership;
 pub mod node_resources;
 mod ntfy;

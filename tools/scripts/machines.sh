@@ -16,13 +16,26 @@ if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
     echo +cpu +memory +pids >/sys/fs/cgroup/cgroup.subtree_control
 fi
 
+# Prints the panics in the journals of all machines. A program survives the panic of a background task, so a test may not notice it.
+list_panics() {
+    local started journal
+    for started in "$work"/*.pid; do
+        [ -e "$started" ] || continue
+        journal=${started%.pid}/upper/var/log/journal
+        journalctl --directory="$journal" --quiet --no-pager >"$work/journal" || echo "cannot tell, because $journal cannot be read"
+        grep -aA 1 ' panicked at ' "$work/journal" || true
+    done
+}
+
 clean_up() {
-    local name hierarchy
+    local name hierarchy panics
+    panics=$(list_panics)
     remove_cloud
     for name in "${machines[@]}"; do
         ip netns del "$bridge-$name" || true
         for hierarchy in "${hierarchies[@]}"; do find "$hierarchy/$bridge-$name" -depth -type d -delete || true; done
     done 2>/dev/null
+    [ -z "$panics" ] || die "a program has panicked: $panics"
 }
 trap clean_up EXIT
 

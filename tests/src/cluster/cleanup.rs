@@ -1,5 +1,5 @@
-//! End of a test cluster: stops the programs and deletes everything that they have created. If the test has
-//! failed, the end of each log is printed first.
+//! End of a test cluster: checks the logs, stops the programs and deletes everything that they have created. If
+//! the test has failed, the end of each log is printed first.
 
 use super::{Cluster, Member};
 use nix::mount::{MntFlags, umount2};
@@ -8,13 +8,12 @@ use std::{
     process::{Child, Stdio},
 };
 
-/// Number of lines that a failed test prints of each log, unless `WHARF_TEST_LOG_LINES` contains another
-/// number.
-const DEFAULT_LOG_LINES: usize = 25;
-
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        // The logs are read first, because the end of one program may be an error to another.
+        let faults = self.find_logged_faults();
+        let has_failed = std::thread::panicking() || !faults.is_empty();
+        if has_failed {
             self.print_logs();
         }
         for member in self.agents.iter_mut().chain([&mut self.registry]).chain(&mut self.controllers) {
@@ -25,26 +24,26 @@ impl Drop for Cluster {
         self.reset_agents();
         self.unmount_disks();
         self.volatile_disks.clear();
-        if std::thread::panicking() && std::env::var_os("WHARF_KEEP").is_some() {
+        if has_failed && std::env::var_os("WHARF_KEEP").is_some() {
             self.directory.disable_cleanup(true);
             eprintln!("kept the cluster's directory: {}", self.directory.path().display());
         } else if !self.options.has_real_disk {
             unmount(self.directory.path());
         }
+        if faults.is_empty() {
+            return;
+        }
+        let report = format!(
+            "the programs have logged faults; declare an intended error with `allow_error`:\n{}",
+            faults.join("\n")
+        );
+        // A second panic would abort the test.
+        assert!(std::thread::panicking(), "{report}");
+        eprintln!("{report}");
     }
 }
 
 impl Cluster {
-    fn print_logs(&self) {
-        let given = std::env::var("WHARF_TEST_LOG_LINES").ok().and_then(|text| text.parse().ok());
-        let count = given.unwrap_or(DEFAULT_LOG_LINES);
-        for member in self.controllers.iter().chain([&self.registry]).chain(&self.agents) {
-            let log = self.read_log(&member.name);
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- {}\n{}", member.name, lines[lines.len().saturating_sub(count)..].join("\n"));
-        }
-    }
-
     /// Removes the containers, mounts and cgroups of the agents, which outlive them.
     fn reset_agents(&self) {
         // The kernel takes seconds to remove the rules for a hundred peers, and mostly waits meanwhile.

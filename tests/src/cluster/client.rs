@@ -1,7 +1,7 @@
 //! Runs the client `wharf` on a cluster.
 
 use super::Cluster;
-use crate::{host::Host, wait::wait_until};
+use crate::{host::Host, log_scan::find_panics, wait::wait_until};
 use serde::de::DeserializeOwned;
 use std::{
     io::Write,
@@ -62,15 +62,15 @@ impl Cluster {
     /// Runs `wharf` and returns its output and exit status.
     ///
     /// # Panics
-    /// If it cannot be run.
+    /// If it cannot be run, or panics.
     pub fn run(&self, args: &[&str]) -> Output {
-        self.client_command(args).output().expect("nsenter can be run")
+        reject_panic(args, self.client_command(args).output().expect("nsenter can be run"))
     }
 
     /// Runs `wharf` with `input` as its standard input.
     ///
     /// # Panics
-    /// If it cannot be run.
+    /// If it cannot be run, or panics.
     pub fn run_with_input(&self, args: &[&str], input: &[u8]) -> Output {
         let mut command = self.client_command(args);
         let mut child = command
@@ -87,7 +87,7 @@ impl Cluster {
         });
         let output = child.wait_with_output().expect("its output can be read");
         writer.join().expect("the writer does not panic");
-        output
+        reject_panic(args, output)
     }
 
     /// Runs `wharf` and returns its standard output.
@@ -158,4 +158,11 @@ impl Cluster {
         let file = self.write_file("stack.yaml", yaml);
         self.run_ok(&["apply", "--yes", "-f", &file])
     }
+}
+
+/// Fails if the client has panicked, which a test that expects a failure would take for a refusal.
+fn reject_panic(args: &[&str], output: Output) -> Output {
+    let panics = find_panics(&String::from_utf8_lossy(&output.stderr));
+    assert!(panics.is_empty(), "wharf {}: {}", args.join(" "), panics.join("\n"));
+    output
 }
