@@ -1,8 +1,9 @@
-//! Installs, upgrades and removes Wharf on machines with systemd: with the Debian package, and through SSH.
+//! Installs, upgrades and removes Wharf on machines with systemd, with the Debian package.
 
 use std::process::Command;
 
-fn run_script(name: &str, args: &[&str]) {
+/// Runs a script of `tools/scripts` with the programs under test.
+pub(crate) fn run_script(name: &str, args: &[&str]) {
     let script = format!("{}/../tools/scripts/{name}", env!("CARGO_MANIFEST_DIR"));
     let status =
         Command::new(&script).args(args).env("WHARF_BIN_DIR", wharf_tests::program_directory()).status();
@@ -12,11 +13,6 @@ fn run_script(name: &str, args: &[&str]) {
 #[test]
 fn the_package_starts_a_cluster_and_its_upgrade_stops_no_container() {
     run_script("test-package", &[]);
-}
-
-#[test]
-fn machines_are_added_upgraded_and_removed() {
-    run_script("test-machines", &["linked"]);
 }
 
 #[test]
