@@ -39,9 +39,8 @@ jobs:
             seq --format='WHARF_SIM_SEEDS=100 deploy/test all simulation # %g' 10
           else
             echo 'WHARF_GATE_MINUTES=0 .ci/run'
-            echo 'deploy/test previous'
             shards=$(deploy/test shards)
-            for shard in $shards; do [ "$shard" = core ] || echo "deploy/test all $shard"; done
+            for shard in $shards; do echo "deploy/test all $shard"; done
           fi >"$RUNNER_TEMP/commands"
           jq --raw-input --null-input --raw-output '"commands=\([inputs])"' "$RUNNER_TEMP/commands" >>"$GITHUB_OUTPUT"
 
@@ -61,7 +60,7 @@ jobs:
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
-          # The tests need the commit of the last release, and the age of each shard's last run.
+          # The tests need the commit of the last release.
           fetch-depth: 0
           persist-credentials: false
       - name: Prepare the container

@@ -3,6 +3,7 @@
 
 container_system=$root_dir/target/machine-base
 virtual_system=$root_dir/target/vm-base
+fresh_system=$root_dir/target/fresh-base
 # Ubuntu has this file in the package debian-archive-keyring, too.
 debian_keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
@@ -40,9 +41,16 @@ create_virtual_system() {
         --include=nftables,conntrack,busybox-static,btrfs-progs,restic,git
 }
 
+# Debian 12 for `deploy/test fresh`. It has what a clone needs, and what each shard would install first. As in Docker's images, a package
+# starts no server.
+create_fresh_system() {
+    run_mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --include="ca-certificates git python3 python3-venv ${packages[*]}" \
+        --customize-hook='printf "#!/bin/sh\nexit 101\n" | install /dev/stdin "$1/usr/sbin/policy-rc.d"' bookworm "$1"
+}
+
 # install_system DIRECTORY RECIPE: lets the function RECIPE create DIRECTORY/root, unless the same recipe has done so.
 install_system() (
-    recipe=$(declare -f bootstrap_debian "$2")
+    recipe=$(declare -f bootstrap_debian "$2" && declare -p packages)
     mkdir -p "$1"
     # Two tests may start at once.
     exec 9>"$1/lock"
@@ -56,3 +64,4 @@ install_system() (
 
 install_container_system() { install_system "$container_system" create_container_system; }
 install_virtual_system() { install_system "$virtual_system" create_virtual_system; }
+install_fresh_system() { install_system "$fresh_system" create_fresh_system; }

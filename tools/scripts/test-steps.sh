@@ -4,8 +4,8 @@
 # shellcheck source=../../deploy/lib/host.sh
 . "$root_dir/deploy/lib/host.sh"
 
-# Shards that have run, steps that have failed, and a line for each shard that has passed.
-started=() failed=() results=()
+# Shards that have run and that have passed, steps that have failed, and a line for each shard that has passed.
+started=() passed=() failed=() results=()
 
 shards() { python3 -B "$root_dir/tools/scripts/shards.py" "$@"; }
 
@@ -49,15 +49,24 @@ check_division() {
     shards check-division target/test-names.json
 }
 
+# build_programs_of_tests PROGRAM...: builds these test programs, and Wharf's own.
+build_programs_of_tests() {
+    local targets=("${@/#/--test=}")
+    # Cargo builds the unit tests only together with all others, except for `previous`.
+    [[ " $* " != *" unit "* ]] || targets=(--tests --test=previous)
+    build_tests "${program_targets[@]}" "${targets[@]}"
+}
+
+# shellcheck disable=SC2046 # Names have no spaces.
+build_shards() { build_programs_of_tests $(shards tests "$@"); }
+
 # prepare_shards SHARD...: builds their tests, and meanwhile installs what they need.
 prepare_shards() {
-    local name installing targets=("${program_targets[@]}")
+    local name installing
     for name in $(shards tools "$@"); do [[ " ${conda_tools[*]} " != *" $name "* ]] || need_micromamba; done
-    for name in $(shards tests "$@"); do targets+=("--test=$name"); done
-    [[ " ${targets[*]} " != *" --test=unit "* ]] || targets=("${program_targets[@]}" --tests)
     install_needs "$@" &
     installing=$!
-    build_tests "${targets[@]}"
+    build_shards "$@"
     wait "$installing" || die "cannot install what the tests need; see the messages above, before those of the build"
     check_division
 }
@@ -68,6 +77,8 @@ run_tests() {
     shift
     mkdir -p target/tests
     rm -f target/nextest/default/junit.xml
+    # Property tests would otherwise choose their seeds, and fail a change that has nothing to do with them.
+    local -x PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     # With more tests at once, the processors are never idle. Each step then takes longer, while the product's timers stay the same.
     nextest run --binaries-metadata target/tests.json --test-threads "${WHARF_TEST_JOBS:-$(($(nproc) + 2))}" "$@" 2>&1 |
         tee "target/tests/$label.log" || status=$?
@@ -75,27 +86,50 @@ run_tests() {
     return "$status"
 }
 
-# run_shard NAME: sets shard_seconds. A failure is only noted, so that the other shards run, too.
+provide_previous_programs() {
+    WHARF_PREVIOUS_BIN_DIR=$(tools/scripts/build-previous ${WHARF_PREVIOUS_COMMIT:+"$WHARF_PREVIOUS_COMMIT"})
+    export WHARF_PREVIOUS_BIN_DIR
+}
+
+# use_new_seed SHARD SEED: sets the variables of all tests with seeds, unless the user has set them.
+use_new_seed() {
+    local name
+    for name in PROPTEST_RNG_SEED WHARF_{CONTENTS,DAMAGE,LEFT,LINEAR}_SEED WHARF_SIM_FIRST; do export "$name=${!name:-$2}"; done
+    export WHARF_SIM_SEEDS=${WHARF_SIM_SEEDS:-$(shards new-seeds "$1")}
+}
+
+# run_shard NAME [NEW_SEED]: sets shard_status and shard_seconds. A failure is only noted, so that the other shards run, too.
 run_shard() {
-    local name=$1 start=$SECONDS new_seeds=0 status=0
-    [ "$name" != simulation ] || new_seeds=${WHARF_SIM_SEEDS:-6}
+    local name=$1 start
+    [ "$name" != previous ] || local -x WHARF_PREVIOUS_BIN_DIR
+    [ "$name" != previous ] || provide_previous_programs
     print_step "Running the tests of $name"
     started+=("$name")
-    WHARF_SIM_SEEDS=$new_seeds run_tests "$name" --filterset "$(shards filter "$name")" || status=$?
+    start=$SECONDS shard_status=0
+    (
+        [ $# = 1 ] || use_new_seed "$@"
+        run_tests "$name" --filterset "$(shards filter "$name")"
+    ) || shard_status=$?
     shard_seconds=$((SECONDS - start))
-    if [ "$status" = 0 ]; then
-        results+=("$(printf '  %-12s%4d s, %s' "$name" "$shard_seconds" "$(shards count "target/tests/$name.xml")")")
+    if [ "$shard_status" = 0 ]; then
+        passed+=("$name")
+        results+=("$(printf '  %-14s%4d s, %s' "$name" "$shard_seconds" "$(shards count "target/tests/$name.xml")")")
     else
         failed+=("$name")
+        [ $# = 1 ] || echo "To repeat this run: sudo WHARF_NEW_SEED=$2 deploy/test all $name"
     fi
 }
 
-# Says what has passed, what has not run, and what has failed.
+# print_summary SHARD...: says what has passed, what has not, and what has failed. These shards count as passed without a record.
 print_summary() {
-    local name
     echo
     [ ${#results[@]} = 0 ] || printf '%s\n' "These tests have passed:" "${results[@]}"
-    shards rest "${started[@]}"
+    shards rest "$@"
+    report_failures
+}
+
+report_failures() {
+    local name
     [ ${#failed[@]} -gt 0 ] || return 0
     # The logs of a cluster follow the message of its test, so the end of the output repeats the messages alone.
     for name in "${failed[@]}"; do

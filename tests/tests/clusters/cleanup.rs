@@ -30,7 +30,7 @@ const MAX_DESCRIPTOR_GROWTH: usize = 16;
 fn killed_containers_leave_nothing() {
     let minimum =
         read_number("WHARF_LEFT_CONTAINERS").map_or(150, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let seed = read_number("WHARF_LEFT_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seed = read_number("WHARF_LEFT_SEED").unwrap_or(1);
     println!("seed {seed}");
     let mut random = fastrand::Rng::with_seed(seed);
 

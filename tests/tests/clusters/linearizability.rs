@@ -2,9 +2,9 @@
 //! applied twice, and no read is stale.
 //!
 //! `WHARF_LINEAR_SECONDS` sets the duration of each scenario (default: 20), `WHARF_LINEAR_SEED` the seed of
-//! the faults (default: random), and `WHARF_HISTORY_DIR` the directory for exported histories (JSON lines).
+//! the faults (default: 1), and `WHARF_HISTORY_DIR` the directory for exported histories (JSON lines).
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use wharf_identity::ClientContext;
 use wharf_tests::{
     ALL_PACKETS, Cluster, Direction, Options, linear,
@@ -20,18 +20,11 @@ fn read_number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{name}={text}: {error}")))
 }
 
-fn choose_seed() -> u64 {
-    read_number("WHARF_LINEAR_SEED").unwrap_or_else(|| {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
-        u64::from(now.subsec_nanos()) ^ now.as_secs()
-    })
-}
-
 /// Injects faults while clients read and write. Afterwards, all controllers must accept writes again, and the
 /// history must be linearizable.
 fn run_scenario(name: &str, controllers: u8) {
     let seconds = read_number("WHARF_LINEAR_SECONDS").unwrap_or(20);
-    let seed = choose_seed();
+    let seed = read_number("WHARF_LINEAR_SEED").unwrap_or(1);
     println!("{name}: WHARF_LINEAR_SEED={seed} WHARF_LINEAR_SECONDS={seconds}");
     let mut cluster = Cluster::start_with(Options { controllers, agents: 0, ..Options::default() });
     let mut nemesis = Nemesis::new(seed, usize::from(controllers));
