@@ -20,13 +20,18 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 15] = [
+const CHORES: [(&str, &str, Work); 16] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
         Work::Script("tools/scripts/check"),
     ),
     ("test", "run the core of the tests; --help lists the others (root)", Work::Script("tools/scripts/test")),
+    (
+        "prove",
+        "require that the new tests of a fix fail without it: COMMIT (root)",
+        Work::Script("tools/scripts/prove.py"),
+    ),
     ("tidy", "check only the project's own rules", Work::Function(tidy)),
     ("book", "build the manual as a book: [--open]", Work::Script("tools/scripts/book")),
     ("fuzz", "fuzz the parsers: [SECONDS [TARGET...]] (root)", Work::Script("tools/scripts/fuzz")),
