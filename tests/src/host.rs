@@ -1,5 +1,6 @@
 //! Hosts of a test cluster: network namespaces connected to a switch.
 
+use crate::wait::wait_until;
 use nix::sched::{CloneFlags, setns};
 use std::{
     fs::File,
@@ -190,6 +191,18 @@ impl Host {
     /// If `ip` fails.
     pub fn run_ip(&self, args: &str) {
         run(&["-n", &self.namespace].into_iter().chain(args.split(' ')).collect::<Vec<_>>());
+    }
+
+    /// Returns the output of a command that lists something on the host. Repeats it until it succeeds, because a
+    /// change in the kernel can interrupt a list.
+    ///
+    /// # Panics
+    /// If this takes too long.
+    #[must_use]
+    pub fn read_output(&self, command: &[&str]) -> String {
+        let run = || self.command(command[0]).args(&command[1..]).output().expect("nsenter can be run");
+        let output = wait_until(&command.join(" "), 10, run, |output| output.status.success());
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Connects the host directly to another host. The link has this name at both ends, and no addresses.

@@ -1,6 +1,6 @@
 //! HTTP requests to the services of a test cluster: single ones, and clients that send them continuously.
 
-use crate::{cluster::Cluster, host::Host};
+use crate::{cluster::Cluster, host::Host, wait::wait_until};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -24,8 +24,7 @@ impl Cluster {
     /// with nslookup.
     #[must_use]
     pub fn resolve_name(&self, task: &str, name: &str) -> BTreeSet<String> {
-        let output = self.run(&["exec", task, "nslookup", name]);
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let (_, text) = self.run_in_task(task, &["nslookup", name]);
         // The first two lines describe the name server.
         text.lines().skip(2).filter_map(|line| line.strip_prefix("Address: ")).map(str::to_owned).collect()
     }
@@ -34,8 +33,21 @@ impl Cluster {
     #[must_use]
     pub fn fetch_from_task(&self, task: &str, address: &str) -> Option<String> {
         let url = format!("http://{address}/");
-        let output = self.run(&["exec", task, "timeout", "3", "wget", "-q", "-O", "-", &url]);
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+        let (code, body) = self.run_in_task(task, &["timeout", "3", "wget", "-q", "-O", "-", &url]);
+        (code == 0).then_some(body)
+    }
+
+    /// Runs a program in a task, and returns its exit code and its output. Repeats `wharf exec` until it reaches
+    /// the task, so that its own failure is not taken for that of the program.
+    fn run_in_task(&self, task: &str, command: &[&str]) -> (u8, String) {
+        let args = [&["exec", task, "--", "sh", "-c", r#""$@"; printf ' %s' $?"#, "sh"], command].concat();
+        let what = format!("{task} runs {command:?}");
+        let output = wait_until(&what, 60, || self.run(&args), |output| output.status.success());
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let (text, code) = printed.rsplit_once(' ').expect("the shell prints the exit code");
+        let code = code.parse().expect("an exit code is a number");
+        assert!(!matches!(code, 126 | 127), "{task} cannot start {command:?}: {output:?}");
+        (code, text.to_owned())
     }
 }
 

@@ -108,16 +108,22 @@ impl NodeResources {
 
 impl ProcessUsage {
     /// Reads the current usage of a process.
+    ///
+    /// # Panics
+    /// If the process has ended.
     #[must_use]
     pub fn of(pid: u32) -> Self {
         let status = read(&format!("/proc/{pid}/status"));
         let field = |name: &str| {
-            status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+            let value = status
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+            value.unwrap_or_else(|| panic!("process {pid} has no {name} {status}"))
         };
         ProcessUsage {
-            memory: field("RssAnon:").unwrap_or(0),
-            descriptors: fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count),
-            threads: field("Threads:").and_then(|n| usize::try_from(n).ok()).unwrap_or(0),
+            memory: field("RssAnon:"),
+            descriptors: fs::read_dir(format!("/proc/{pid}/fd")).expect("the process runs").count(),
+            threads: usize::try_from(field("Threads:")).expect("the number fits"),
         }
     }
 }
@@ -241,9 +247,7 @@ fn list_filter_elements(ruleset: &[String]) -> BTreeSet<String> {
 }
 
 fn run_on_host(cluster: &Cluster, agent: usize, command: &[&str]) -> Vec<String> {
-    let output = cluster.agent_host(agent).command(command[0]).args(&command[1..]).output();
-    let output = output.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).lines().map(str::to_owned).collect()
+    cluster.agent_host(agent).read_output(command).lines().map(str::to_owned).collect()
 }
 
 /// Adds the files below `dir`, without the content of other file systems that are mounted there.

@@ -74,7 +74,7 @@ impl Ntfy {
         let program = find_message_tool("ntfy/bin/ntfy");
         self.process =
             Some(Process::start(&self.host, &program, &options.map(str::to_owned), &[], &self.log));
-        wait_until("ntfy answers", 60, || self.fetch("v1/health"), |health| health.contains("true"));
+        wait_until("ntfy is healthy", 60, || self.fetch("v1/health"), |health| health.contains("true"));
     }
 
     /// Returns the URL of a topic for `wharf notify add`.
@@ -83,11 +83,13 @@ impl Ntfy {
         format!("ntfy://{}/{topic}?scheme=http", self.host.address)
     }
 
+    /// Repeats a request until ntfy answers it, and returns the body.
     fn fetch(&self, path: &str) -> String {
         let url = format!("http://{}/{path}", self.host.address);
-        let output =
-            self.host.command("curl").args(["-sf", "--noproxy", "*", "--max-time", "30", &url]).output();
-        String::from_utf8_lossy(&output.expect("curl can be run").stdout).into_owned()
+        let args = ["-sSf", "--noproxy", "*", "--max-time", "30", &url];
+        let run = || self.host.command("curl").args(args).output().expect("curl can be run");
+        let output = wait_until("ntfy answers", 60, run, |output| output.status.success());
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Returns the messages of a topic, the oldest first.

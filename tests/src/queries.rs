@@ -7,6 +7,7 @@ use crate::{
     wait::wait_until,
 };
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use wharf_client::objects::list_request;
 use wharf_proto::v1::{GetRequest, Kind};
 
@@ -59,6 +60,33 @@ impl Cluster {
     #[must_use]
     pub fn events(&self) -> Vec<EventView> {
         self.list(&["events", "-o", "json"])
+    }
+
+    /// Returns what `wharf status` prints with these arguments, which are separated by spaces. Repeats the
+    /// command until it prints a list, because its exit code is 1 both for problems and for an error.
+    ///
+    /// # Panics
+    /// If this takes too long.
+    #[must_use]
+    pub fn read_status(&self, args: &str) -> String {
+        let args = Vec::from_iter(["status"].into_iter().chain(args.split_whitespace()));
+        let run = || self.run(&args);
+        let output = wait_until("wharf status answers", 120, run, |output| {
+            output.status.success() || !output.stdout.is_empty()
+        });
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Lists all problems. Waits until the list is complete, which that of a new leader is not.
+    ///
+    /// # Panics
+    /// If this takes too long.
+    #[must_use]
+    pub fn list_problems(&self) -> Vec<Value> {
+        let read =
+            || serde_json::from_str::<Value>(&self.read_status("-o json")).expect("the status is JSON");
+        let list = wait_until("the list of problems is complete", 120, read, |list| list["incomplete"] == "");
+        list["problems"].as_array().expect("the status has a list").clone()
     }
 
     /// Returns a service.

@@ -132,8 +132,7 @@ impl Trial {
 
     /// Waits until the volume has a problem of this kind, and returns all problems with their texts.
     pub fn wait_for_problem(&self, kind: &str) -> String {
-        let read =
-            || String::from_utf8_lossy(&self.cluster.run(&["status", "-o", "wide"]).stdout).into_owned();
+        let read = || self.cluster.read_status("-o wide");
         wait_until(kind, TIMEOUT, read, |text| text.contains(&format!("{kind}:{VOLUME}")))
     }
 

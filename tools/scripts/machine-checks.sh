@@ -4,7 +4,12 @@
 
 reject() { ! output_contains "$1" || die "FAILED: \"$1\" is in: $(cat "$work/output")"; }
 status_says() { { wharf status 2>&1 || true; } | grep -e "$1"; }
-status_omits() { ! status_says "$1"; }
+# The exit code of wharf status does not tell problems from an error, so its summary must be there.
+status_omits() {
+    local status
+    status=$(wharf status 2>&1) || true
+    grep -E 'everything is all right|needs? attention$' <<<"$status" && ! grep -e "$1" <<<"$status"
+}
 
 # answer_prompts COMMAND_LINE PROMPT SECONDS ANSWER...: runs a command on a terminal, and answers each prompt after some seconds.
 answer_prompts() {
@@ -77,6 +82,8 @@ test_early_checks() {
 
 # list_senders MACHINE PORT: prints to whom ufw opens a port.
 list_senders() { run_on "$1" sed -n "s/^### tuple ### allow [a-z]* [0-9,]*$2[0-9,]* [^ ]* any \([^ ]*\) .*/\1/p" /etc/ufw/user.rules | sort | xargs; }
+# count_rules MACHINE PORT SENDER: prints how many rules open a port to a sender, or nothing if the rules cannot be read.
+count_rules() { local senders; senders=$(list_senders "$1" "$2") && tr ' ' '\n' <<<"$senders" | grep -cxF "$3" || true; }
 
 # When ma, mb and mc have joined and run controllers. Opens the firewalls for md, which joins without SSH.
 test_firewall_rules() {

@@ -16,7 +16,9 @@ test_growth() {
     succeed wharf machine rm mb --force --yes
     reject 'node activate'
     check "status names both of two controllers" status_says 'the loss of m[cd] or m[cd] would stop the cluster'
-    equals "a removed machine closes its ports" "$(run_on mb sh -c 'iptables -S INPUT | cat - /etc/iptables/rules.v4 | grep wharf')" ""
+    succeed run_on mb sh -c 'iptables -S INPUT && cat /etc/iptables/rules.v4'
+    reject wharf
+    print_step "ok: a removed machine closes its ports"
 }
 
 # When ma has the Debian package, and is in no cluster. Removes Wharf from it.
@@ -49,11 +51,12 @@ TEXT
     equals "volumes, snapshots and the volumes of images stay" \
         "$(run_on ma sh -c 'cd "$1" && cat notes_data/_data/file notes_data/snapshots/old/_data/file notes_db*/_data/file' sh "$volumes" | xargs)" \
         "precious old declared"
-    equals "this computer has no context" "$(find "$WHARF_CONFIG_DIR/contexts" -type f)" ""
+    equals "this computer has no context" "$(find "$WHARF_CONFIG_DIR" -path '*/contexts/*' -type f 2>&1)" ""
     equals "the machine has nothing else of Wharf" "$(run_on ma sh -c '
         pgrep -l ^wharf; pgrep -fx "sleep 1d"; getent group wharf; findmnt --list --noheadings | grep -e /run/wharf -e /var/lib/wharf/
         ufw show added | grep wharf; iptables -S | grep WHARF; nft list tables | grep wharf; ip -oneline link | grep -E "^[0-9]+: (wh|vx)"
         ls -d /usr/bin/wharf* /etc/wharf /var/cache/wharf /run/wharf /root/.config/wharf /home/*/.config/wharf 2>/dev/null
         find /etc/systemd/system /usr/lib/systemd/system -name "wharf*"
-        find /var/lib/wharf -type f ! -path "*/agent/volumes/*" ! -path "*/registry/store/*" ! -path "*/registry/lock"')" ""
+        find /var/lib/wharf -type f ! -path "*/agent/volumes/*" ! -path "*/registry/store/*" ! -path "*/registry/lock"
+        echo end')" end
 }

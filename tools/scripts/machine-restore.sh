@@ -14,7 +14,7 @@ serves_restored_site() {
 }
 has_restored_data() { restored exec shop/db cat /data/file | grep -x precious; }
 has_restored_address() { restored get controllers | grep -F "$new_address:7400"; }
-list_repository() { run_on "$new_machine" sh -c 'find /home/ann/repository -type f ! -path "*/locks/*" | sort | sha256sum'; }
+list_repository() { run_on "$new_machine" sh -c 'cd /home/ann/repository && find . -type f ! -path "*/locks/*" | sort | sha256sum'; }
 
 # Cuts the power of the new machine.
 stop_new_machine() {
@@ -51,7 +51,7 @@ test_missing_programs() {
 # The drill runs beside the original, whose firewalls keep the new machine from its registry.
 test_drill() {
     local client before command=(wharf machine add "$new_machine" --from "$work/1.0.2" --restore "$@" --yes)
-    before="$(list_repository) $(list_senders ma 7400) $(wharf get nodes -o name | xargs)"
+    before="$(list_repository || echo "no repository") $(list_senders ma 7400) $(wharf get nodes -o name | xargs)"
     refuse "a restore needs a new machine" wharf machine add mb --restore "$@" --yes
     refuse "the context default exists" "${command[@]}" --context default
 

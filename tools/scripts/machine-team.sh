@@ -66,7 +66,7 @@ test_colleague() {
 
 # After a wharf machine add that follows test_team, while mc still has a controller.
 test_later_controller() {
-    equals "wharf machine add admits users at a controller that lacks their rule" "$(list_senders mc 7400 | grep -cF 203.0.113.0/24)" 1
+    equals "wharf machine add admits users at a controller that lacks their rule" "$(count_rules mc 7400 203.0.113.0/24)" 1
     succeed wharf user rm ann
-    equals "the rule goes with its user" "$(list_senders mc 7400 | grep -cF 203.0.113.0/24)" 0
+    equals "the rule goes with its user" "$(count_rules mc 7400 203.0.113.0/24)" 0
 }

@@ -214,8 +214,9 @@ impl Cluster {
             curl.args(["--oauth2-bearer", token]);
         }
         let output = curl.arg(format!("https://{address}{path}")).output().expect("curl can be run");
+        assert!(output.status.success(), "{address}{path} does not answer: {output:?}");
         let mut body = String::from_utf8_lossy(&output.stdout).into_owned();
         let status = body.split_off(body.len().saturating_sub(3));
-        (status.parse().unwrap_or(0), body)
+        (status.parse().expect("curl prints the status"), body)
     }
 }

@@ -15,10 +15,6 @@ use std::{
 };
 use wharf_tests::{Cluster, Options, import_busybox, share_root_mount, wait_for, wait_until};
 
-fn read_status(cluster: &Cluster) -> String {
-    String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned()
-}
-
 fn read_json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&cluster.run_line(line)).expect("the output is JSON")
 }
@@ -66,7 +62,7 @@ fn the_advised_restore_goes_to_a_node_that_meets_the_constraints() {
     cluster.run_line("volume backup shop_data");
     lose_node(&mut cluster, 0);
     let has_remedy = |text: &String| text.contains("--backup latest --node a");
-    let status = wait_until("the problem names the restore", 120, || read_status(&cluster), has_remedy);
+    let status = wait_until("the problem names the restore", 120, || cluster.read_status("shop"), has_remedy);
     assert!(status.contains("--backup latest --node a3"), "{status}");
 }
 
@@ -91,14 +87,14 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     wait_until("the node is lost", 90, || cluster.run_line("get nodes a1"), is_lost);
     // This only saves time, and the node may be down already.
     let _ = cluster.run(&["node", "down", "a1", "--yes"]);
-    let read_problems = || String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+    let read_problems = || cluster.read_status("");
     wait_until("the advice names the data", 60, read_problems, |text| text.contains("data of 1 volume"));
     let removed = cluster.run(&["node", "rm", "a1", "--force", "--yes"]);
     let printed = String::from_utf8_lossy(&removed.stderr);
     assert!(printed.contains("The last backup of shop_data is") && !printed.contains("move"), "{removed:?}");
     let has_remedy =
         |text: &String| text.contains("wharf volume restore shop_data --backup latest --node a2");
-    let status = wait_until("the problem names the restore", 60, || read_status(&cluster), has_remedy);
+    let status = wait_until("the problem names the restore", 60, || cluster.read_status("shop"), has_remedy);
     assert!(status.contains("Its last good backup is") && !status.contains("Add or activate"), "{status}");
     let advice = "wharf volume restore shop_data --backup latest --node NODE";
     wait_until(
@@ -117,7 +113,12 @@ fn the_volume_of_a_lost_node_is_restored_and_an_empty_one_gets_no_backup() {
     let printed = format!("{restored:?}");
     assert!(restored.status.success() && !printed.contains("no suitable node"), "{printed}");
     assert_eq!(cluster.run_line("exec shop/db -- cat /data/orders"), "precious");
-    wait_until("the restore ends the problems", 60, || read_status(&cluster), |text| !text.contains("shop"));
+    wait_until(
+        "the restore ends the problems",
+        60,
+        || cluster.read_status("shop"),
+        |text| !text.contains("shop"),
+    );
     check_unshared_directory(&mut cluster, &repository);
 
     // The last backup is lost together with its node.
@@ -166,7 +167,7 @@ fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
     });
     let warning = format!("{repository} on a2, but not on a3");
     wait_until("the backup warns", 90, || back_up(cluster), |text| text.contains(&warning));
-    wait_until("the status warns", 60, || read_status(cluster), |text| text.contains(&warning));
+    wait_until("the status warns", 60, || cluster.read_status("shop"), |text| text.contains(&warning));
 
     cluster.kill_agent(2);
     back_up(cluster);
@@ -176,7 +177,7 @@ fn check_unshared_directory(cluster: &mut Cluster, repository: &str) {
     let list = || cluster.run(&["volume", "backups", "shop_data", "--node", "a3"]);
     wait_until("a3 reads the repository", 90, list, |output| output.status.success());
     assert!(!back_up(cluster).contains("not shared"));
-    wait_until("the warning ends", 60, || read_status(cluster), |text| !text.contains(&warning));
+    wait_until("the warning ends", 60, || cluster.read_status("shop"), |text| !text.contains(&warning));
 }
 
 #[test]

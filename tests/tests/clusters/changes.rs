@@ -60,7 +60,7 @@ fn a_migration_runs_before_each_change_and_not_in_its_rollback() {
     // The rollback removes the task of the migration, whose log explains all problems.
     import_busybox(&cluster, "broken");
     publish("broken");
-    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "shop"]).stdout).into_owned();
+    let read_status = || cluster.read_status("shop");
     let status = wait_until("the problem has the log", 120, read_status, |text| text.contains("> broken"));
     assert!(status.contains("causes: ") && status.ends_with("1 problem needs attention\n"), "{status}");
     let command = status.lines().find_map(|line| line.split_once("last log: wharf ")).unwrap_or_default().1;

@@ -39,9 +39,8 @@ fn create_bridged(stack: &str, image: &str, network: &str) -> String {
 }
 
 fn wait_for_problem(cluster: &Cluster, id: &str, is_listed: bool) -> String {
-    let read = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
-    let has_answered = |text: &String| !text.is_empty() && text.contains(id) == is_listed;
-    wait_until(&format!("{id} is listed: {is_listed}"), 90, read, has_answered)
+    let read = || cluster.read_status("-o json");
+    wait_until(&format!("{id} is listed: {is_listed}"), 90, read, |text| text.contains(id) == is_listed)
 }
 
 fn expect_connections(cluster: &Cluster, stack: &str) {

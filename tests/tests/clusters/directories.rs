@@ -226,7 +226,7 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
     notes.write("settings", "2");
     assert_contains(&notes.apply(&[]), &["./main.py: changed"]);
     assert_eq!(add_note("notes/app.1", "three"), "NEW one two three\n");
-    let read_status = || String::from_utf8(cluster.run(&["status", "notes"]).stdout).unwrap();
+    let read_status = || cluster.read_status("notes");
     wait_until("the conflict is listed", 60, read_status, |text| text.contains("have changed ./settings"));
     let data = |index| cluster.agent_dirs(index).1.join("volumes/notes_project.dir/_data");
     let kept =
@@ -284,7 +284,7 @@ fn check_nested_move(notes: &Project<'_>, other: &str) {
         |output| output.status.success(),
     );
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &notes.file()]);
-    let read_status = || String::from_utf8(cluster.run(&["status", "notes"]).stdout).unwrap();
+    let read_status = || cluster.read_status("notes");
     let remedy = format!("wharf volume move notes_project.dir --to {other}");
     wait_until("the move is advised", 120, read_status, |text| text.contains(&remedy));
     cluster.run_line(&line);
@@ -324,7 +324,7 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
         run_in(cluster, "large/app.1", "cat /videos/index; wc -c </videos/first"),
         format!("1{size}\n")
     );
-    let read_status = || String::from_utf8(cluster.run(&["status", "large"]).stdout).unwrap();
+    let read_status = || cluster.read_status("large");
     wait_until("the conflict is listed", 60, read_status, |text| {
         text.contains("file-conflict:large_dir.videos")
     });

@@ -118,9 +118,7 @@ fn a_backup_can_be_restored_into_a_new_cluster() {
     cluster.run_ok(&["restore", &file, "--yes"]);
     // The client's context works for the restored cluster.
     cluster.run_ok(&["get", "nodes"]);
-    let read_status = |cluster: &Cluster| {
-        String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned()
-    };
+    let read_status = |cluster: &Cluster| serde_json::Value::from(cluster.list_problems()).to_string();
     let is_silent =
         |status: &String| status.contains("cluster-silent") && status.contains("--original-is-gone");
     wait_until("the silence is a problem", 60, || read_status(&cluster), is_silent);
@@ -134,7 +132,7 @@ fn a_backup_can_be_restored_into_a_new_cluster() {
     cluster.wait_for_running("idle/sleeper", 5, 60);
     wait_until("the cluster is still silent", 60, || read_status(&cluster), is_silent);
     cluster.run_ok(&["restore", "--original-is-gone", "--yes"]);
-    let has_ended = |status: &String| status.contains("\"problems\"") && !status.contains("cluster-silent");
+    let has_ended = |status: &String| !status.contains("cluster-silent");
     wait_until("the silence ends", 60, || read_status(&cluster), has_ended);
 }
 

@@ -34,8 +34,13 @@ pub fn check_disks(cluster: &Cluster) {
     let agent = fs::read_dir(cluster.agent_dirs(0).1).unwrap().map(|entry| entry.unwrap().path());
     let mut grep = Command::new("grep");
     grep.args(["-rlaF", "--devices=skip", SECRET, &cluster.path("c1"), &cluster.path("client")]);
-    let found = grep.args(agent.filter(|path| !path.ends_with("images"))).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+    grep.args(agent.filter(|path| !path.ends_with("images")));
+    // The exit code 2 is an error, as for a file that a running program has just deleted.
+    let search = || grep.output().unwrap();
+    let found = wharf_tests::wait_until("grep reads all files", 30, search, |found| {
+        found.status.code() != Some(2) || !found.stdout.is_empty()
+    });
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
     assert!(directory_contains(Path::new(&cluster.path("c1")), "<encrypted:PASSWORD>"), "the search works");
     for name in ["c1", "a1"] {
         assert!(!cluster.read_log(name).contains(SECRET), "log of {name}");

@@ -13,8 +13,7 @@ const ADDRESS: &str = "10.88.0.200";
 /// Returns the agents whose machines have an address.
 fn list_holders(cluster: &Cluster, address: &str) -> Vec<usize> {
     let has_address = |agent: &usize| {
-        let mut ip = cluster.agent_host(*agent).command("ip");
-        !ip.args(["-4", "address", "show", "to", address]).output().unwrap().stdout.is_empty()
+        !cluster.agent_host(*agent).read_output(&["ip", "-4", "address", "show", "to", address]).is_empty()
     };
     (0..3).filter(has_address).collect()
 }

@@ -34,16 +34,16 @@ services:
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("shop.yaml", &stack)]);
 }
 
-/// Returns the sum of a field in all points of the last hour. `options` select the series.
-fn sum_field(cluster: &Cluster, options: &str, field: &str) -> f64 {
+/// Returns the sum of a field in all points of the last hour, or the error. `options` select the series.
+fn sum_field(cluster: &Cluster, options: &str, field: &str) -> Result<f64, String> {
     let output = cluster.run(&Vec::from_iter(format!("stats --since 1h -o json {options}").split(' ')));
-    let history: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let points = history["series"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .flat_map(|series| series["points"].as_array().unwrap());
-    points.map(|point| point[field].as_f64().unwrap()).sum()
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    let history: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let series = history["series"].as_array().unwrap();
+    let points = series.iter().flat_map(|series| series["points"].as_array().unwrap());
+    Ok(points.map(|point| point[field].as_f64().unwrap()).sum())
 }
 
 fn wait_until_removed(cluster: &Cluster, service: &str) {
@@ -78,11 +78,11 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
         ("--routes shop", "errors"),
         ("--routes shop", "request_micros"),
     ] {
-        wait_until(
+        let _ = wait_until(
             &format!("{options} has {field}"),
             120,
             || sum_field(&cluster, options, field),
-            |sum| *sum > 0.0,
+            |sum| sum.as_ref().is_ok_and(|sum| *sum > 0.0),
         );
     }
     cluster.wait_for_output("stats --since 7d", &["MAX CPU", "shop/web", "shop/worker"]);
@@ -157,6 +157,10 @@ fn measurements_and_logs_outlive_their_tasks_and_only_their_users_read_them() {
     cluster.wait_for_output("logs --all shop", &["first site", "second site", "work of first"]);
     let measured = cluster.wait_for_output("--context ann stats --since 1h -o name", &["shop/web"]);
     assert_eq!(measured, "shop/web\n");
-    assert_eq!(sum_field(&cluster, "--context ann --routes", "requests"), 0.0);
-    assert!(sum_field(&cluster, "--routes", "requests") > 0.0);
+    // The new route has no measurements until its first sample.
+    match sum_field(&cluster, "--context ann --routes", "requests") {
+        Ok(requests) => assert_eq!(requests, 0.0),
+        Err(error) => assert!(error.contains("there are no measurements of routes"), "{error}"),
+    }
+    assert!(sum_field(&cluster, "--routes", "requests").unwrap() > 0.0);
 }

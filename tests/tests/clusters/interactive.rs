@@ -100,7 +100,8 @@ fn exec_forwards_streams_and_exit_codes() {
     let first_bytes = cluster.run_with_input(&["exec", "-i", TASK, "head", "-c", "10"], &bytes);
     assert!(first_bytes.status.success() && first_bytes.stdout == bytes[..10]);
     // Without -i, the command has no input.
-    assert!(cluster.run_with_input(&["exec", TASK, "cat"], b"nobody reads this").stdout.is_empty());
+    let unread = cluster.run_with_input(&["exec", TASK, "cat"], b"nobody reads this");
+    assert!(unread.status.success() && unread.stdout.is_empty(), "{unread:?}");
 
     // List the processes and the resource usage of the task.
     let top = cluster.run_ok(&["top", TASK]);

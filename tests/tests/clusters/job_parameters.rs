@@ -9,7 +9,7 @@ const JOB: &str = "media/convert";
 fn list_runs(cluster: &Cluster) -> Vec<Value> {
     let jobs: Value =
         serde_json::from_str(&cluster.run_ok(&["get", "jobs", JOB, "-o", "json"])).expect("JSON");
-    jobs[0]["runs"].as_array().cloned().unwrap_or_default()
+    jobs[0]["runs"].as_array().unwrap_or_else(|| panic!("no list of runs: {jobs}")).clone()
 }
 
 fn wait_for_states(cluster: &Cluster, expected: &str) {

@@ -18,11 +18,8 @@ fn find_digest(cluster: &Cluster, image: &str) -> String {
 }
 
 fn list_problems(cluster: &Cluster) -> Vec<Value> {
-    let status: Value =
-        serde_json::from_slice(&cluster.run(&["status", "-o", "json"]).stdout).unwrap_or_default();
-    let problems = status["problems"].as_array().cloned().expect("the status has a list");
     // The disk of the test's machine may be nearly full.
-    problems.into_iter().filter(|problem| problem["severity"] == "critical").collect()
+    cluster.list_problems().into_iter().filter(|problem| problem["severity"] == "critical").collect()
 }
 
 fn run_doctor(cluster: &Cluster) -> String {
@@ -182,7 +179,7 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     cluster.run_line(&format!("image tag {new} {name}/base:1"));
     let digest = find_digest(&cluster, &new);
     assert!(read_tag(&cluster, &second).contains(&digest), "the account works on the new primary");
-    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
+    let read_status = || cluster.read_status("-o json");
     wait_until("the single copy is a problem", 120, read_status, |status| {
         status.contains("registry-unreplicated")
     });
@@ -236,7 +233,7 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     let returned = cluster.start_standby_registry(&hosts[0], "second");
     wait_until("the copy is kept", 60, || returned.output(), |log| log.contains("is not overwritten"));
     assert!(Path::new(&cluster.path("second/store/repos/built/_tags/1")).exists());
-    let read_status = || String::from_utf8_lossy(&cluster.run(&["status", "-o", "json"]).stdout).into_owned();
+    let read_status = || cluster.read_status("-o json");
     wait_until("the unused copy is a problem", 120, read_status, |status| {
         status.contains("registry-diverged")
     });

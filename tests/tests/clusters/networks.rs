@@ -94,8 +94,7 @@ fn services_are_reachable_by_name_and_published_port() {
 
 /// Returns the network links on the host of an agent.
 fn list_links(cluster: &Cluster, agent: usize) -> String {
-    let output = cluster.agent_host(agent).command("ip").args(["-o", "link"]).output();
-    String::from_utf8_lossy(&output.expect("run ip").stdout).into_owned()
+    cluster.agent_host(agent).read_output(&["ip", "-o", "link"])
 }
 
 /// Sends requests from outside to the published port of each node. Tasks must see the client's address, and
@@ -347,9 +346,8 @@ networks:
     }
     cluster.run_ok(&["rm", "stack", "shop", "--yes"]);
     let leases = || {
-        std::fs::read_dir(directory.path().join("leases/office")).map_or(0, |files| {
-            files.flatten().filter(|file| file.file_name().to_string_lossy().starts_with("10.")).count()
-        })
+        let files = std::fs::read_dir(directory.path().join("leases/office")).expect("list the leases");
+        files.flatten().filter(|file| file.file_name().to_string_lossy().starts_with("10.")).count()
     };
     wait_until("all addresses are released", 30, leases, |left| *left == 0);
 }

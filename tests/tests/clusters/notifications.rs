@@ -223,7 +223,7 @@ fn messages_arrive_once_although_the_leader_and_the_target_fail() {
     ntfy.resume();
     ntfy.wait_for_end("ops", "node-lost:a2");
 
-    let read_status = || String::from_utf8(cluster.run(&["status", "-o", "json"]).stdout).unwrap();
+    let read_status = || cluster.read_status("-o json");
     wait_until("the lost controller is listed", 60, read_status, |list| {
         list.contains("controller-unreachable")
     });

@@ -137,21 +137,12 @@ services:
 const SOURCES: [&str; 3] = ["unread", "refused", "held"];
 
 fn list_problems(json: &str) -> Vec<Value> {
-    let list: Value = serde_json::from_str(json).unwrap_or_default();
-    list["problems"].as_array().cloned().unwrap_or_default()
-}
-
-fn list_reasons(json: &str) -> Vec<String> {
-    list_problems(json).iter().map(|problem| format!("{} {}", problem["id"], problem["reason"])).collect()
+    let list: Value = serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"));
+    list["problems"].as_array().expect("the status has a list").clone()
 }
 
 fn list_ids(json: &str) -> Vec<String> {
     list_problems(json).iter().filter_map(|problem| problem["id"].as_str().map(str::to_owned)).collect()
-}
-
-/// Returns what `wharf` prints, whatever its exit code is.
-fn read_output(cluster: &Cluster, line: &str) -> String {
-    String::from_utf8_lossy(&cluster.run(&Vec::from_iter(line.split(' '))).stdout).into_owned()
 }
 
 /// Fills the disk of a member until this share of it is free, in percent. Returns the file that does it.
@@ -196,7 +187,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     let image = import_busybox(&cluster, "1.0");
     let observer = Observer::start(&cluster);
     let is_well = |text: &String| text == "everything is all right\n";
-    wait_until("the list is complete", 60, || read_output(&cluster, "status"), is_well);
+    wait_until("the list is complete", 60, || cluster.read_status(""), is_well);
     let watch =
         Process::spawn(cluster.client_command(&["status", "-w"]), Path::new(&cluster.path("watch.log")));
 
@@ -241,10 +232,10 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     cluster.docker().run_ok(&["rm", "blog-web-1"]);
     fs::write(cluster.agent_dirs(0).1.join("volumes/late_data/_data/go"), "").expect("the volume exists");
     cluster.run_line("down bad held late split --yes --detach");
-    wait_until("all problems end", 120, || read_output(&cluster, "status"), is_well);
+    wait_until("all problems end", 120, || cluster.read_status(""), is_well);
     assert!(
         cluster.run(&["status"]).status.success()
-            && !observer.read_page(&cluster).contains("id=\"problems\"")
+            && !observer.read_page(&cluster).expect("the console answers").contains("id=\"problems\"")
     );
     for id in observer.seen.borrow().iter() {
         observer.ntfy.wait_for_end("ops", id);
@@ -434,7 +425,7 @@ fn lose_node(cluster: &Cluster, observer: &Observer) {
     let first = observer.ntfy.wait_for_problem("ops", "node-lost:a3");
     println!("from the loss of a node to the message: {:.1?}", start.elapsed());
     assert!(first.message.contains("4 tasks") && first.message.contains("wharf node rm a3"), "{first:?}");
-    let read_status = || read_output(cluster, "status shop");
+    let read_status = || cluster.read_status("shop");
     let printed = wait_until("the node has consequences", 60, read_status, |text| {
         text.matches("causes: ").count() == 2
     });
@@ -496,7 +487,7 @@ fn overlap_route(cluster: &Cluster, observer: &Observer) {
     change_route("add", "10.201.15.0/24");
     observer.expect(cluster, &["node-limited:a1"]);
     run_command(cluster, &observer.operator.find_command(cluster, "node-limited:a1", "wharf notify silence"));
-    assert!(read_output(cluster, "status").contains("silence ends in"));
+    assert!(cluster.read_status("").contains("silence ends in"));
     cluster.run_line("notify unsilence node-limited:a1");
     change_route("delete", "10.201.15.0/24");
 }
@@ -523,7 +514,7 @@ fn break_machines(cluster: &mut Cluster, observer: &Observer) {
     wait_until(
         "the volume is named",
         60,
-        || read_output(cluster, "status"),
+        || cluster.read_status(""),
         |text| text.contains("> volume large has"),
     );
     wait_for("the node deletes the caches of builds", 90, || (!cache.exists()).then_some(()));
@@ -542,9 +533,9 @@ fn break_machines(cluster: &mut Cluster, observer: &Observer) {
 /// Checks silences, and what a user of one stack sees.
 fn check_other_readers(cluster: &Cluster, observer: &Observer) {
     cluster.run_line("notify silence no-node:bad/huge --for 1h");
-    let printed = read_output(cluster, "status bad");
+    let printed = cluster.read_status("bad");
     assert_eq!(printed.matches("silence ends in").count(), 1, "{printed}");
-    assert!(observer.read_page(cluster).contains("silenced</a> until"));
+    assert!(observer.read_page(cluster).expect("the console answers").contains("silenced</a> until"));
     assert!(printed.contains("is not healthy yet"), "{printed}");
     assert!(printed.contains("The proxy says: cannot connect to the task"), "{printed}");
     assert_eq!(cluster.run_err(&["status", "misspelled"]).0, 4);
@@ -574,7 +565,7 @@ fn lose_leader(cluster: &mut Cluster, observer: &Observer) {
     // A shorter outage is not reported.
     wait_for("the outage is long enough", 60, || (lost.elapsed() > Duration::from_secs(40)).then_some(()));
     cluster.start_controller(leader);
-    let read_ids = || read_output(cluster, "status -o name");
+    let read_ids = || cluster.read_status("-o name");
     wait_until("there is a leader again", 90, read_ids, |ids| {
         !ids.contains("no-leader") && cluster.find_leader("5s").is_some()
     });

@@ -244,15 +244,8 @@ impl Trial {
     /// The kernel remembers the task of an unanswered connection for two minutes. A client that used its port
     /// again would be refused.
     fn wait_until_attempts_are_forgotten(&self, node: usize) {
-        let list_attempts = || {
-            let listed = self
-                .cluster
-                .agent_host(node)
-                .command("conntrack")
-                .args(["-L", "-p", "tcp", "--state", "SYN_SENT", "--dst-nat"])
-                .output();
-            String::from_utf8_lossy(&listed.expect("conntrack can be run").stdout).into_owned()
-        };
+        let command = ["conntrack", "-L", "-p", "tcp", "--state", "SYN_SENT", "--dst-nat"];
+        let list_attempts = || self.cluster.agent_host(node).read_output(&command);
         wait_until("no connection leads to a lost task", 30, list_attempts, String::is_empty);
     }
 

@@ -105,7 +105,7 @@ fn check_route_and_replicas(cluster: &Cluster, image: &str) {
     let undo = format!("rollout undo site --to {}", releases[2]["number"]);
     let visit = || {
         let answer = cluster.fetch_route(0, url, &["--max-time", "3"]);
-        (answer, String::from_utf8_lossy(&cluster.run(&["status", "site"]).stdout).into_owned())
+        (answer, cluster.read_status("site"))
     };
     let (_, status) =
         wait_until("the problem has the undo", 150, visit, |(_, status)| status.contains(&undo));

@@ -82,12 +82,11 @@ fn a_removed_node_stops_and_an_unknown_one_continues() {
     cluster.restore_power(1);
     cluster.start_controller(0);
     wait_for_log(&cluster, STOP_MESSAGE, stops + 1);
-    let read_status =
-        |cluster: &Cluster| String::from_utf8_lossy(&cluster.run(&["status"]).stdout).into_owned();
+
     let status = wait_until(
         "the status names the node",
         90,
-        || read_status(&cluster),
+        || cluster.read_status(""),
         |text| text.contains("node-removed:a2"),
     );
     assert!(status.contains("wharf-agent reset"), "{status}");
@@ -101,7 +100,7 @@ fn a_removed_node_stops_and_an_unknown_one_continues() {
     cluster.join_agent(1);
     cluster.wait_for_route(1, URL, &[]);
     wait_until("the new node serves", 60, || observe(&cluster), |seen| *seen == [true; 3]);
-    wait_until("the problem ends", 90, || read_status(&cluster), |text| !text.contains("node-removed"));
+    wait_until("the problem ends", 90, || cluster.read_status(""), |text| !text.contains("node-removed"));
 
     let stops = cluster.read_log("a2").matches(STOP_MESSAGE).count();
     cluster.kill_controller(0);

@@ -67,7 +67,9 @@ fn clients_get_what_the_labels_declare() {
     }
     let read_metrics = |role: &str| {
         let token = cluster.run_ok(&["auth", "token", "add", &role.replace(':', "-"), "--role", role]);
-        cluster.read_metrics_port(0, "/metrics", token.trim()).1
+        let (status, page) = cluster.read_metrics_port(0, "/metrics", token.trim());
+        assert_eq!(status, 200, "{page}");
+        page
     };
     let page = read_metrics("view:site");
     let labels = r#"{instance="a1",service="app@site",code="429",method="GET",protocol="http""#;

@@ -144,8 +144,8 @@ fn no_request_fails_while_a_service_scales_up_down_to_zero_and_back() {
         }
         if round == 1 {
             cluster.wait_for_output("get services", &["asleep"]);
-            let status = String::from_utf8(cluster.run(&["status"]).stdout).unwrap();
-            assert!(!status.is_empty() && !status.contains(WEB), "{status}");
+            let status = cluster.read_status("");
+            assert!(!status.contains(WEB), "{status}");
             let description = cluster.run_line("describe site/web");
             for expected in [
                 "and the target for a task is 5 requests per second",

@@ -7,7 +7,7 @@ use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 fn list_runs(cluster: &Cluster, job: &str) -> Vec<Value> {
     let jobs: Value =
         serde_json::from_str(&cluster.run_ok(&["get", "jobs", job, "-o", "json"])).expect("JSON");
-    jobs[0]["runs"].as_array().cloned().unwrap_or_default()
+    jobs[0]["runs"].as_array().unwrap_or_else(|| panic!("no list of runs: {jobs}")).clone()
 }
 
 fn count_complete(runs: &[Value]) -> usize {

@@ -142,7 +142,7 @@ fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
 
     // The advice of a failover must not depend on a node that has left.
     trial.cluster.run_ok(&["node", "rm", &writer, "--force", "--yes"]);
-    let read = || String::from_utf8_lossy(&trial.cluster.run(&["status", "-o", "wide"]).stdout).into_owned();
+    let read = || trial.cluster.read_status("-o wide");
     wait_until("the failover names no snapshot", TIMEOUT, read, |status| {
         status.contains("failed-over:shop_data/") && !status.contains("--snapshot")
     });
@@ -247,8 +247,7 @@ fn planned_changes_lose_nothing_and_an_old_copy_waits_for_a_person() {
     let (first, second) = (second, first);
     let note = trial.locate(&first, &format!("{VOLUME}/_data/.note"));
     assert_eq!(wait_for("the standby has the volume", TIMEOUT, || fs::read_to_string(&note).ok()), "saved");
-    let list_ids =
-        || String::from_utf8_lossy(&trial.cluster.run(&["status", "-o", "name"]).stdout).into_owned();
+    let list_ids = || trial.cluster.read_status("-o name");
     wait_until("each failover is a problem", TIMEOUT, list_ids, |ids| {
         ids.matches("failed-over:shop_data/").count() == 2
     });

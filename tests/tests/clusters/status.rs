@@ -110,17 +110,11 @@ fn apply(cluster: &Cluster, stack: &str, image: &str) {
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("stack.yaml", &text)]);
 }
 
-fn list_problems(cluster: &Cluster) -> Vec<Value> {
-    let list: Value =
-        serde_json::from_slice(&cluster.run(&["status", "-o", "json"]).stdout).unwrap_or_default();
-    list["problems"].as_array().cloned().unwrap_or_default()
-}
-
 /// Waits for a problem whose id begins with `id`, and whose JSON contains `text`.
 pub(crate) fn wait_for_problem(cluster: &Cluster, id: &str, text: &str) -> Value {
     let is_wanted = |problem: &Value| has_id(problem, id) && problem.to_string().contains(text);
     let what = format!("{id} is listed with {text}");
-    let problems = wait_until(&what, 150, || list_problems(cluster), |all| all.iter().any(is_wanted));
+    let problems = wait_until(&what, 150, || cluster.list_problems(), |all| all.iter().any(is_wanted));
     problems.into_iter().find(is_wanted).unwrap_or_default()
 }
 
@@ -130,7 +124,7 @@ fn has_id(problem: &Value, start: &str) -> bool {
 
 pub(crate) fn wait_for_end(cluster: &Cluster, id: &str) {
     let has_ended = |all: &Vec<Value>| !all.iter().any(|problem| has_id(problem, id));
-    wait_until(&format!("{id} ends"), 120, || list_problems(cluster), has_ended);
+    wait_until(&format!("{id} ends"), 120, || cluster.list_problems(), has_ended);
 }
 
 /// Runs the remedy that begins like this, as it is printed. Returns its output.
@@ -280,7 +274,7 @@ fn check_hanging_site(cluster: &Cluster) {
     cluster.run_line("kill -s STOP bad/site");
     let visit = || {
         let result = cluster.fetch_route(0, "http://site.test/", &["--max-time", "3"]);
-        (result, list_problems(cluster).into_iter().find(|problem| has_id(problem, "route-errors:bad/")))
+        (result, cluster.list_problems().into_iter().find(|problem| has_id(problem, "route-errors:bad/")))
     };
     let problem =
         wait_until("the site is a problem", 180, visit, |(_, found)| found.is_some()).1.unwrap_or_default();
@@ -290,6 +284,6 @@ fn check_hanging_site(cluster: &Cluster) {
     );
     assert!(!problem.to_string().contains("rollout undo"), "it has had no update: {problem}");
     run_remedy(cluster, &problem, "wharf restart");
-    let visit = || (cluster.fetch_route(0, "http://site.test/", &[]).ok(), list_problems(cluster));
+    let visit = || (cluster.fetch_route(0, "http://site.test/", &[]).ok(), cluster.list_problems());
     wait_until("it ends", 120, visit, |(_, all)| !all.iter().any(|problem| has_id(problem, "route-errors")));
 }

@@ -48,7 +48,7 @@ fn md5sum(text: &str) -> String {
     let file = directory.path().join("text");
     fs::write(&file, text).expect("write a file");
     let output = Command::new("md5sum").arg(&file).output().expect("run md5sum");
-    String::from_utf8_lossy(&output.stdout).split(' ').next().unwrap_or_default().to_owned()
+    String::from_utf8_lossy(&output.stdout).split_once(' ').expect("md5sum prints a sum").0.to_owned()
 }
 
 /// Waits until the logs of a service contain `line` at least `count` times, and returns them.

@@ -166,10 +166,8 @@ impl Server {
 
     /// Returns the problem of this kind, if the cluster has one.
     pub fn find_problem(&self, kind: &str) -> Option<Value> {
-        let output = self.cluster.run(&["status", "-o", "json"]);
-        let status: Value = serde_json::from_slice(&output.stdout).expect("the status is JSON");
-        let mut problems = status["problems"].as_array().into_iter().flatten();
-        problems.find(|problem| problem["id"].as_str().is_some_and(|id| id.starts_with(kind))).cloned()
+        let mut problems = self.cluster.list_problems().into_iter();
+        problems.find(|problem| problem["id"].as_str().is_some_and(|id| id.starts_with(kind)))
     }
 
     #[track_caller]

@@ -415,7 +415,9 @@ def check_viewer(browser):
         expect(page.get_by_role("link", name="Shell")).to_have_count(0)
         console.inspect("viewer")
         for address in ("stack?name=shop", "volume?name=shop_data", "secrets", "jobs", "routes", "notifications"):
-            text = console.window.request.get(console.base + address).text()
+            response = console.window.request.get(console.base + address)
+            text = response.text()
+            assert response.ok, (address, response.status)
             assert 'method="post"' not in text and "nightly" not in text and "blog" not in text, address
         page.evaluate("post('find', new URLSearchParams({name: 'o'}))")
         console.shows("#results", "shop/web")

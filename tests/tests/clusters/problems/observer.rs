@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, path::Path};
 
 use wharf_tests::{Cluster, Ntfy, Process, wait_for, wait_until};
 
-use super::{list_reasons, remedies::Operator};
+use super::remedies::Operator;
 
 /// The three places that show problems, and the user who reads them.
 pub(super) struct Observer {
@@ -39,8 +39,10 @@ impl Observer {
         }
     }
 
-    pub(super) fn read_page(&self, cluster: &Cluster) -> String {
-        run_curl(cluster, &["-b", &self.cookies, &self.page])
+    /// Returns the overview. The error has any other response, such as the page for a cluster without a leader.
+    pub(super) fn read_page(&self, cluster: &Cluster) -> Result<String, String> {
+        let page = run_curl(cluster, &["-b", &self.cookies, "-w", "%{http_code}", &self.page]);
+        if page.ends_with("200") { Ok(page) } else { Err(page) }
     }
 
     /// Waits until `wharf status` and the page have these problems.
@@ -51,12 +53,13 @@ impl Observer {
         let read_status = || {
             let output = cluster.run(&["status", "-o", "json"]);
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            (lacks(&text), output.status.code(), list_reasons(&text))
+            (lacks(&text), output.status.code(), text)
         };
         wait_until("wharf status lists them", 150, read_status, |(missing, code, _)| {
             missing.is_empty() && *code == Some(1)
         });
-        wait_until("the page has them", 60, || lacks(&self.read_page(cluster)), Vec::is_empty);
+        let read_page = || self.read_page(cluster).unwrap_or_else(|other| other);
+        wait_until("the page has them", 60, || lacks(&read_page()), Vec::is_empty);
         self.seen.borrow_mut().extend(ids.iter().map(|id| (*id).to_owned()));
     }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 use wharf_problems::{Kind, ProblemId};
 use wharf_tests::{Cluster, wait_until};
 
-use super::{list_ids, list_problems, read_output};
+use super::list_problems;
 
 /// Kinds whose remedies this test does not run, with the reasons.
 const NOT_RUN: &[(Kind, &str)] = &[
@@ -55,7 +55,7 @@ impl Operator {
             let mut commands = remedies.iter().filter_map(|remedy| remedy["command"].as_str());
             commands.find(|command| command.starts_with(start)).map(str::to_owned)
         };
-        let read = || list_problems(&read_output(cluster, "status -o json"));
+        let read = || list_problems(&cluster.read_status("-o json"));
         let problems = wait_until(&format!("{id} offers {start}"), 120, read, |all| find(all).is_some());
         self.helped.borrow_mut().extend(ProblemId::parse(id).map(|id| id.kind));
         find(&problems).unwrap_or_default()
@@ -99,7 +99,6 @@ pub(super) fn run_command(cluster: &Cluster, command: &str) -> Output {
 pub(super) fn expect_end(cluster: &Cluster, id: &str, command: &str) {
     let output = run_command(cluster, command);
     assert!(output.status.success(), "{id}: {command}: {output:?}");
-    let has_ended =
-        |json: &String| json.contains("\"problems\"") && !list_ids(json).iter().any(|other| other == id);
-    wait_until(&format!("{command} ends {id}"), 120, || read_output(cluster, "status -o json"), has_ended);
+    let has_ended = |problems: &Vec<Value>| problems.iter().all(|problem| problem["id"] != id);
+    wait_until(&format!("{command} ends {id}"), 120, || cluster.list_problems(), has_ended);
 }

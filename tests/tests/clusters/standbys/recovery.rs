@@ -22,8 +22,7 @@ fn a_former_writer_does_not_start_on_its_old_data() {
     trial.cluster.start_controller_with_args(0, &["--restore", &backup]);
     trial.cluster.restore_power(find_index(&former));
     let wait_for_advice = |trial: &Trial, advice: &str| {
-        let read =
-            || String::from_utf8_lossy(&trial.cluster.run(&["status", "-o", "json"]).stdout).into_owned();
+        let read = || trial.cluster.read_status("-o json");
         wait_until(advice, TIMEOUT, read, |status| status.contains(advice));
     };
     wait_for_advice(&trial, &format!("may be on {writer}"));
