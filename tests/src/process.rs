@@ -6,7 +6,7 @@ use nix::{
     unistd::Pid,
 };
 use std::{
-    fs::{File, OpenOptions},
+    fs::{self, OpenOptions},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -72,8 +72,11 @@ impl Process {
     }
 
     /// Returns whether the program has ended by itself.
+    ///
+    /// # Panics
+    /// If the kernel does not tell.
     pub fn has_exited(&mut self) -> bool {
-        !matches!(self.child.try_wait(), Ok(None))
+        self.child.try_wait().expect("the program is a child").is_some()
     }
 
     /// Returns the exit code if the program has ended by itself, or -1 if a signal ended it.
@@ -83,9 +86,12 @@ impl Process {
     }
 
     /// Returns the program's output.
+    ///
+    /// # Panics
+    /// If its log cannot be read.
     #[must_use]
     pub fn output(&self) -> String {
-        read(&self.log)
+        String::from_utf8_lossy(&fs::read(&self.log).expect("the log can be read")).into_owned()
     }
 }
 
@@ -97,19 +103,9 @@ impl Drop for Process {
     }
 }
 
-fn read(path: &Path) -> String {
-    let mut text = String::new();
-    if let Ok(mut file) = File::open(path) {
-        let mut bytes = Vec::new();
-        if std::io::Read::read_to_end(&mut file, &mut bytes).is_ok() {
-            text = String::from_utf8_lossy(&bytes).into_owned();
-        }
-    }
-    text
-}
-
-/// Returns whether a process exists, in any network namespace.
+/// Returns whether a process runs, in any network namespace. One that has ended exists until its parent has
+/// waited for it.
 #[must_use]
 pub fn is_running(pid: u32) -> bool {
-    Path::new(&format!("/proc/{pid}")).exists()
+    fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !status.contains("\nState:\tZ"))
 }

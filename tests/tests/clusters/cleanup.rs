@@ -174,5 +174,5 @@ fn wait_until_tasks_are_gone(cluster: &Cluster) {
 }
 
 fn read_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
+    std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
 }
