@@ -162,10 +162,7 @@ fn check_handover(trial: &Trial, writer: &str, standby: &str) {
 }
 
 fn check_random_changes(trial: &Trial) {
-    let seed: u64 = std::env::var("WHARF_CONTENTS_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| fastrand::u64(..));
+    let seed = std::env::var("WHARF_CONTENTS_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     eprintln!("WHARF_CONTENTS_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     for _ in 0..2 {
