@@ -1,6 +1,8 @@
 //! A platform without Raft and sessions. State machine, orchestrators and scheduler are the real ones. Nodes
 //! read their tasks from the state once a second.
 
+mod control_plane;
+
 use super::{LeaderView, NODES, Platform};
 use crate::{
     checks::{Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
@@ -110,9 +112,8 @@ impl Container {
 }
 
 impl QuickCluster {
-    /// Creates the cluster of a seed.
-    #[must_use]
-    pub fn new(seed: u64, climate: Climate) -> Self {
+    /// Creates a cluster at the newest level, without nodes.
+    fn create_empty(seed: u64, climate: Climate) -> Self {
         let mut cluster = QuickCluster {
             state: Arc::default(),
             commands: 0,
@@ -134,6 +135,13 @@ impl QuickCluster {
         let tokens = BTreeMap::new();
         cluster.execute(Command::InitCluster { id, ca_cert: String::new(), ca_key: String::new(), tokens });
         cluster.execute(Command::RaiseLevel { to: Level::NEWEST });
+        cluster
+    }
+
+    /// Creates the cluster of a seed.
+    #[must_use]
+    pub fn new(seed: u64, climate: Climate) -> Self {
+        let mut cluster = QuickCluster::create_empty(seed, climate);
         for index in 0..NODES {
             let description = NodeDescription {
                 hostname: format!("node-{index}"),
