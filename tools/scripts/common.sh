@@ -6,6 +6,8 @@
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib/common.sh"
 # shellcheck source=systems.sh
 . "$root_dir/tools/scripts/systems.sh"
+# shellcheck source=applications.sh
+. "$root_dir/tools/scripts/applications.sh"
 
 # Cargo options for tests and fuzz targets. They are the same everywhere, because cargo builds the libraries again for other
 # packages or features. The feature adds the bugs that the simulation must find; all of them are off by default.

@@ -3,6 +3,7 @@
 mod access;
 mod adoption;
 mod agents;
+mod applications;
 mod apply;
 mod audit_entries;
 mod backup_safety;
