@@ -37,7 +37,8 @@ const LIMITS: &str = "memory/memory.limit_in_bytes memory/memory.memsw.limit_in_
     cpu/cpu.cfs_period_us pids/pids.max memory.max memory.swap.max memory.low cpu.weight cpu.max pids.max";
 const SETTINGS: &str = "self/oom_score_adj sys/kernel/domainname sys/net/ipv4/ip_unprivileged_port_start \
     sys/net/ipv4/ping_group_range";
-const MOUNTS: &str = "/ /etc/hosts /sys /proc/sys /proc/keys /dev/shm /data /volume /scratch /project /inbox";
+const MOUNTS: &str = "/ /etc/hosts /sys /proc/sys /proc/keys /dev/shm /data /volume /scratch /project /inbox \
+    /etc/shared.conf /etc/tuned.conf /etc/tuned.d";
 
 static SIGNAL: AtomicI32 = AtomicI32::new(0);
 static CHECKS: AtomicI32 = AtomicI32::new(0);

@@ -3,16 +3,21 @@
 //! observes. Each difference fails the test, unless `docs/compose.md` lists it.
 //!
 //! No result depends on timing: after an event, both sides are observed again and again until they agree. A
-//! difference counts only if it stays.
+//! difference counts only if it stays. The sides would also agree if an event did nothing, so each project names
+//! effects that it must have on Docker's side.
 
 pub mod differences;
+mod events;
 pub mod hub;
 pub mod images;
 mod keys;
 pub mod projects;
 pub mod side;
 
-use differences::{Difference, find_differences, format_differences};
+pub use events::Event;
+
+use differences::{ABSENT, Difference, find_differences, format_differences};
+use events::EVENTS;
 use projects::{FIXED_SEEDS, Project};
 use side::{Facts, Side};
 use std::{
@@ -32,29 +37,6 @@ const TWIN: usize = 1;
 /// Time without progress after which differences count. Once the test has failed, the shorter one applies.
 const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(20)];
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Event {
-    Up,
-    /// Each probe exits with code 1.
-    Crash,
-    Restart,
-    /// The project is applied again: unchanged, or with the mistyped source of a mount.
-    Typo,
-    /// A variable of `web` changes, while a tag of an outside registry refers to a newer image.
-    Change,
-    /// All machines with containers lose their power.
-    Reboot,
-    Down,
-    UpAgain,
-    /// Makes room for the next batch.
-    Removal,
-}
-
-const EVENTS: [Event; 8] = {
-    use Event::{Change, Crash, Down, Reboot, Restart, Typo, Up, UpAgain};
-    [Up, Crash, Restart, Typo, Change, Reboot, Down, UpAgain]
-};
 
 struct Comparison {
     // It is dropped first, because its files are in the cluster's directory.
@@ -126,11 +108,14 @@ impl Comparison {
             self.docker.write_project(project, &self.variables);
             self.wharf.write_project(project, &self.variables);
         }
-        let mut projects = Vec::from_iter(batch);
+        let mut failed = BTreeSet::new();
         for event in EVENTS {
             let start = Instant::now();
+            let mut projects = Vec::from_iter(batch);
+            projects.retain(|project| !failed.contains(&project.seed) && event.concerns(project));
             let failures = self.cause(event, &projects);
-            projects.retain(|project| failures.iter().all(|failure| failure.seed != project.seed));
+            failed.extend(failures.iter().map(|failure| failure.seed));
+            projects.retain(|project| !failed.contains(&project.seed));
             let found = [failures, self.compare(event, &projects)].concat();
             eprintln!(
                 "seeds from {}, {event:?}: {} differences, {:.0?}",
@@ -156,42 +141,35 @@ impl Comparison {
         for project in projects {
             for side in [&self.docker, &self.wharf] {
                 side.hub.clear_notes(&project.name);
+                side.edit_project(project, event);
                 if event == Event::Crash {
                     side.hub.ask(&project.name, "crash");
                 }
             }
         }
-        let (for_docker, for_wharf) = match event {
-            Event::Crash => return Vec::new(),
-            Event::Reboot => {
-                self.reboot();
-                return Vec::new();
+        match event {
+            Event::Reboot => self.reboot(),
+            Event::Change => self.outside.move_tags(&self.cluster, &self.name_image("stateful:2")),
+            Event::Push => self.push_image("app:2"),
+            Event::Pull => self.pull_image("stateful:2"),
+            Event::Removal => {
+                self.outside.move_tags(&self.cluster, &self.name_image("stateful:1"));
+                self.pull_image("stateful:1");
+                self.push_image("app:1");
             }
-            Event::Up | Event::Typo | Event::Change | Event::UpAgain => {
-                ("up --detach", "apply --yes --detach")
-            }
-            Event::Restart => ("restart", "restart STACK --detach"),
-            Event::Down => ("down", "down STACK --yes"),
-            Event::Removal => ("down --volumes", "down STACK --yes --volumes"),
-        };
-        // The tag moves back at the end: a new stack gets the newest image, but Docker asks no registry.
-        if matches!(event, Event::Change | Event::Down) {
-            let version = if event == Event::Change { 2 } else { 1 };
-            let image = format!("{}/stateful:{version}", self.cluster.registry_address());
-            self.outside.move_tags(&self.cluster, &image);
+            _ => {}
         }
-        let clients = Vec::from_iter(projects.iter().map(|project| {
+        let clients = Vec::from_iter(projects.iter().filter_map(|project| {
+            let (for_docker, for_wharf) = event.format_commands(project)?;
             let mut compose = self.dockerd.client_command("docker-compose");
             compose.args(["--progress", "quiet"]).args(for_docker.split(' '));
             let mut wharf = self.create_wharf_command(project);
-            wharf.args(for_wharf.replace("STACK", &project.name).split(' ')).args(["--timeout", "100s"]);
-            [
-                self.docker.start_client(compose, project, event),
-                self.wharf.start_client(wharf, project, event),
-            ]
+            wharf.args(for_wharf.split(' ')).args(["--timeout", "100s"]);
+            let docker = self.docker.start_client(compose, project, event);
+            Some((project, [docker, self.wharf.start_client(wharf, project, event)]))
         }));
         let (deadline, mut failures) = (Instant::now() + CLIENT_TIMEOUT, Vec::new());
-        for (project, clients) in projects.iter().zip(clients) {
+        for (project, clients) in clients {
             let [docker, wharf] = clients.map(|client| wait_for_failure(client, deadline));
             // Wharf may refuse a mistyped mount or warn about it. What counts is that the old task runs on.
             let may_fail = event == Event::Typo && project.tags.contains("typo");
@@ -203,6 +181,26 @@ impl Comparison {
             }
         }
         failures
+    }
+
+    fn name_image(&self, name: &str) -> String {
+        format!("{}/{name}", self.cluster.registry_address())
+    }
+
+    /// Moves the tag of the projects' own image, as a build on Docker's machine or a push to the cluster does.
+    fn push_image(&self, name: &str) {
+        let (source, target) = (self.name_image(name), self.name_image("app:latest"));
+        self.dockerd.run_ok(&["tag", &source, &target]);
+        self.cluster.run_ok(&["image", "tag", &source, &target]);
+    }
+
+    /// Has the effect of `docker compose pull` on Docker's machine, which reaches no registry.
+    fn pull_image(&self, name: &str) {
+        self.dockerd.run_ok(&[
+            "tag",
+            &self.name_image(name),
+            &format!("{}/moving:latest", self.outside.address),
+        ]);
     }
 
     fn create_wharf_command(&self, project: &Project) -> Command {
@@ -258,12 +256,17 @@ impl Comparison {
         let containers =
             self.dockerd.run_ok(&["ps", "--format", r#"{{.Label "com.docker.compose.project"}}"#]);
         // While an update is in progress, it may yet replace a container that Docker has kept.
-        let updates =
-            if matches!(event, Event::Typo | Event::Change) { self.list_updates() } else { Vec::new() };
+        let updates = if event.is_update() { self.list_updates() } else { Vec::new() };
         let (on_docker, on_wharf) = (&self.docker, &self.wharf);
         let compare = |project: &Project| {
             let (mut docker, mut wharf) =
                 (on_docker.observe(project, event), on_wharf.observe(project, event));
+            for effect in project.list_effects(event) {
+                let found = docker.get(&effect.key).map_or(ABSENT, String::as_str).to_owned();
+                if !found.contains(effect.text) {
+                    docker.insert((String::new(), format!("effect {effect:?}")), found);
+                }
+            }
             // The list includes containers that are about to restart.
             if containers.lines().filter(|name| *name == project.name).count() != count_probes(&docker) {
                 docker.insert((String::new(), "state".to_owned()), "a container has no probe".to_owned());

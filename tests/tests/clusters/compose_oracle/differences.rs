@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const MANUAL: &str = include_str!("../../../../docs/compose.md");
 /// Value of a fact that one side does not have.
-const ABSENT: &str = "(nothing)";
+pub const ABSENT: &str = "(nothing)";
 /// Kinds of facts that do not change by waiting.
 const LASTING: [&str; 8] =
     ["content", "files", "limit", "mount", "owner", "privileges", "process", "variable"];
@@ -37,14 +37,14 @@ const ALLOWANCES: &[(&str, Covers)] = &[
     }),
     ("is replaced together with that service", |_, it| it.service == "side" && it.is_between_ups()),
     ("does not run a completed service again", |_, it| {
-        it.service == "seed" && matches!(it.event, Event::Typo | Event::Change) && it.wharf == ABSENT
+        it.service == "seed" && it.event.is_update() && it.wharf == ABSENT
     }),
     ("`post_start` also runs", |_, it| {
         it.fact == "hook" && matches!(it.event, Event::Crash | Event::Reboot) && it.docker == ABSENT
     }),
     ("`pre_stop` also runs", |_, it| {
         let others = Vec::from_iter(it.wharf.split(" | ").filter(|note| !note.contains("pre_stop")));
-        it.fact == "notes" && it.event == Event::Change && others.join(" | ") == it.docker
+        it.fact == "notes" && it.event.is_update() && others.join(" | ") == it.docker
     }),
     ("outlive `wharf down`", |project, it| {
         let is_anonymous = it.fact == "files /volume" && project.tags.contains("anonymous");

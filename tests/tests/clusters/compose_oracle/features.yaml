@@ -5,11 +5,22 @@
 #
 #   @ANY                  `web` for odd seeds, `db` for even seeds
 #   @N                    three digits, which make ports, subnets and names unique
+#   @STACK                the name of the project
 #   #ask ADDRESS          the test connects to it from the machine
 #   #order EVENT: A < B   the test compares whether the note A comes before the note B
 #   #local                the client runs on a node's machine
+#   #expect EVENT: SERVICE/FACT = TEXT
+#                         the project goes through this event of events.rs, and then Docker's fact must contain the text
 #
 # Each service runs tests/guest/oracle_probe.rs, which explains its variables.
+#expect Up: web/reach db = db
+#expect Crash: db/notes = 1 × start
+#expect Restart: db/notes = 1 × start
+#expect Typo: db/running = 1
+#expect Change: web/variable SETTING = 2
+#expect Reboot: db/notes = 1 × start
+#expect Down: db/running = (nothing)
+#expect UpAgain: db/notes = 1 × start
 services: {db: {restart: always, environment: {REACH: db web}},
   web: {restart: unless-stopped, environment: {REACH: db web, SETTING: "${SETTING:-1}"}}}
 
@@ -19,9 +30,21 @@ services: {@ANY: {image: "${IMAGES}/stateful:1"}}
 services: {@ANY: {image: "${IMAGES}/strict:1"}}
 --- # image-overridden 0 image user health signal
 services: {@ANY: {image: "${IMAGES}/strict:1", user: "0", healthcheck: {disable: true}, stop_signal: SIGHUP}}
---- # moving-tag 4 image volume
+--- # moving-tag 4 image volume db-settings
+# No other part changes `db`, because Wharf would then take the newer image unasked.
+#expect Change: db/variable VERSION = 1
+#expect Pull: db/variable VERSION = 2
+#expect Pull: db/files /volume = "Reboot"
+#expect UpAgain: db/variable VERSION = 2
+#expect UpAgain: db/files /volume = "Pull"
 services: {db: {image: "${MOVING_IMAGE}", volumes: ["data:/volume"]}}
 volumes: {data: {}}
+--- # pushed-tag 8
+# It has no writable mount, because Wharf would then keep the old image.
+#expect Up: app/variable VERSION = 1
+#expect Push: app/variable VERSION = 2
+#expect UpAgain: app/variable VERSION = 2
+services: {app: {image: "${IMAGES}/app:latest", restart: always}, web: {environment: {REACH_APP: app}}}
 
 --- # command 2 command
 services: {@ANY: {command: "/probe serve 'a b' $$HOME"}}
@@ -31,6 +54,11 @@ services: {@ANY: {entrypoint: [/probe, serve, ""]}}
 services: {@ANY: {environment: ["EMPTY=", "WORD", "SIGNS=a=b $$c", "PATH=/opt:/bin", "HOME=/own"]}}
 --- # env-file 1
 services: {@ANY: {env_file: [{path: app.env}, {path: raw.env, format: raw}, {path: absent.env, required: false}]}}
+--- # shared-env-file 7 db-settings
+#expect Edit: db/variable SHARED = 2
+#expect Edit: db/variable DROPPED = (nothing)
+#expect Edit: web/variable ADDED = 2
+services: {db: {env_file: [shared.env]}, web: {env_file: [shared.env]}}
 --- # extends 1
 services: {@ANY: {extends: {file: common.yaml, service: common}}}
 --- # include 5 copied
@@ -38,6 +66,36 @@ include: [{path: included.yaml, env_file: app.env, project_directory: .}]
 services: {@ANY: {configs: [{source: included, target: /run/included}], environment: {READ_INCLUDED: /run/included}}}
 --- # profiles 1
 services: {extra: {profiles: [other]}}
+--- # active-profiles 7
+#expect Up: worker/running = 1
+#expect Up: debug/running = (nothing)
+#expect Profile: debug/reach worker = worker
+#expect Profile: worker/notes = (nothing)
+#expect Down: debug/running = (nothing)
+#expect UpAgain: debug/running = 1
+services: {worker: {profiles: [other, workers], restart: always, environment: {REACH: db debug}},
+  debug: {profiles: [debug], restart: always, depends_on: [worker], environment: {REACH: worker}}}
+--- # namesake 8 namesake
+#expect Up: web/reach @STACK = @STACK
+#expect Change: @STACK/notes = (nothing)
+#expect Down: @STACK/running = (nothing)
+services: {@STACK: {restart: always, environment: {REACH: db @STACK}}, web: {environment: {REACH_STACK: @STACK}}}
+--- # renamed-with-volume 7 renamed
+# The order is not compared, because Wharf starts `latter` while `former` still stops.
+#ask 10.88.0.32:1@N7
+#expect Rename: latter/files /volume = former (
+#expect Rename: web/reach former = nobody
+#expect Rename: /port 10.88.0.32:1@N7 = latter
+#expect UpAgain: latter/files /volume = latter (
+services: {former: {restart: always, volumes: ["kept:/volume"], ports: ["1@N7:8000"]},
+  web: {environment: {REACH_RENAMED: former latter}}}
+volumes: {kept: {}}
+--- # renamed-with-directory 8 renamed
+#order rename: former exit < latter start
+#expect Rename: /order former exit < latter start = true
+#expect Rename: latter/files /project = former (
+#expect UpAgain: latter/files /project = latter (
+services: {former: {restart: always, volumes: ["./state:/project"]}, web: {environment: {REACH_RENAMED: former latter}}}
 --- # working-dir 1
 services: {@ANY: {working_dir: /new/place}}
 --- # init 1
@@ -118,6 +176,18 @@ services: {@ANY: {volumes: [{type: tmpfs, target: /scratch, tmpfs: {size: 1m, mo
 services: {@ANY: {volumes: [{type: bind, source: ./conf, target: /project, read_only: true, bind: {propagation: rprivate}}]}}
 --- # project-data 5 project replicas
 services: {@ANY: {volumes: ["./conf:/project"]}}
+--- # shared-settings 7
+#expect Up: db/mount /etc/shared.conf = rw
+#expect Up: web/content /etc/shared.conf = mounted
+services: {db: {volumes: ["./app.conf:/etc/shared.conf"], environment: {READ_SHARED: /etc/shared.conf}},
+  web: {volumes: ["./app.conf:/etc/shared.conf"], environment: {READ_SHARED: /etc/shared.conf}}}
+--- # edited-settings 8
+#expect Up: tuned/mount /etc/tuned.d = rw
+#expect Configure: tuned/content /etc/tuned.conf = second
+#expect Configure: tuned/content /etc/tuned.d/part.conf = second
+#expect UpAgain: tuned/content /etc/tuned.d/new.conf = added
+services: {tuned: {restart: always, volumes: ["./tuned.conf:/etc/tuned.conf", "./tuned.d:/etc/tuned.d"],
+  environment: {READ: /etc/tuned.conf, READ_PART: /etc/tuned.d/part.conf, READ_NEW: /etc/tuned.d/new.conf}}}
 --- # inbox 3
 #local
 services: {@ANY: {volumes: ["./inbox:/inbox"]}}

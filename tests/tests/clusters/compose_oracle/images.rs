@@ -10,8 +10,11 @@ use std::{
 use wharf_tests::{busybox_rootfs, compile_guest};
 
 /// Name of each image, and its settings besides the command.
-const IMAGES: [(&str, &str); 4] = [
+const IMAGES: [(&str, &str); 7] = [
     ("plain:1", r#""Env": ["PATH=/bin"]"#),
+    ("app:1", r#""Env": ["VERSION=1"]"#),
+    ("app:latest", r#""Env": ["VERSION=1"]"#),
+    ("app:2", r#""Env": ["VERSION=2"]"#),
     ("stateful:1", r#""Env": ["VERSION=1"], "Volumes": {"/data": {}}"#),
     ("stateful:2", r#""Env": ["VERSION=2"], "Volumes": {"/data": {}}"#),
     (

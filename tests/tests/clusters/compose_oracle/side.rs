@@ -34,11 +34,16 @@ impl Side {
         project.write(&self.directory.join(&project.name), &variables);
     }
 
+    pub fn edit_project(&self, project: &Project, event: Event) {
+        project.edit(&self.directory.join(&project.name), event);
+    }
+
     /// Starts a client in the directory of a project.
     pub fn start_client(&self, mut command: Command, project: &Project, event: Event) -> Process {
         command.current_dir(self.directory.join(&project.name));
         command.env("TYPO", if event == Event::Typo { "-mistyped" } else { "" });
         command.env("SETTING", if event >= Event::Change { "2" } else { "1" });
+        command.env("COMPOSE_PROFILES", if event >= Event::Profile { "workers,debug" } else { "workers" });
         Process::spawn(command, &self.directory.join(format!("{}-{event:?}.log", project.name)))
     }
 
@@ -121,6 +126,7 @@ fn ask_port(text: &str) -> io::Result<Option<String>> {
 fn check_order(project: &Project, event: Event, notes: &[(String, String)]) -> Vec<(String, String)> {
     let start = match event {
         Event::Up | Event::UpAgain => "#order up: ",
+        Event::Rename => "#order rename: ",
         Event::Down => "#order down: ",
         _ => return Vec::new(),
     };
