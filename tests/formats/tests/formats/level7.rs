@@ -2,40 +2,12 @@
 //! standby, the cluster's repository, and the replicas of the registry. `fixtures/level7/README.md` describes
 //! the files.
 
+use crate::fixtures::{TIMEOUT, restore_state, start_cluster, unpack, unpack_repository, wait_for_file};
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
-use wharf_tests::{Cluster, Options, wait_for, wait_until};
-
-/// Seconds for any step, on an idle machine.
-const TIMEOUT: u64 = 30;
-
-fn start_cluster(agents: u8) -> Cluster {
-    Cluster::start_with(Options { controllers: 1, agents, ..Options::default() })
-}
-
-fn unpack(archive: &str, target: &Path) {
-    fs::create_dir_all(target).expect("create a directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/level7").join(archive);
-    let status = Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(target).status();
-    assert!(status.expect("run tar").success());
-}
-
-/// Unpacks the cluster's repository, and returns the options that name it and its password.
-fn unpack_repository(cluster: &Cluster) -> String {
-    unpack("repository.tar.gz", Path::new(&cluster.path("")));
-    let password = cluster.write_file("password", "the fixture of level 7");
-    format!("--repository {} --password-file {password}", cluster.path("repository"))
-}
-
-fn wait_for_file(path: &Path, expected: &str) {
-    let read = || fs::read_to_string(path).ok();
-    wait_until(&format!("{} has its data", path.display()), TIMEOUT, read, |text| {
-        text.as_deref() == Some(expected)
-    });
-}
+use wharf_tests::{Cluster, Options, wait_for};
 
 #[test]
 fn the_stores_of_a_writer_and_its_standby_give_their_data() {
@@ -45,7 +17,7 @@ fn the_stores_of_a_writer_and_its_standby_give_their_data() {
     let [writer, standby]: [PathBuf; 2] = [0, 1].map(|index| cluster.agent_dirs(index).1.join("volumes"));
     for (index, archive, volumes) in [(0, "writer.tar.gz", &writer), (1, "standby.tar.gz", &standby)] {
         cluster.kill_agent(index);
-        unpack(archive, volumes);
+        unpack(&format!("level7/{archive}"), volumes);
         cluster.start_agent(index);
     }
 
@@ -72,7 +44,7 @@ fn the_stores_of_a_writer_and_its_standby_give_their_data() {
 #[test]
 fn a_volume_returns_from_the_clusters_repository() {
     let cluster = start_cluster(1);
-    cluster.run_line(&format!("backup {}", unpack_repository(&cluster)));
+    cluster.run_line(&format!("backup {}", unpack_repository(&cluster, 7)));
     cluster.run_line("volume create shop_data --node a1");
     cluster.run_line("volume restore shop_data --backup latest --yes");
     let file = cluster.agent_dirs(0).1.join("volumes/shop_data/_data/file");
@@ -82,20 +54,11 @@ fn a_volume_returns_from_the_clusters_repository() {
 #[test]
 fn the_state_returns_from_the_repository_and_the_registrys_replicas_keep_their_roles() {
     let mut cluster = start_cluster(0);
-    cluster.kill_registry();
-    cluster.kill_controller(0);
-    cluster.delete_controller_data(0);
-    let admin = cluster.path("admin.json");
-    fs::remove_file(&admin).unwrap();
-    cluster.start_controller_with_args(0, &["--bootstrap"]);
-    wait_for("the context of the new cluster", TIMEOUT, || Path::new(&admin).exists().then_some(()));
-    cluster.run_line(&format!("context add {admin} --name new --use"));
-    cluster.run_line(&format!("restore {} --yes", unpack_repository(&cluster)));
+    restore_state(&mut cluster, 7);
     assert!(cluster.run_line("get services").contains("shop/web"));
 
     // The replicas join again, because stored certificates would expire.
-    fs::remove_dir_all(cluster.path("registry")).unwrap();
-    unpack("registries.tar.gz", Path::new(&cluster.path("")));
+    unpack("level7/registries.tar.gz", Path::new(&cluster.path("")));
     let read_store_ids = |cluster: &Cluster| {
         ["registry", "standby"].map(|name| {
             let record = fs::read_to_string(cluster.path(&format!("{name}/store/_replica"))).unwrap();
@@ -103,7 +66,6 @@ fn the_state_returns_from_the_repository_and_the_registrys_replicas_keep_their_r
         })
     };
     let store_ids = read_store_ids(&cluster);
-    cluster.run_line(&format!("context set new --registry {}", cluster.registry_address()));
     let host = cluster.add_host("standby", 21);
     let _standby = cluster.start_standby_registry(&host, "standby");
     cluster.restart_registry();

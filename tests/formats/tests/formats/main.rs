@@ -2,6 +2,7 @@
 //! agent, unlike the tests on clusters.
 
 mod agent_store;
+mod fixtures;
 mod level7;
 mod level8;
 mod one_directory;

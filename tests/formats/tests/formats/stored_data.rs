@@ -1,14 +1,11 @@
-//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 7: a
+//! Checks that the programs can read data of released versions, whose clusters had feature level 3 to 8: a
 //! log, an agent's database and a client's contexts.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use crate::fixtures::{locate, open_backup, unpack};
+use std::{fs, path::PathBuf, process::Command};
 use wharf_agent::store::Store;
 use wharf_cluster::{level::Level, model::TaskState, state::State};
-use wharf_codec::{backup::Backup, decode_command, decode_snapshot, encode_command};
+use wharf_codec::{decode_command, decode_snapshot, encode_command};
 use wharf_controller::raft::{LogItem, LogStore, OfflineLog, StoreError};
 use wharf_tests::{Cluster, Options, program_directory};
 
@@ -22,7 +19,7 @@ struct StoredData {
     controller: &'static str,
 }
 
-const RELEASED: [StoredData; 5] = [
+const RELEASED: [StoredData; 6] = [
     StoredData {
         level: Level::THIRD,
         tasks: &["run/once.1", "shop/agent.a1", "shop/web.2"],
@@ -53,17 +50,17 @@ const RELEASED: [StoredData; 5] = [
         running: 3,
         controller: "10.88.0.11:7400",
     },
+    StoredData {
+        level: Level::EIGHTH,
+        tasks: &["blog/web.1", "shop/cache.2", "shop/db.1", "shop/ledger.1", "shop/wiki.1"],
+        running: 8,
+        controller: "10.88.0.11:7400",
+    },
 ];
 
 impl StoredData {
     fn fixtures(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/level{}", self.level))
-    }
-
-    fn open_backup(&self) -> Backup<fs::File> {
-        let backup = format!("../../crates/codec/tests/fixtures/level{}/backup", self.level);
-        let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(backup);
-        Backup::open(fs::File::open(backup).expect("open the backup")).expect("the file is a valid backup")
+        locate(&format!("level{}", self.level))
     }
 
     /// Copies the files to a temporary directory, because programs change the files that they open.
@@ -79,7 +76,7 @@ impl StoredData {
 #[test]
 fn the_logs_of_released_versions_give_the_same_state() {
     for data in RELEASED {
-        let mut backup = data.open_backup();
+        let mut backup = open_backup(data.level.0);
         let directory = data.copy();
         let store = LogStore::open(directory.path().join("raft.redb")).expect("open the log");
         let log = OfflineLog::open(&store).expect("the log is complete");
@@ -105,11 +102,14 @@ fn the_logs_of_released_versions_give_the_same_state() {
 }
 
 #[test]
-fn the_snapshot_in_a_log_of_level_7_has_the_objects_of_the_backup() {
-    let data = &RELEASED[4];
-    let directory = tempfile::tempdir().unwrap();
+fn the_snapshots_in_logs_since_level_7_have_the_objects_of_the_backups() {
+    RELEASED.iter().filter(|data| data.level >= Level::SEVENTH).for_each(check_restored_log);
+}
+
+fn check_restored_log(data: &StoredData) {
+    let directory = tempfile::tempdir().expect("create a directory");
     let path = directory.path().join("raft.redb");
-    fs::copy(data.fixtures().join("restored.redb"), &path).unwrap();
+    fs::copy(data.fixtures().join("restored.redb"), &path).expect("copy a file");
     let store = LogStore::open(path).expect("open the log");
     let mut state = State::default();
     let log = OfflineLog::open(&store).expect("the log is complete");
@@ -120,10 +120,14 @@ fn the_snapshot_in_a_log_of_level_7_has_the_objects_of_the_backup() {
         Ok::<(), StoreError>(())
     })
     .expect("read the log");
-    let expected = data.open_backup().state().expect("read the state in the backup");
+    let expected = open_backup(data.level.0).state().expect("read the state in the backup");
     assert!(state.services().eq(expected.services()));
     // A restore forgets the standbys of volumes, so only their specs stay the same.
     assert!(state.volumes().map(|volume| &volume.spec).eq(expected.volumes().map(|volume| &volume.spec)));
+    assert_eq!(
+        state.stack("shop").expect("the stack").releases,
+        expected.stack("shop").expect("the stack").releases
+    );
     assert!(state.cluster_repository() == expected.cluster_repository());
 }
 
@@ -166,18 +170,8 @@ fn snapshots_and_backups_of_released_versions_can_be_restored() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::realistic() });
     let volumes = cluster.agent_dirs(0).1.join("volumes");
     cluster.run_ok(&["volume", "create", "shop_data", "--node", "a1"]);
-    for (archive, target) in
-        [("volume.tar.gz", volumes.clone()), ("repository.tar.gz", cluster.path("").into())]
-    {
-        fs::create_dir_all(&target).expect("create a directory");
-        let status = Command::new("tar")
-            .arg("-xf")
-            .arg(RELEASED[2].fixtures().join(archive))
-            .arg("-C")
-            .arg(target)
-            .status();
-        assert!(status.expect("run tar").success());
-    }
+    unpack("level5/volume.tar.gz", &volumes);
+    unpack("level5/repository.tar.gz", cluster.path("").as_ref());
     cluster.run_ok(&["secret", "create", "password", &cluster.write_file("password", "fixture")]);
     let file = volumes.join("shop_data/_data/file");
     let repository = cluster.path("repository");

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write,
     fs,
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -312,11 +313,11 @@ impl Cluster {
                 let data = volumes.join(&directory.volume).join("_data");
                 let file = DirectoryCopy::locate_content(&inner);
                 Observation {
-                    content: fs::read_to_string(data.join(&file)).ok(),
+                    content: read_if_present(&data.join(&file)),
                     is_conflict: DirectoryCopy::new(&volumes, &directory.volume)
                         .list_conflicts()
                         .contains(&inner),
-                    kept: fs::read_to_string(data.join(CONFLICTS_NAME).join(&file)).ok(),
+                    kept: read_if_present(&data.join(CONFLICTS_NAME).join(&file)),
                 }
             }
             MountKind::Project { version, .. } => {
@@ -369,5 +370,13 @@ impl Cluster {
             }
         }
         text
+    }
+}
+
+/// Returns the content of a file, or `None` if it does not exist. Any other error fails the test.
+fn read_if_present(path: &Path) -> Option<String> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => Some(read.unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))),
     }
 }
