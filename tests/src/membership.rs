@@ -43,6 +43,7 @@ impl Cluster {
     /// If this takes too long.
     pub fn replace_controller(&mut self, index: usize) {
         let name = format!("c{}", index + 1);
+        self.allow_error("this controller was removed from the cluster");
         let remove = || {
             let output = self.run(&["controller", "rm", &name, "--yes", "--timeout", "5s"]);
             (String::from_utf8_lossy(&output.stderr).into_owned(), self.role(&name))

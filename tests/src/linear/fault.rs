@@ -95,6 +95,9 @@ impl Fault {
             }
             Fault::SlowDisk(index) | Fault::FailDisk(index) => {
                 let injection = if matches!(self, Fault::SlowDisk(_)) { SLOW_SYNC } else { FAILING_SYNC };
+                if matches!(self, Fault::FailDisk(_)) {
+                    cluster.allow_error("Input/output error");
+                }
                 let host = cluster.controller_host(*index);
                 let disk = pid(cluster, *index).map(|pid| Strace::attach(host, pid, Some(injection)));
                 return ActiveFault { _cpu_limit: None, _disk: disk };

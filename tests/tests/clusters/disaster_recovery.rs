@@ -139,6 +139,7 @@ fn a_backup_can_be_restored_into_a_new_cluster() {
 #[test]
 fn a_remaining_controller_can_be_recovered() {
     let (mut cluster, before) = start_cluster();
+    cluster.allow_error("this controller was removed from the cluster");
     let leader = cluster.leader();
     let survivor = (leader + 1) % 3;
     let lost: Vec<usize> = (0..3).filter(|index| *index != survivor).collect();
@@ -243,6 +244,7 @@ fn an_interrupted_recovery_can_be_repeated() {
 #[test]
 fn an_existing_agent_accepts_the_address_of_a_new_controller() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    cluster.allow_error("this controller was removed from the cluster");
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 2));
     let before = pids(&cluster.wait_for_running("idle/sleeper", 2, 60));

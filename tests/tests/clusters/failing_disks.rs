@@ -50,6 +50,8 @@ fn a_controller_with_a_full_disk_exits_with_the_cause() {
         controller_disk_size: Some(96 << 20),
         ..Options::default()
     });
+    cluster.allow_error("no space is left for the raft log");
+    cluster.allow_error("No space left on device");
     let leader = cluster.leader();
     let name = format!("c{}", leader + 1);
     assert!(apply(&cluster, 0), "{}", cluster.read_log(&name));
@@ -134,6 +136,7 @@ fn a_leader_with_a_nearly_full_disk_is_replaced() {
 #[test]
 fn a_controller_rejects_a_corrupt_log() {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 0, ..Options::with_real_disk() });
+    cluster.allow_error("the raft log is corrupt");
     assert!(apply(&cluster, 0));
     cluster.kill_controller(0);
     let log = data_dir(&cluster, 0).join("raft.redb");

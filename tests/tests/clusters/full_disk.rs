@@ -15,6 +15,8 @@ fn a_node_with_a_full_disk_gets_no_new_tasks() {
         agent_disk_size: Some(96 << 20),
         ..Options::default()
     });
+    cluster.allow_error("this node takes no new tasks");
+    cluster.allow_error("No space left on device");
     let image = import_busybox(&cluster, "1");
     cluster.apply(&stack::sleeper(&image, 2));
     let before = cluster.wait_for_running("idle/sleeper", 2, 60);

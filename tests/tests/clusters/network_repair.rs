@@ -256,6 +256,8 @@ networks:
 #[test]
 fn a_node_repairs_its_network_or_tells_why_it_cannot() {
     let (cluster, clients) = start_shop();
+    cluster.allow_error("this node takes no new tasks");
+    cluster.allow_error("cannot apply the networks");
     for node in ["a1", "a2"] {
         assert!(!cluster.read_log(node).contains("repairing it"), "{node} takes its own changes for damage");
     }

@@ -203,6 +203,7 @@ fn containers_fit_into_a_small_mtu() {
 #[test]
 fn a_node_takes_its_new_address_or_gets_no_traffic() {
     let (mut cluster, image) = start_cluster();
+    cluster.allow_error("no longer has the address of --advertise");
     cluster.apply(&create_stack(&image, 0));
     wait_until_connected(&cluster);
     let tasks = list_task_ids(&cluster);
@@ -281,6 +282,7 @@ fn put_behind_router(cluster: &Cluster) {
 #[test]
 fn a_node_behind_nat_is_reached_at_the_address_of_its_router() {
     let (mut cluster, image) = start_cluster();
+    cluster.allow_error("no longer has the address of --advertise");
     cluster.kill_agent(1);
     put_behind_router(&cluster);
     cluster.start_agent_with_options(1, &[]);

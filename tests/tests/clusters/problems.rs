@@ -184,6 +184,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         controller_disk_size,
         ..Options::with_real_timeouts()
     });
+    cluster.allow_error("this node takes no new tasks");
     let image = import_busybox(&cluster, "1.0");
     let observer = Observer::start(&cluster);
     let is_well = |text: &String| text == "everything is all right\n";

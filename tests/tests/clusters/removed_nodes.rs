@@ -47,6 +47,8 @@ fn wait_for_log(cluster: &Cluster, text: &str, count: usize) {
 fn a_removed_node_stops_and_an_unknown_one_continues() {
     let mut cluster =
         Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_timeouts() });
+    cluster.allow_error("this node was removed from the cluster");
+    cluster.allow_error("joined after the backup that the cluster was restored from");
     cluster.apply(&create_stack(&import_busybox(&cluster, "1")));
     cluster.wait_for_route(1, URL, &[]);
     wait_until("the node serves", 60, || observe(&cluster), |seen| *seen == [true; 3]);

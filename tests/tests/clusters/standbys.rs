@@ -87,6 +87,7 @@ secrets: {word: {file: ./word}}
 #[test]
 fn a_separated_writer_stops_before_its_standby_starts_and_keeps_its_data() {
     let mut trial = Trial::start(3, &[]);
+    trial.cluster.allow_error("this node was removed from the cluster");
     let image = import_busybox(&trial.cluster, "1");
     trial.apply(COUNTER, &image, "{}");
     trial.wait_for_writes(|_| true);
