@@ -48,7 +48,7 @@ install_dev_tools() {
 }
 
 # Tools that come from conda-forge, because Debian 12 does not have them.
-conda_tools=(forge_tools message_tools newest_docker_clients traefik)
+conda_tools=(applications forge_tools message_tools newest_docker_clients traefik)
 
 need_micromamba() {
     command -v micromamba >/dev/null ||
