@@ -35,7 +35,7 @@ write_checksums() { (cd "$work/$1" && sha256sum wharf[_-]* >SHA256SUMS); }
 lower_level() { sed -i "/^ExecStart=/i Environment=WHARF_MAX_LEVEL=$start_level" usr/lib/systemd/system/wharf-controller.service; }
 
 # Below the newest level, the column LEVEL has a text such as "5 of 6".
-has_newest_level() { wharf get controllers >"$work/output" && ! grep '[0-9] of [0-9]' "$work/output"; }
+has_newest_level() { wharf get controllers >"$work/output" && grep -q LEVEL "$work/output" && ! grep '[0-9] of [0-9]' "$work/output"; }
 
 # Without optimisation, the programs are so large that packing, copying and hashing them would take most of a test's time. So the packages
 # of a linked release have links to copies that all machines have.

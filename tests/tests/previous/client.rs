@@ -1,11 +1,11 @@
 //! The previous client with an upgraded cluster.
 
 use crate::{
-    programs::{TIMEOUT, find_previous, replace_agent, start_previous, upgrade_controllers},
+    programs::{TIMEOUT, find_previous, start_previous, upgrade_cluster},
     shop::{read_file, write_file, write_project},
 };
 use std::fs;
-use wharf_tests::{import_busybox, program_directory, wait_until};
+use wharf_tests::{import_busybox, wait_until};
 
 const STACK: &str = "
 name: site
@@ -26,9 +26,7 @@ secrets:
 #[test]
 fn the_previous_client_manages_an_upgraded_cluster() {
     let mut cluster = start_previous(1, 1);
-    upgrade_controllers(&mut cluster);
-    replace_agent(&mut cluster, 0, program_directory());
-    cluster.restart_registry();
+    upgrade_cluster(&mut cluster);
     cluster.use_programs(find_previous());
 
     let image = import_busybox(&cluster, "1");

@@ -1,4 +1,4 @@
-//! The upgrade of a stack whose keys mean more to the present programs than to the previous ones.
+//! The upgrade of a stack that relies on defaults, which a new version may change.
 
 use crate::{
     programs::{TIMEOUT, find_previous, list_containers, replace_agent, start_previous, upgrade_controllers},
@@ -6,9 +6,9 @@ use crate::{
 };
 use wharf_tests::{Cluster, import_busybox, program_directory};
 
-const SERVICES: [&str; 4] = ["forum/web", "forum/seed", "forum/db", "forum/admin"];
+const SERVICES: [&str; 5] = ["forum/web", "forum/cache", "forum/seed", "forum/db", "forum/admin"];
 
-/// The image of `db` declares a volume. `seed` has no restart policy, and is still at work.
+/// The image of `db` and `cache` declares a volume. `seed` has no restart policy, and is still at work.
 const STACK: &str = "
 name: forum
 x-base: &base {image: IMAGE, command: [sleep, 1h], stop_signal: SIGKILL}
@@ -16,6 +16,7 @@ services:
   web: {<<: *base, restart: always, deploy: {replicas: 2, update_config: {monitor: 0s}}}
   seed: {<<: *base}
   db: {<<: *base, image: REGISTRY/store:1, restart: always, container_name: forum-store}
+  cache: {<<: *base, image: REGISTRY/store:1, deploy: {replicas: 2, update_config: {monitor: 0s}}}
   admin: {<<: *base, restart: always, ports: ['127.0.0.1:8090:80']}
 networks:
   default: {driver: bridge}
@@ -31,8 +32,10 @@ fn new_defaults_restart_nothing_and_keep_the_data_of_an_image_volume() {
     let file = write_project(&cluster, "forum", &[("compose.yaml", &stack)]);
     cluster.run_ok(&["apply", "--yes", "-f", &file]);
     write_file(&cluster, "forum/db", "/state/rows", "precious");
+    // The data of several replicas is in no named volume, so only the node knows whose it is.
+    write_file(&cluster, "forum/cache.2", "/state/rows", "cached");
     let containers = list_containers(&cluster, &SERVICES);
-    assert_eq!(containers.len(), 5, "{containers:?}");
+    assert_eq!(containers.len(), 7, "{containers:?}");
 
     upgrade_controllers(&mut cluster);
     expect_no_change(&mut cluster, &file);
@@ -47,6 +50,9 @@ fn new_defaults_restart_nothing_and_keep_the_data_of_an_image_volume() {
     cluster.run_line("restart forum/db");
     assert_ne!(cluster.wait_for_running("forum/db", 1, TIMEOUT)[0].pid, before.pid);
     assert_eq!(read_file(&cluster, "forum/db", "/state/rows"), "precious");
+    cluster.run_line("update forum/cache --env VERSION=2 --yes");
+    assert!(cluster.run_line("exec forum/cache.2 env").contains("VERSION=2"));
+    assert_eq!(read_file(&cluster, "forum/cache.2", "/state/rows"), "cached");
 }
 
 /// Applies the unchanged file with both clients, of which the present one stays in use.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use wharf_tests::Cluster;
 
 /// Commands that print JSON about the shop.
-const QUERIES: [&str; 30] = [
+const QUERIES: [&str; 31] = [
     "get stacks",
     "get services",
     "get tasks --all",
@@ -25,6 +25,7 @@ const QUERIES: [&str; 30] = [
     "inspect service/shop/db",
     "inspect task/shop/db.1",
     "inspect node/a1",
+    "rollout history shop",
     "rollout history shop/web",
     "volume snapshots shop_data",
     "volume backups shop_data",
@@ -48,13 +49,15 @@ const MISTAKES: [&str; 6] = [
     "exec shop/db missing",
 ];
 
-/// Runs all commands, and returns one line for each exit code and each field.
-pub fn list_facts(cluster: &Cluster) -> BTreeSet<String> {
+/// Runs all commands, and returns one line for each exit code and each field. `file` is the shop's.
+pub fn list_facts(cluster: &Cluster, file: &str) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();
-    for query in QUERIES {
+    let of_file = ["config", "plan"].map(|command| format!("{command} -f {file}"));
+    for query in QUERIES.into_iter().chain(of_file.iter().map(String::as_str)) {
         // `inspect` prints only JSON.
         let format = if query.starts_with("inspect") { "" } else { " -o json" };
         let printed = cluster.run_line(&format!("{query}{format}"));
+        assert!(!printed.trim().is_empty(), "wharf {query} prints nothing");
         for value in Deserializer::from_str(&printed).into_iter::<Value>() {
             let value = value.unwrap_or_else(|error| panic!("wharf {query}: {error}: {printed}"));
             add_fields(&mut facts, &format!("wharf {query}: "), &value);

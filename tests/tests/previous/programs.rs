@@ -16,6 +16,15 @@ pub fn start_previous(controllers: u8, agents: u8) -> Cluster {
     Cluster::start_with_programs(find_previous(), Options { controllers, agents, ..Options::realistic() })
 }
 
+/// Upgrades all programs, one role after the other.
+pub fn upgrade_cluster(cluster: &mut Cluster) {
+    upgrade_controllers(cluster);
+    for index in 0..cluster.nodes().len() {
+        replace_agent(cluster, index, program_directory());
+    }
+    cluster.restart_registry();
+}
+
 /// Upgrades the followers and then the leader, and waits for the newest feature level.
 pub fn upgrade_controllers(cluster: &mut Cluster) {
     cluster.use_programs(program_directory());
@@ -38,7 +47,7 @@ pub fn upgrade_controllers(cluster: &mut Cluster) {
             |all| all.iter().all(|controller| controller.reachable),
         );
     }
-    // Below the newest level, the column LEVEL has a text such as "6 of 7".
+    // Below the newest level, the column LEVEL has a text such as "8 of 9".
     let read = || cluster.run_line("get controllers");
     wait_until("the feature level rises", TIMEOUT, read, |table| !table.contains(" of "));
 }
@@ -55,8 +64,17 @@ pub fn replace_agent(cluster: &mut Cluster, index: usize, directory: PathBuf) {
     cluster.wait_until_nodes_are_ready();
 }
 
-/// Returns the name, the id and the process of each task of these services whose process exists.
+/// Returns the name, the id and the process of each task of these services. Fails if a service runs no task, or
+/// a process has ended, because two such lists would be equal without proving anything.
 pub fn list_containers(cluster: &Cluster, services: &[&str]) -> Vec<(String, String, u32)> {
-    let tasks = services.iter().flat_map(|service| cluster.running_tasks(service));
-    tasks.filter_map(|task| Some((task.name, task.id, task.pid.filter(|pid| is_running(*pid))?))).collect()
+    let mut containers = Vec::new();
+    for service in services {
+        let tasks = cluster.running_tasks(service);
+        assert!(!tasks.is_empty(), "{service} runs no task");
+        for task in tasks {
+            let Some(pid) = task.pid.filter(|pid| is_running(*pid)) else { panic!("no process: {task:?}") };
+            containers.push((task.name, task.id, pid));
+        }
+    }
+    containers
 }
