@@ -12,8 +12,12 @@ struct Postgres;
 
 impl Application for Postgres {
     const STACK: &str = "postgres";
-    const SERVICES: &[Service] =
-        &[Service { name: "db", image: "postgres", stop_message: "received fast shutdown request" }];
+    // The temporary server of the first start logs the same message, but is not the first process.
+    const SERVICES: &[Service] = &[Service {
+        name: "db",
+        image: "postgres",
+        stop_message: "[1] LOG:  received fast shutdown request",
+    }];
     const COPY: CopyKind = CopyKind::Backup;
 
     /// The entrypoint has created the table.
