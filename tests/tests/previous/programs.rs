@@ -64,8 +64,8 @@ pub fn replace_agent(cluster: &mut Cluster, index: usize, directory: PathBuf) {
     cluster.wait_until_nodes_are_ready();
 }
 
-/// Returns the name, the id and the process of each task of these services. Fails if a service runs no task, or
-/// a process has ended, because two such lists would be equal without proving anything.
+/// Returns the name, the id and the process of each task of these services. Fails if a service runs no task,
+/// or a process has ended, because two such lists would be equal without proving anything.
 pub fn list_containers(cluster: &Cluster, services: &[&str]) -> Vec<(String, String, u32)> {
     let mut containers = Vec::new();
     for service in services {

@@ -7,8 +7,8 @@ use wharf_tests::{Cluster, Options, wait_until};
 /// Former copy of the standby. Its name has the epoch, and the end of the name of its round.
 const STANDBY_COPY: &str = "standby-31-759e3f";
 
-/// Starts a cluster that knows the volume `shop_ledger`, and unpacks archives on the agents with these indexes.
-/// The controller is down then, so the agents have only what is stored.
+/// Starts a cluster that knows the volume `shop_ledger`, and unpacks archives on the agents with these
+/// indexes. The controller is down then, so the agents have only what is stored.
 fn start_with_archives(archives: &[(usize, &str)]) -> Cluster {
     let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::with_real_disk() });
     cluster.run_line("volume create shop_ledger");
