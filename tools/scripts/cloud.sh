@@ -8,7 +8,7 @@
 # shellcheck shell=bash disable=SC2154 # The test sets the variables.
 
 need_root "$0"
-install_packages mmdebstrap iproute2 nftables dnsmasq-base busybox-static openssh-client curl
+install_packages mmdebstrap iproute2 nftables dnsmasq-base busybox-static openssh-client curl procps
 work=$(mktemp -d /var/tmp/wharf-package.XXXXXX)
 # Runs a command in the router's namespace. A function would be another process in the background, which a signal would not pass.
 on_router=(nsenter "--net=/run/netns/$bridge-router")

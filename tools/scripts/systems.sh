@@ -44,7 +44,7 @@ create_virtual_system() {
 # Debian 12 for `deploy/test fresh`. It has what a clone needs, and what each shard would install first. As in Docker's images, a package
 # starts no server.
 create_fresh_system() {
-    run_mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --include="ca-certificates git python3 python3-venv ${packages[*]}" \
+    run_mmdebstrap --variant=minbase --dpkgopt=force-unsafe-io --include="ca-certificates git procps python3 python3-venv ${packages[*]}" \
         --customize-hook='printf "#!/bin/sh\nexit 101\n" | install /dev/stdin "$1/usr/sbin/policy-rc.d"' bookworm "$1"
 }
 

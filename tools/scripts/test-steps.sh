@@ -14,7 +14,7 @@ prepare_machine() {
     (need_cargo 2>/dev/null && cargo fetch --locked --quiet) &
     local fetching=$!
     check_host_for_tests
-    install_packages python3 python3-venv
+    install_packages procps python3 python3-venv
     # A fault in the files of the shards would otherwise show only after the build.
     shards names >/dev/null
     wait "$fetching" || die "cannot download the libraries; see the messages of cargo above"
