@@ -3,7 +3,8 @@
 //! real ones. Messages are never late: [`super::standbys`] tests the lease.
 //!
 //! * `ledger`: the rules that are checked
-//! * `stories`: the course of a run; `steps`: its commands and faults; `limits`: where starts are checked
+//! * `stories`: the course of a run; `steps`: its commands and faults; `limits`: where starts are checked;
+//!   `repair`: what a person does afterwards
 //! * `machine`: an agent and its containers; `disk` and `store`: its copies
 //! * `guests`: other stacks that use the volumes, which [`crate::features`] provides
 
@@ -12,6 +13,7 @@ mod guests;
 mod ledger;
 mod limits;
 mod machine;
+mod repair;
 mod steps;
 mod store;
 mod stories;
@@ -54,8 +56,6 @@ const MAX_DECISIONS: usize = 4;
 /// Amount of what a run has tested.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Coverage {
-    /// Number of stories. Each begins only if the cluster has got over the previous one.
-    pub stories: usize,
     /// Number of the failovers of volumes.
     pub failovers: usize,
     /// Number of the refused choices of empty or older data.
@@ -347,7 +347,8 @@ impl Cluster {
 /// Simulates the commands and faults of a seed.
 ///
 /// # Errors
-/// If a confirmed write is lost, or a task starts without it. The error has the seed and the history.
+/// If a confirmed write is lost, a task starts without it, or the cluster does not recover. The error has the
+/// seed and the history.
 pub fn run_copy_scenario(seed: u64) -> Result<Coverage, Violation> {
     run_with_guests(seed, None)
 }

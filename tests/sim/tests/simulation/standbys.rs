@@ -51,13 +51,11 @@ fn a_short_lease_kills_more_healthy_writers_even_with_an_ideal_renewer() {
 
 #[test]
 fn no_confirmed_write_is_lost_or_left_behind_silently() {
-    let seeds = list_seeds(5 * STORY_KINDS, Share::All);
-    let (mut stories, mut failovers, mut refusals, mut faults) = (0, 0, 0, 0);
+    let (mut failovers, mut refusals, mut faults) = (0, 0, 0);
     let mut failures = Vec::new();
-    for seed in &seeds {
-        match run_copy_scenario(*seed) {
+    for seed in list_seeds(5 * STORY_KINDS, Share::All) {
+        match run_copy_scenario(seed) {
             Ok(coverage) => {
-                stories += coverage.stories;
                 failovers += coverage.failovers;
                 refusals += coverage.refusals;
                 faults += coverage.checked_faults;
@@ -69,7 +67,7 @@ fn no_confirmed_write_is_lost_or_left_behind_silently() {
     failures.sort_by_key(String::len);
     let summaries = Vec::from_iter(failures.iter().filter_map(|detail| detail.lines().next())).join("\n");
     assert!(failures.is_empty(), "{summaries}\n\n{}", failures[..failures.len().min(3)].join("\n\n"));
-    let summary = format!("{stories} stories, {failovers} failovers, {refusals} refusals, {faults} faults");
+    let summary = format!("{failovers} failovers, {refusals} refusals, {faults} faults");
     println!("{summary}");
-    assert!(stories > seeds.len() && failovers > 0 && refusals > 0 && faults > 0, "{summary}");
+    assert!(failovers > 0 && refusals > 0 && faults > 0, "{summary}");
 }

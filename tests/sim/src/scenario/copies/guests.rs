@@ -29,13 +29,13 @@ pub(crate) struct Moment {
 pub(crate) type Guests = Box<dyn FnMut(Moment) -> Vec<Command>>;
 
 impl Cluster {
-    /// Lets guests move into a healthy cluster. Returns whether it is still healthy then.
-    pub(super) fn welcome(&mut self, guests: Guests) -> bool {
+    /// Lets guests move into a healthy cluster, which has to be healthy again afterwards.
+    pub(super) fn welcome(&mut self, guests: Guests) {
         self.guests = Some(guests);
         self.is_left_to_guests = self.rng.chance(0.5);
         self.note(&format!("== guests arrive, and are the only users: {}", self.is_left_to_guests));
         self.advance(ARRIVAL_TICKS);
-        self.repair()
+        self.repair();
     }
 
     pub(super) fn serve_guests(&mut self) {

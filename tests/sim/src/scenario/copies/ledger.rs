@@ -8,7 +8,8 @@
 use super::find_time;
 use wharf_cluster::model::Failover;
 
-/// Set of writes. Bit N stands for the write of tick 2N.
+/// Set of writes. Bit N stands for the write of tick 2N. In the rare run with more than 256 ticks, the rules
+/// go on for the earlier writes.
 pub(super) type Writes = u128;
 
 /// Returns the numbers of the writes as ranges: `[3-8,11-11]`.

@@ -1,20 +1,15 @@
 //! The course of a run. A *story* is a trouble of a healthy cluster, after which a person gets the volumes
-//! going again. Any commands and faults follow, without repairs. The first rule of `ledger` always holds,
-//! and `limits` says after which of these steps the second one does.
+//! going again. Any commands and faults follow, and then one last repair. Each repair has to succeed. The
+//! first rule of `ledger` always holds, and `limits` says after which of these steps the second one does.
 
-use super::{Cluster, Guests, NODES, STORY_KINDS, TICK, VOLUMES, steps::Step};
-use crate::{checks::Check, rng::Rng};
-use wharf_cluster::{
-    command::Command,
-    model::{Availability, CopyRole, StandbyPhase},
-};
+use super::{Cluster, Guests, NODES, STORY_KINDS, VOLUMES, steps::Step};
+use crate::rng::Rng;
+use wharf_cluster::model::{Availability, CopyRole};
 
 /// Number of the stories of a run.
 const STORIES: usize = 2;
 /// Number of the steps after the stories.
 const RANDOM_STEPS: usize = 10;
-/// Number of ticks for which a person waits before each attempt to help. It suffices for a takeover.
-const PATIENCE: u64 = 14;
 /// Number of ticks after which a lost writer is replaced, and the new one has a standby.
 const FAILOVER_TICKS: u64 = 20;
 
@@ -140,31 +135,28 @@ fn create_combined_story(
 
 impl Cluster {
     pub(super) fn run(&mut self, seed: u64, guests: Option<Guests>) {
-        if !self.repair() || guests.is_some_and(|guests| !self.welcome(guests)) {
-            self.fail(Check::NotConverged, "the volumes get no task or no standby".to_owned());
-            return;
+        self.repair();
+        if let Some(guests) = guests {
+            self.welcome(guests);
         }
         let mut kind = seed % STORY_KINDS;
         for _ in 0..STORIES {
+            if self.violation.is_some() {
+                return;
+            }
             let name = self.rng.pick(VOLUMES);
-            let Some((writer, standby)) = self.find_home(name).zip(self.find_standby(name)) else { break };
+            let (writer, standby) =
+                self.find_home(name).zip(self.find_standby(name)).expect("the cluster is healthy");
             self.note(&format!("== story {kind} about {name}, writer m{writer}, standby m{standby}"));
             for step in create_story(kind, name, writer, standby, &mut self.rng) {
                 self.take(step);
             }
-            self.coverage.stories += 1;
-            if !self.repair() {
-                break;
-            }
+            self.repair();
             kind = self.rng.range(0..=STORY_KINDS - 1);
         }
         self.note("== any steps");
-        self.checks_starts = self.is_healthy();
         self.take(Step::SaveDisks);
-        // A restore repeats the deletions that were pending at the time of its backup.
-        if self.is_healthy() {
-            self.take(Step::BackUpCluster);
-        }
+        self.take(Step::BackUpCluster);
         for _ in 0..RANDOM_STEPS {
             let step = self.choose_step();
             self.update_check_of_starts(step);
@@ -172,6 +164,7 @@ impl Cluster {
             let ticks = self.rng.pick([1, 1, 2, 3, 10]);
             self.take(Step::Wait(ticks));
         }
+        self.repair();
     }
 
     pub(super) fn find_standby(&self, name: &str) -> Option<usize> {
@@ -209,87 +202,5 @@ impl Cluster {
             Step::RestoreCluster,
             Step::Recover,
         ])
-    }
-
-    /// Ends all faults, and helps volumes that wait. Returns whether the cluster has become healthy.
-    pub(super) fn repair(&mut self) -> bool {
-        self.note("== repair");
-        let now = self.now();
-        (self.has_slow_rounds, self.has_key) = (false, true);
-        if self.state.is_silent() {
-            self.request(Command::ActivateCluster);
-        }
-        for index in 0..NODES {
-            let machine = &mut self.machines[index];
-            machine.switch_on(now);
-            machine.is_isolated = false;
-            let node = machine.id;
-            if machine.is_downgraded {
-                self.set_downgraded(index, false);
-            }
-            self.request(Command::SetAvailability { node, availability: Availability::Active });
-        }
-        for attempt in 0..3 {
-            self.is_joined &= self.has_one_home();
-            self.apply_stack();
-            self.advance(2);
-            for _ in 0..PATIENCE {
-                self.advance(1);
-                if self.is_healthy() {
-                    return true;
-                }
-            }
-            self.note_copies();
-            VOLUMES.into_iter().for_each(|name| self.help(name, /* may_force */ attempt > 0));
-        }
-        false
-    }
-
-    /// Tries the copies of a volume that waits, beginning with a random one. The product has to refuse each
-    /// that is not the best.
-    fn help(&mut self, name: &'static str, may_force: bool) {
-        let Some(volume) = self.state.volume(name) else { return };
-        let is_changing = volume.standby.as_ref().is_some_and(|record| {
-            record.order.phase != StandbyPhase::Steady || self.now().0 < record.since.0 + 3 * TICK
-        });
-        if is_changing || self.is_usable(name) {
-            return;
-        }
-        // The product knows no age of other data that a node has under the volume's name.
-        let copies = self.state.list_copies(volume).into_iter();
-        let copies = copies.filter(|copy| copy.role == CopyRole::Live || copy.epoch > 0);
-        let mut copies = Vec::from_iter(copies.map(|copy| (copy.node.id, copy.snapshot.to_owned())));
-        let first = self.rng.index(copies.len() + 1);
-        copies.rotate_left(first);
-        let has_chosen = copies
-            .iter()
-            .any(|(node, snapshot)| self.use_copy(name, *node, snapshot, /* is_forced */ false));
-        if !has_chosen && may_force {
-            let index = self.rng.index(NODES);
-            self.take(Step::ForceUse(name, index));
-        }
-    }
-
-    /// Returns whether a task uses a volume. Guests may sleep, so it is enough that one of them could start.
-    fn is_usable(&self, name: &'static str) -> bool {
-        let is_offered = |home: usize| self.machines[home].offers(&self.state, name, self.now());
-        self.accounts.get(name).is_some_and(|account| account.last_use == self.tick)
-            || (self.is_left_to_guests && self.find_home(name).is_some_and(is_offered))
-    }
-
-    /// Returns whether each volume is usable and has a current standby, and nothing is about to change.
-    pub(super) fn is_healthy(&self) -> bool {
-        let is_protected = |name: &'static str| {
-            let record = self.state.volume(name).and_then(|volume| volume.standby.as_deref());
-            let is_copied = record.is_some_and(|record| {
-                record.has_copy && record.delay.is_none() && record.order.phase == StandbyPhase::Steady
-            });
-            let holders = self.machines.iter().filter(|machine| machine.disk.has_data(name)).count();
-            is_copied && holders == 1 && self.is_usable(name)
-        };
-        VOLUMES.into_iter().all(is_protected)
-            && (!self.is_joined || self.state.list_standby_units().len() == 1)
-            && self.state.nodes().all(|node| node.volumes.to_delete.is_empty())
-            && self.machines.iter().all(|machine| !machine.has_run())
     }
 }
