@@ -96,7 +96,7 @@ impl World {
             }
             Call::Write(bytes) if leadership.leading => {
                 pending.in_progress = true;
-                let Ok(mut envelope) = decode_command(bytes, Level::NEWEST) else { return };
+                let mut envelope = decode_command(bytes, Level::NEWEST).expect("packets are not damaged");
                 // The leader sets the time of a command, not the client.
                 envelope.at = timestamp;
                 let reply = move |result| results.push(CoreResult::CallProposed(call_id, result));

@@ -31,7 +31,7 @@ mod visitors;
 pub use report::Findings;
 
 use crate::{
-    checks::{Check, Checked},
+    checks::{Check, Checked, ensure},
     rng::Rng,
     time::{Micros, SECOND, count_seconds},
     trace::TraceMode,
@@ -61,6 +61,8 @@ const PROJECTS: [&str; 2] = ["shop", "blog"];
 /// for ever.
 const REST_TIME: u64 = 20;
 const MAX_REST_WAIT: u64 = 150;
+/// Number of steps for which a cluster may take to start: first with faults, and then without.
+const START_STEPS: u64 = 60;
 /// Seconds in which something has to work, or to be listed as a problem.
 const VERDICT_TIMEOUT: u64 = 240;
 
@@ -175,16 +177,18 @@ impl Scenario {
     }
 
     fn set_up(&mut self) -> Checked {
-        // Faults can keep the cluster from starting.
-        for _ in 0..60 {
+        for step in 0..2 * START_STEPS {
+            // Faults can keep the cluster from starting.
+            if step == START_STEPS {
+                self.platform.end_faults();
+            }
             self.step()?;
             if self.state.level() == Level::NEWEST && self.platform.has_answered() {
                 self.deploy_projects();
                 return Ok(());
             }
         }
-        self.platform.end_faults();
-        self.set_up()
+        ensure(false, Check::NotConverged, || "the cluster does not start".to_owned())
     }
 
     fn run_with_faults(&mut self) -> Checked {
@@ -369,7 +373,9 @@ impl Scenario {
                 for (check, stack, detail) in complaints {
                     self.findings.add(check, &stack, format!("{detail}; problems: [{problems}]"));
                 }
-                return Ok(());
+                return ensure(self.platform.has_answered(), Check::NotConverged, || {
+                    "a command of a user gets no result".to_owned()
+                });
             }
         }
     }

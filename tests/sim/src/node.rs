@@ -211,8 +211,9 @@ impl World {
             .observe_tasks()
             .into_iter()
             .map(|(id, observed)| {
-                let assignment =
-                    data.tasks.get(&id).and_then(|task| TaskAssignment::try_from(task.clone()).ok());
+                let assignment = data.tasks.get(&id).map(|task| {
+                    TaskAssignment::try_from(task.clone()).expect("it was read before it was stored")
+                });
                 let exit_code = machine.containers.get(&id).and_then(|container| container.exit_code);
                 (id, NodeTask { assignment, observed, work: None, exit_code })
             })

@@ -1,7 +1,7 @@
 //! Runs with a chosen situation instead of random faults.
 
 use super::{
-    checks::Violation,
+    checks::{Check, Violation},
     controller::Proposer,
     net::{Machine, NetworkQuality},
     options::Options,
@@ -61,6 +61,14 @@ fn run_for(world: &mut World, seconds: u64) {
     assert!(world.violation.is_none(), "{:?}", world.violation);
 }
 
+/// Returns the violated rule of a run that has had the time to converge, if any.
+fn find_violation(mut world: World) -> Option<Violation> {
+    if let Err(difference) = world.check_converged() {
+        world.record_violation(Check::NotConverged, difference);
+    }
+    world.violation
+}
+
 /// Lets a node join while the leader is paused, and then connect to that leader first, which does not know
 /// yet that it was replaced. This leader must not reject the node as removed. Returns the violated rule, if
 /// any.
@@ -70,7 +78,7 @@ fn run_for(world: &mut World, seconds: u64) {
 #[must_use]
 pub fn run_deposed_leader_scenario() -> Option<Violation> {
     let mut world = start_cluster(2);
-    let deposed = world.leader()?;
+    let deposed = world.leader().expect("the cluster has converged");
     let deposed_machine = Machine::Controller(deposed);
     let newcomer = world.new_node();
     // The leader and the new node reach each other, but not the other two controllers.
@@ -92,11 +100,12 @@ pub fn run_deposed_leader_scenario() -> Option<Violation> {
     // leader.
     let has_session =
         |world: &World| world.nodes[newcomer].agent.as_ref().is_some_and(|agent| agent.session.is_some());
-    while has_session(&world) {
-        run_for(&mut world, 1);
-    }
-    while !has_session(&world) {
-        run_for(&mut world, 1);
+    let deadline = world.now + 120 * SECOND;
+    for is_awaited in [false, true] {
+        while has_session(&world) != is_awaited {
+            assert!(world.now < deadline, "the node starts no new session");
+            run_for(&mut world, 1);
+        }
     }
     world.resume(deposed_machine);
     // Unlike `run_for`, this allows a violation, which the caller checks.
@@ -116,10 +125,13 @@ pub fn run_restarted_loops_scenario() -> Option<Violation> {
         world.restart_leadership(world.leader().expect("the cluster has converged"));
         world.run_until(world.now + 30 * SECOND);
     }
-    world.violation
+    find_violation(world)
 }
 
 /// Updates a database with the order start-first. Returns the violated rule, if any.
+///
+/// # Panics
+/// If the update is rejected.
 #[must_use]
 pub fn run_database_update_scenario() -> Option<Violation> {
     let mut world = start_cluster(2);
@@ -134,8 +146,11 @@ pub fn run_database_update_scenario() -> Option<Violation> {
         let apply = Command::ApplyStack { spec, expected_version: None };
         world.queue_operation(Operation::Command(Box::new(apply)));
         world.run_until(world.now + 60 * SECOND);
+        let state = world.checks.history.latest_state();
+        let mut services = state.into_iter().flat_map(|state| state.services_of("blog"));
+        assert!(services.any(|db| db.spec.template.container.image == image), "{image} is not applied");
     }
-    world.violation
+    find_violation(world)
 }
 
 /// Gives up the move of a task just after its new node has restored it. Returns the violated rule, if any.
@@ -162,7 +177,7 @@ pub fn run_task_move_scenario() -> Option<Violation> {
     world.propose_commands(leader, Proposer::Other, vec![end]);
     world.process_effects(leader);
     world.run_until(world.now + 30 * SECOND);
-    world.violation
+    find_violation(world)
 }
 
 pub mod automation;

@@ -37,10 +37,9 @@ impl World {
                 // A greater term than the stored one usually comes with a vote. Some simulated faults crash
                 // the controller just after a vote.
                 let has_new_vote = batches.last().map(term) > Some(disk.term());
-                // A disk in memory does not fail.
-                let _ = disk.persist(&batches);
+                disk.persist(&batches).expect("a disk in memory does not fail");
                 for slot in mem::take(&mut process.discarded_snapshots) {
-                    let _ = disk.discard_snapshot(slot);
+                    disk.discard_snapshot(slot).expect("a disk in memory does not fail");
                 }
                 process.core.confirm_writes(last);
                 if has_new_vote {

@@ -114,8 +114,7 @@ impl World {
             self.stats.count_fault(if is_written { "write kept, unconfirmed" } else { "write lost or torn" });
             if is_written {
                 let batches: Vec<_> = writes.into_iter().map(|write| write.batch).collect();
-                // A disk in memory does not fail.
-                let _ = disk.persist(&batches);
+                disk.persist(&batches).expect("a disk in memory does not fail");
             }
         }
         disk.crash();

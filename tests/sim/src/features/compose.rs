@@ -107,13 +107,11 @@ impl Scenario {
             |scenario| !scenario.list_current_tasks(SLOW).is_empty(),
         )?;
         if self.rng.chance(0.3) {
-            let node = self.find_db_node();
-            if let Some(node) = node {
-                self.platform.switch_off(node);
-            }
+            let node = self.find_db_node().expect("db runs");
+            self.platform.switch_off(node);
             let what = "db leaves a lost node on which it has written nothing";
             self.await_condition(&mut trial, Check::NotConverged, what, |scenario| {
-                scenario.find_db_node().is_some_and(|other| Some(other) != node)
+                scenario.find_db_node().is_some_and(|other| other != node)
             })?;
             self.restore_nodes(&mut trial)?;
             self.await_replicas(&mut trial)?;
@@ -222,7 +220,7 @@ impl Scenario {
 
     /// Lets the node of a task repeat its last report, with the additions in `news`.
     fn report_again(&mut self, task: &Task, news: TaskReport) {
-        let Some(node) = task.node else { return };
+        let node = task.node.expect("the task has started");
         let report = TaskReport { task: task.id, node, state: task.status.state, at: self.time, ..news };
         self.platform.request(Command::ReportTasks { reports: vec![report] });
     }
@@ -236,7 +234,7 @@ impl Scenario {
         self.await_condition(trial, Check::NotConverged, "slow starts", |scenario| {
             find_task(scenario).is_some()
         })?;
-        let Some(task) = find_task(self) else { return Ok(()) };
+        let task = find_task(self).expect("slow has started");
         let message = "its health check fails".into();
         self.report_again(&task, TaskReport { unhealthy: true, message, ..TaskReport::default() });
         self.await_condition(trial, Check::ProblemMissed, "slow is listed", |scenario| {
@@ -254,7 +252,7 @@ impl Scenario {
     fn check_one_off(&mut self, trial: &mut Trial) -> Checked {
         const NAME: &str = "once";
         let state = self.state.clone();
-        let Some(store) = state.service_named(&ServiceName::new(STACK, STORE)) else { return Ok(()) };
+        let store = state.service_named(&ServiceName::new(STACK, STORE)).expect("store runs");
         let list_places = |scenario: &Self| {
             Vec::from_iter(scenario.list_current_tasks(STORE).iter().map(|task| (task.id, task.node)))
         };
@@ -288,7 +286,7 @@ impl Scenario {
     }
 
     fn write_to_image_volume(&mut self, trial: &mut Trial) {
-        let Some(task) = self.list_current_tasks(DB).first().copied().cloned() else { return };
+        let task = self.list_current_tasks(DB).first().copied().cloned().expect("db runs");
         let written =
             ImageVolumeReport { written: ["/data".to_owned()].into(), ..ImageVolumeReport::default() };
         self.report_again(
@@ -301,7 +299,7 @@ impl Scenario {
 
     /// Gives `db` a reason for a new task. `step_with` checks that this task has the data.
     fn disturb_db(&mut self, trial: &mut Trial) -> Checked {
-        let Some(node) = trial.home else { return Ok(()) };
+        let node = trial.home.expect("db has written");
         match self.rng.index(4) {
             0 => return self.update_stack(trial),
             1 => {

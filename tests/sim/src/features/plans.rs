@@ -6,17 +6,24 @@ use super::{
     release::{Defect, Release},
     visitors::list_working_tasks,
 };
-use crate::checks::{Check, Checked};
+use crate::checks::{Check, Checked, Violation};
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_cluster::{
     command::Command,
     ids::{ServiceId, TaskId},
     model::{Availability, CopyMode, RestartCondition, Service, TaskTemplate},
     preview::{Action, Fate, plan_drain, plan_node_loss, preview},
+    state::Rejection,
 };
 
 /// Seconds in which a prediction has to come true.
 const TIMEOUT: u64 = 150;
+
+/// Returns a plan. The changes of a cluster without problems are all possible, so each must have one.
+fn require_plan<T>(planned: Result<T, Rejection>) -> Result<T, Violation> {
+    planned
+        .map_err(|rejection| Violation { check: Check::PlanWrong, detail: format!("no plan: {rejection}") })
+}
 
 impl Scenario {
     /// Plans a change, makes it, and compares the effects. In a crowded cluster, tasks that come and go
@@ -46,7 +53,7 @@ impl Scenario {
         project.release(Defect::None, |_| self.rng.chance(0.6));
         let stack = project.blueprint.project;
         let spec = project.blueprint.create_spec(&before, project.blueprint.project);
-        let Ok(plan) = preview(&before, &spec) else { return Ok(()) };
+        let plan = require_plan(preview(&before, &spec))?;
         let has_fixed_tasks =
             |service: &&Arc<Service>| service.spec.scale.is_none() && !service.spec.mode.is_job();
         let unchanged = plan.changes.iter().filter(|change| change.action == Action::Unchanged);
@@ -89,16 +96,16 @@ impl Scenario {
         self.wait_for_rest()?;
         let before = self.state.clone();
         let nodes = Vec::from_iter(before.nodes().map(|node| node.id));
-        let Some(node) = self.rng.choose(&nodes).copied() else { return Ok(()) };
+        let node = *self.rng.choose(&nodes).expect("the cluster has nodes");
         let mut stranded: Vec<TaskId> = Vec::new();
         let sleepers = if self.rng.chance(0.5) {
-            let Ok(plan) = plan_drain(&before, node, false) else { return Ok(()) };
+            let plan = require_plan(plan_drain(&before, node, false))?;
             let tasks = plan.tasks.iter().filter(|task| matches!(task.fate, Fate::Stranded(_)));
             stranded.extend(tasks.map(|task| task.task));
             self.platform.request(Command::SetAvailability { node, availability: Availability::Drained });
             plan.sleepers
         } else {
-            let Ok(plan) = plan_node_loss(&before, &BTreeSet::from([node])) else { return Ok(()) };
+            let plan = require_plan(plan_node_loss(&before, &BTreeSet::from([node])))?;
             let tasks = plan
                 .tasks
                 .iter()

@@ -19,6 +19,10 @@ use wharf_proto::v1::{
 /// Time for which a session waits for a leader at a controller that knows none.
 const LEADER_TIMEOUT: Micros = 2 * SECOND;
 
+fn decode_message(bytes: &[u8]) -> agent_message::Message {
+    AgentMessage::decode(bytes).ok().and_then(|message| message.message).expect("frames are not damaged")
+}
+
 impl World {
     /// Handles a frame from an agent.
     pub fn handle_controller_frame(&mut self, controller: usize, stream: u64, frame: Frame) {
@@ -60,8 +64,7 @@ impl World {
             let timeout = ControllerEvent::WaitingSessionTimeout(stream);
             return self.schedule_controller_event(controller, LEADER_TIMEOUT, timeout);
         };
-        let message = AgentMessage::decode(bytes.as_slice()).ok().and_then(|message| message.message);
-        let Some(agent_message::Message::Hello(hello)) = message else {
+        let agent_message::Message::Hello(hello) = decode_message(&bytes) else {
             // The message was meant for an earlier leadership of this controller.
             return self.end_agent_stream(controller, stream, EndReason::Deposed);
         };
@@ -89,8 +92,7 @@ impl World {
         let local_time = self.controllers[controller].clock.local_time(self.now);
         let Some(leader_state) = self.leader_state(controller) else { return };
         let elapsed = leader_state.elapsed(local_time);
-        let message = AgentMessage::decode(bytes).ok().and_then(|message| message.message);
-        let Some(message) = message else { return };
+        let message = decode_message(bytes);
         let term = leader_state.term;
         let accepted = leader_state.dispatcher.handle_message(key, message, elapsed);
         self.checks.failure_detection.record_message(term, key.node, self.now);

@@ -314,8 +314,8 @@ impl Scenario {
 
     /// Checks that the cluster has not come to rest too early.
     fn check_result(&self) -> Checked {
-        let Some(state) = self.world.checks.history.latest_state() else { return Ok(()) };
-        let (replicas, running) = read_web(state).unwrap_or_default();
+        let web = self.world.checks.history.latest_state().and_then(read_web);
+        let (replicas, running) = web.expect("the stack is applied");
         let count_needed =
             |nano_cpus: u64| nano_cpus.div_ceil(TARGET_NANO_CPUS).clamp(1, u64::from(MAX_REPLICAS));
         let fitting = count_needed(self.nano_cpus / 11 * 10)..=count_needed(self.nano_cpus);

@@ -83,9 +83,10 @@ impl DistantCluster {
         let start = self.0.now;
         let mut time = 0;
         while !has_ended(&self.0) {
-            assert!(time < TIMEOUT, "{what} has not succeeded: {:?}", self.0.violation);
+            assert!(time < TIMEOUT, "{what} has not succeeded");
             time += 5 * MILLI;
             self.0.run_until(start + time);
+            assert_eq!(self.0.violation, None);
         }
         time
     }

@@ -3,9 +3,10 @@
 //! takeovers.
 //!
 //! The invariant: no replica deletes a confirmed push. So a push is only lost with the disks that had it.
+//! After the faults, the registry has to confirm pushes again.
 
 use crate::{
-    checks::{Check, Checked, Violation},
+    checks::{Check, Checked, Violation, ensure},
     rng::Rng,
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -19,6 +20,8 @@ const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 /// Time without faults and pushes, in which the standbys join.
 const QUIET_SECONDS: u64 = 10;
 const RUN_SECONDS: u64 = 900;
+/// Time after the faults within which the registry has to serve again.
+const RECOVERY_SECONDS: u64 = 60;
 
 #[derive(Clone, Default)]
 struct Disk {
@@ -63,7 +66,7 @@ struct Run {
 /// Runs the scenario of a seed, and returns the number of confirmed pushes.
 ///
 /// # Errors
-/// If a replica deletes a confirmed push.
+/// If a replica deletes a confirmed push, or the registry does not recover.
 pub fn run_registry_scenario(seed: u64) -> Result<usize, Violation> {
     let mut rng = Rng::new(seed);
     let create = |address| Machine { address, disk: Disk::default(), image: None, role: Role::Starting };
@@ -74,16 +77,56 @@ pub fn run_registry_scenario(seed: u64) -> Result<usize, Violation> {
         if has_begun && rng.chance(0.2) {
             run.cause_fault(&mut rng, second);
         }
-        for index in 0..ADDRESSES.len() {
-            run.now += Duration::from_millis(1);
-            run.report(index);
-            run.serve(index, (has_begun && rng.chance(0.4)).then_some(second * 10 + index as u64))?;
-        }
+        run.run_machines(|| has_begun && rng.chance(0.4))?;
     }
-    Ok(run.confirmed.len())
+    let pushes = run.confirmed.len();
+    run.recover()?;
+    Ok(pushes)
 }
 
 impl Run {
+    /// Lets each machine report and serve once. `has_push` decides whether a client pushes to it.
+    fn run_machines(&mut self, mut has_push: impl FnMut() -> bool) -> Checked {
+        for index in 0..ADDRESSES.len() {
+            self.now += Duration::from_millis(1);
+            self.report(index);
+            self.serve(index, has_push().then_some(self.now.as_secs() * 10 + index as u64))?;
+        }
+        Ok(())
+    }
+
+    /// Starts all machines, and waits for a confirmed push. If none comes, an admin names each replica in
+    /// `wharf registry replace --with`.
+    fn recover(&mut self) -> Checked {
+        for machine in self.machines.iter_mut().filter(|machine| matches!(machine.role, Role::Down)) {
+            machine.role = Role::Starting;
+        }
+        for choice in [None].into_iter().chain(ADDRESSES.map(Some)) {
+            if let Some(address) = choice {
+                self.force_takeover(address);
+            }
+            let mut is_serving = false;
+            for _ in 0..RECOVERY_SECONDS {
+                self.now = Duration::from_secs(self.now.as_secs() + 1);
+                let before = self.confirmed.len();
+                self.run_machines(|| true)?;
+                is_serving = self.confirmed.len() > before;
+            }
+            if is_serving {
+                return Ok(());
+            }
+        }
+        ensure(false, Check::NotConverged, || format!("no push is confirmed with {:?}", self.roles))
+    }
+
+    fn force_takeover(&mut self, address: &str) {
+        if let Some(roles) = &mut self.roles
+            && let Ok(forced) = self.reports.force_takeover(roles, address, self.now)
+        {
+            *roles = forced;
+        }
+    }
+
     fn cause_fault(&mut self, rng: &mut Rng, second: u64) {
         let machine = &mut self.machines[rng.index(ADDRESSES.len())];
         match rng.index(20) {
@@ -110,11 +153,8 @@ impl Run {
                 }
             }
             12..=13 => {
-                if let Some(roles) = &mut self.roles
-                    && let Ok(forced) = self.reports.force_takeover(roles, machine.address, self.now)
-                {
-                    *roles = forced;
-                }
+                let address = machine.address;
+                self.force_takeover(address);
             }
             _ if matches!(machine.role, Role::Down) => machine.role = Role::Starting,
             _ => {}

@@ -206,14 +206,17 @@ impl Run {
         self.nodes.iter().position(|node| Some(node.id) == id)
     }
 
+    fn find_standby(&self) -> Option<usize> {
+        self.find_index(self.find_order()?.standby)
+    }
+
     fn execute(&mut self, command: Command) -> Checked {
-        let standby = self.find_index(self.find_order().and_then(|order| order.standby));
+        let standby = self.find_standby();
         let (_, events) =
             self.state.execute(&Envelope { at: Timestamp(self.now), request: None, command, audit: None });
         for event in events {
-            if let Event::StandbyPromoted { from, failover, .. } = event
-                && let Some((from, to)) = self.find_index(Some(from)).zip(standby)
-            {
+            if let Event::StandbyPromoted { from, failover, .. } = event {
+                let (from, to) = self.find_index(Some(from)).zip(standby).expect("both nodes exist");
                 self.check_promotion(from, to, failover.as_deref())?;
             }
         }
@@ -510,11 +513,15 @@ pub fn run_standby_scenario(seed: u64) -> Result<Switches, Violation> {
 ///
 /// # Errors
 /// If the writer has to stop.
+///
+/// # Panics
+/// If the volume has no standby.
 pub fn run_standby_outage(outage: Outage) -> Checked {
     let mut run = Run::start(1, /* has_arbiters */ false)?;
-    match (outage, run.find_index(run.find_order().and_then(|order| order.standby))) {
-        (Outage::Standby, Some(standby)) => run.nodes[standby].off_until = u64::MAX,
-        _ => (run.planner, run.leaderless_until) = (None, u64::MAX),
+    let standby = run.find_standby().expect("the cluster has settled");
+    match outage {
+        Outage::Standby => run.nodes[standby].off_until = u64::MAX,
+        Outage::Controllers => (run.planner, run.leaderless_until) = (None, u64::MAX),
     }
     for _ in 0..CALM_TIME / TICK {
         run.advance(TICK)?;

@@ -44,7 +44,8 @@ impl World {
             changed.push((task.id, record));
             tasks.insert(task.id, task);
         }
-        let mut removed: BTreeSet<TaskId> = removed.iter().filter_map(|id| id.parse().ok()).collect();
+        let mut removed: BTreeSet<TaskId> =
+            removed.iter().map(|id| id.parse().expect("the leader sends ids of tasks")).collect();
         if is_complete {
             removed.extend(agent.tasks.keys().filter(|id| !tasks.contains_key(id)));
         }

@@ -40,6 +40,7 @@ fn features_work_together() {
         "failed commits",
         "image updates",
         "passed canaries",
+        "plans of changes",
         "plans without a node",
         "services put to sleep",
         "one-offs",
@@ -88,5 +89,6 @@ fn more_seeds_work_with_raft_and_agents() {
 
 #[test]
 fn a_healthy_cluster_gets_no_message_for_two_days() {
-    run_seeds(Variant::Healthy(48), &[1]);
+    let counts = run_seeds(Variant::Healthy(48), &[1]);
+    assert_happened(&counts, &["services put to sleep", "writes to volumes"]);
 }

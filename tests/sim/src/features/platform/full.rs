@@ -117,6 +117,7 @@ impl Platform for FullCluster {
     }
 
     fn switch_off(&mut self, node: NodeId) {
+        // A node whose machine was reset is off already.
         if let Some(index) = self.world.nodes.iter().position(|machine| machine.id == Some(node)) {
             self.world.reboot(index);
         }

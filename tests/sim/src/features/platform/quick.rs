@@ -139,6 +139,9 @@ impl QuickCluster {
     }
 
     /// Creates the cluster of a seed.
+    ///
+    /// # Panics
+    /// If a node cannot join.
     #[must_use]
     pub fn new(seed: u64, climate: Climate) -> Self {
         let mut cluster = QuickCluster::create_empty(seed, climate);
@@ -158,9 +161,10 @@ impl QuickCluster {
                 })),
                 ..NodeDescription::default()
             };
-            if let Some(Reply::Node(node)) = cluster.execute(Command::RegisterNode { description }) {
-                cluster.machines.insert(node, Machine::default());
-            }
+            let Some(Reply::Node(node)) = cluster.execute(Command::RegisterNode { description }) else {
+                panic!("node {index} cannot join");
+            };
+            cluster.machines.insert(node, Machine::default());
         }
         cluster
     }

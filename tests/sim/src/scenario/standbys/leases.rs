@@ -53,7 +53,7 @@ fn measure_gap(seed: u64, trouble: Trouble, renewer: Renewer) -> Result<Duration
     let mut run = Run::start(seed, /* has_arbiters */ false)?;
     let offset = run.rng.range(0..=2_000);
     run.advance(offset)?;
-    let standby = run.find_index(run.find_order().and_then(|order| order.standby)).unwrap_or_default();
+    let standby = run.find_standby().expect("the cluster has settled");
     let until = run.now + run.rng.range(1_000..=MAX_TROUBLE);
     let stalled_until = if renewer == Renewer::Ideal { 0 } else { until };
     match trouble {
