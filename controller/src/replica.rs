@@ -189,8 +189,12 @@ impl StateMachine for Replica {
     fn apply(&mut self, _index: u64, _term: u64, command: &[u8]) -> Result<Outcome, ApplyError> {
         // A command that cannot be decoded is an error: it is committed, so the other replicas apply it, and
         // this replica would differ from them without it.
-        let mut envelope =
-            decode_command(command, self.max_feature_level).map_err(|error| ApplyError(error.to_string()))?;
+        let known = if planted_bugs::is_active(Bug::NewCommandsUnreadable) {
+            Level::FIRST
+        } else {
+            self.max_feature_level
+        };
+        let mut envelope = decode_command(command, known).map_err(|error| ApplyError(error.to_string()))?;
         // Deliberate bug, which only tests activate: the result depends on how this replica batches commands.
         if planted_bugs::is_active(Bug::LocalTime) {
             envelope.at = envelope.at.plus_millis(self.events.len() as u64);

@@ -35,6 +35,7 @@ pub use retention::find_expired;
 use crate::{
     ids::{NodeId, Timestamp},
     model::{BackupHistory, BackupResult, Schedule, Volume},
+    planted_bugs::{self, Bug},
     state::State,
     timetable::Timetable,
 };
@@ -80,7 +81,8 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
     let schedule = state.active_backup_policy(volume)?.schedule.as_ref()?;
     // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
     let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
-    if !has_data(volume) || is_busy {
+    let is_done = volume.backups.last_good.is_some() && planted_bugs::is_active(Bug::BackupMadeOnce);
+    if !has_data(volume) || is_busy || is_done {
         return None;
     }
     volume.backups.find_due_time(schedule, now)

@@ -26,6 +26,7 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{Canary, CanaryVerdict, Mode, Service, TaskState},
+    planted_bugs::{self, Bug},
     releases::plan_automatic_rollback,
     routing::read_declarations,
     state::State,
@@ -156,7 +157,8 @@ fn decide(
     };
     // `slower[step]` is the number of answers that took longer than `ANSWER_TIMES[step]` milliseconds.
     let step = find_slow_step(old);
-    let errors = compare(new.errors, old.errors, TOLERATED_ERRORS);
+    let new_errors = if planted_bugs::is_active(Bug::CanaryErrorsIgnored) { 0 } else { new.errors };
+    let errors = compare(new_errors, old.errors, TOLERATED_ERRORS);
     let times = compare(new.slower[step], old.slower[step], TOLERATED_SLOW_ANSWERS);
     let figures = format!(
         "{} of {} requests failed and {} took over {} (old version: {} of {}, and {})",

@@ -75,47 +75,46 @@ pub enum Bug {
     DeploymentRepeated,
     /// A task may run on another node than its volume.
     VolumeNodeIgnored,
-}
-
-impl Bug {
-    /// All bugs.
-    pub const ALL: [Bug; 35] = [
-        Bug::SentBeforeDurable,
-        Bug::VoteForgotten,
-        Bug::RequestsForgotten,
-        Bug::LocalTime,
-        Bug::SnapshotWithoutRequests,
-        Bug::ReadUnconfirmed,
-        Bug::PlacementUnchecked,
-        Bug::ReportsGoBack,
-        Bug::SlotShared,
-        Bug::NoGrace,
-        Bug::HoldingsForgotten,
-        Bug::SessionNumbersReused,
-        Bug::NodeLossIgnored,
-        Bug::RemovedUnconfirmed,
-        Bug::WritersOverlap,
-        Bug::StoppedWithoutReplacement,
-        Bug::MonitorIgnored,
-        Bug::RebalancingNeverRests,
-        Bug::FailedVersionRestored,
-        Bug::DirectoriesIgnored,
-        Bug::LostRunRepeated,
-        Bug::LateRunsDropped,
-        Bug::MovingVolumeUsed,
-        Bug::ArrivalUnmarked,
-        Bug::VictimsNotSpared,
-        Bug::StandbyKeepsConfirming,
-        Bug::SuccessorUnchecked,
-        Bug::OlderDiskUnnoticed,
-        Bug::MergedWithoutData,
-        Bug::FormerCopyIgnored,
-        Bug::FormerCopyDiscarded,
-        Bug::MissedFailoverIgnored,
-        Bug::RegistryLineageKept,
-        Bug::DeploymentRepeated,
-        Bug::VolumeNodeIgnored,
-    ];
+    /// A standby waits for ever for the end of the lost writer's lease.
+    TakeoverNeverEnds,
+    /// A proposal gets the result of the entry with which another leader has replaced it.
+    ReplacedEntryAcknowledged,
+    /// A replica decodes only the commands of the first feature level.
+    NewCommandsUnreadable,
+    /// A lost task is missing from the index of lost tasks.
+    LostTaskUnindexed,
+    /// The orchestrator panics when it finds a task on a lost node.
+    LostNodePanics,
+    /// Nodes that fail together are declared down like single ones.
+    MassLossIgnored,
+    /// A task on a returning node always gives way to its successor.
+    ReturnedTaskStopped,
+    /// Rebalancing stops a task before its successor can take over.
+    MoveStopsEarly,
+    /// The timeout of a commit passes as soon as the commit is applied.
+    CommitGetsNoTime,
+    /// A service that was scaled to zero gets no task again.
+    SleeperNeverWakes,
+    /// A service sleeps although a running service needs it.
+    NeededServiceSleeps,
+    /// A new version starts without waiting for the updates of its dependencies.
+    DependencyUpdateIgnored,
+    /// A rollback restores the service that has failed, but not the others of its release.
+    OnlyFailedServiceReturns,
+    /// A rollback restores an earlier image, although a later one may have converted the data.
+    ConversionIgnored,
+    /// A job runs again when a rollback restores its earlier version.
+    RestoredJobRuns,
+    /// A volume that has a backup is never due again.
+    BackupMadeOnce,
+    /// The errors of a canary are not counted.
+    CanaryErrorsIgnored,
+    /// A plan calls a service unchanged whose tasks are replaced.
+    UpdateUnplanned,
+    /// The events of a service do not cause a new search for its problems.
+    ServiceEventsIgnored,
+    /// The last problem of an object stays in the list when its cause is gone.
+    ProblemsKept,
 }
 
 #[cfg(feature = "planted-bugs")]

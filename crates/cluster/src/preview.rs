@@ -39,6 +39,7 @@ use crate::{
         CONTAINER_NAME_LABEL, INGRESS_NETWORK, Mode, Service, ServiceName, ServiceSpec, Slot, StackSpec,
         Task, TaskState, keywords::Keyword,
     },
+    planted_bugs::{self, Bug},
     scheduler::explain_no_eligible_node,
     state::{Rejection, State},
 };
@@ -304,6 +305,7 @@ fn collect_changes(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Cha
                 }
                 let fields = diff_specs(&service.name.stack, &before, spec);
                 let action = match rollout {
+                    Some(_) if planted_bugs::is_active(Bug::UpdateUnplanned) => Action::Unchanged,
                     Some(_) => Action::Update,
                     None if service.spec.mode != spec.mode => Action::Scale,
                     None => Action::Configure,

@@ -20,6 +20,7 @@ use crate::{
     ids::{ServiceId, TaskId, Timestamp},
     level::Level,
     model::{ScalePolicy, ScalingObstacle, Service, count_replicas},
+    planted_bugs::{self, Bug},
     sleep::{find_needed, is_unproven},
     state::{State, apply},
 };
@@ -211,11 +212,12 @@ impl Observation {
         let allowed = if wanted > replicas { limit_to_quotas(state, service, wanted) } else { wanted };
         self.add_peak(now, allowed, &need.reason);
         self.peaks.retain(|peak| now.duration_since(peak.at) <= policy.cooldown.to_duration());
-        let change = if allowed > replicas {
-            Some(Change { replicas: allowed, reason: need.reason })
-        } else {
-            self.plan_scale_down(state, service, policy, now)
-        };
+        let change =
+            if allowed > replicas && !(replicas == 0 && planted_bugs::is_active(Bug::SleeperNeverWakes)) {
+                Some(Change { replicas: allowed, reason: need.reason })
+            } else {
+                self.plan_scale_down(state, service, policy, now)
+            };
         self.replicas = change.as_ref().map_or(replicas, |change| change.replicas);
         let obstacle = if is_paused {
             Some(ScalingObstacle::PausedUpdate)

@@ -15,6 +15,7 @@ use crate::{
     command::Command,
     ids::{ServiceId, Timestamp},
     model::{Activity, DesiredState, Distance, NodeState, Service, ServiceName, Task, TaskState},
+    planted_bugs::{self, Bug},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -86,7 +87,9 @@ fn is_active(state: &State, service: &Service) -> bool {
 pub(crate) fn find_needed(state: &State) -> BTreeMap<ServiceId, String> {
     let mut reasons = BTreeMap::new();
     let mut visited = BTreeSet::new();
-    if !state.services().any(|service| service.spec.can_sleep()) {
+    if !state.services().any(|service| service.spec.can_sleep())
+        || planted_bugs::is_active(Bug::NeededServiceSleeps)
+    {
         return reasons;
     }
     let linked = state.services().filter(|service| list_links(state, service).next().is_some());

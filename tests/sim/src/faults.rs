@@ -14,7 +14,8 @@ use super::{
 
 /// Kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FaultKind {
+#[expect(missing_docs, reason = "only kinds whose names do not tell enough have a comment")]
+pub enum FaultKind {
     CrashController,
     CrashLeader,
     PauseController,
@@ -134,7 +135,8 @@ impl World {
         if self.is_settling {
             return;
         }
-        if let Some(kind) = self.rng.choose(&self.faults.kinds.clone()).copied() {
+        let kinds = self.options.fault_kinds.unwrap_or(&self.faults.kinds);
+        if let Some(kind) = self.rng.choose(kinds).copied() {
             self.start_fault(kind);
         }
         let interval = self.rng.exponential(self.options.fault_interval);

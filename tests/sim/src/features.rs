@@ -10,7 +10,8 @@
 //! * [`platform`]: the cluster; `loops`: the leader's loops for the features
 //! * `observer`, `data`, `troubles`, `plans`, `needs`: the checks; `report`: their results
 //! * `compose`: a last part of a run, for the behaviour of Docker Compose
-//! * `disks`: the variant with standbys, recoveries and faults of disks
+//! * `disks`: the variant with standbys, recoveries and faults of disks; `single_release`: a run with one
+//!   chosen release
 
 mod compose;
 mod data;
@@ -23,12 +24,14 @@ pub mod platform;
 mod projects;
 pub mod release;
 mod report;
+mod single_release;
 pub mod stacks;
 mod troubles;
 mod users;
 mod visitors;
 
 pub use report::Findings;
+pub use single_release::run_single_release;
 
 use crate::{
     checks::{Check, Checked, ensure},
@@ -143,11 +146,7 @@ pub fn run_features(seed: u64, variant: Variant, trace: TraceMode) -> Findings {
         Variant::Quick => scenario.run_with_faults().and_then(|()| scenario.check_compose_behaviour()),
         _ => scenario.run_with_faults(),
     });
-    if let Err(violation) = checked {
-        scenario.findings.add(violation.check, "", violation.detail);
-    }
-    scenario.findings.counts.insert("simulated seconds", scenario.platform.now() / SECOND);
-    scenario.findings
+    scenario.finish(checked)
 }
 
 impl Scenario {
@@ -174,6 +173,15 @@ impl Scenario {
             ledger: Ledger::default(),
             findings: Findings::default(),
         }
+    }
+
+    /// Returns the findings of a run that has ended with this result.
+    fn finish(mut self, checked: Checked) -> Findings {
+        if let Err(violation) = checked {
+            self.findings.add(violation.check, "", violation.detail);
+        }
+        self.findings.counts.insert("simulated seconds", self.platform.now() / SECOND);
+        self.findings
     }
 
     fn set_up(&mut self) -> Checked {
@@ -208,6 +216,11 @@ impl Scenario {
             self.wait_for_rest()?;
             (0..self.projects.len()).for_each(|index| self.release(index));
         }
+        self.check_outcome()
+    }
+
+    /// Examines the cluster before and after its users have repaired what they can, and then checks a plan.
+    fn check_outcome(&mut self) -> Checked {
         self.expect(VERDICT_TIMEOUT, |_| Vec::new())?;
         self.activate_nodes();
         self.wait_for_rest()?;

@@ -1,6 +1,7 @@
 //! Settings of a simulated run, which depend only on its seed.
 
 use super::{
+    faults::FaultKind,
     rng::Rng,
     time::{MILLI, Micros, SECOND},
 };
@@ -23,6 +24,8 @@ pub struct Options {
     pub recovery_time: Micros,
     /// Mean time between two faults.
     pub fault_interval: Micros,
+    /// Kinds of faults that replace those of the seed.
+    pub fault_kinds: Option<&'static [FaultKind]>,
     /// Mean time between two operations of a client.
     pub think_time: Micros,
     /// Time between two ticks, in which Raft counts its timeouts.
@@ -87,6 +90,7 @@ impl Options {
             fault_time: rng.range(40..=150) * SECOND,
             recovery_time: 600 * SECOND,
             fault_interval: rng.range(1..=6) * SECOND,
+            fault_kinds: None,
             think_time: rng.range(200..=2_000) * MILLI,
             tick: choose(rng, &[50, 100, 150]) * MILLI,
             election_jitter: choose(rng, &[2, 9, 9]),

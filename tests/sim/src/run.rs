@@ -8,12 +8,17 @@ use super::{
     stats::Stats,
     time::SECOND,
     trace::TraceMode,
+    workload::Operation,
     world::World,
 };
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
 };
+use wharf_cluster::{command::Command, state::State};
+
+/// Commands that the operator gives at equal intervals during the faults, each chosen for the latest state.
+pub type Script = &'static [fn(&State) -> Command];
 
 /// Number of trace lines in the report of a failure.
 const TRACE_LINES: usize = 60;
@@ -66,7 +71,7 @@ pub fn run_seed(seed: u64) -> Outcome {
 /// Runs a seed with a trace.
 #[must_use]
 pub fn run_seed_with_trace(seed: u64, mode: TraceMode) -> Outcome {
-    run_seed_with_options(seed, choose_options(seed), mode)
+    run_seed_with_options(seed, choose_options(seed), /* script */ &[], mode)
 }
 
 /// Returns the settings of a seed.
@@ -78,9 +83,9 @@ pub fn choose_options(seed: u64) -> Options {
 
 /// Runs a seed with these settings.
 #[must_use]
-pub fn run_seed_with_options(seed: u64, options: Options, mode: TraceMode) -> Outcome {
+pub fn run_seed_with_options(seed: u64, options: Options, script: Script, mode: TraceMode) -> Outcome {
     let mut world = World::new(seed, options, mode);
-    let result = catch_unwind(AssertUnwindSafe(|| simulate(&mut world)));
+    let result = catch_unwind(AssertUnwindSafe(|| simulate(&mut world, script)));
     if let Err(panic) = result {
         // The message of a panic is a `&str` or a `String`.
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
@@ -111,8 +116,14 @@ pub fn run_seed_with_options(seed: u64, options: Options, mode: TraceMode) -> Ou
 }
 
 /// Runs a cluster with faults, ends them, and waits until the cluster has converged.
-fn simulate(world: &mut World) {
+fn simulate(world: &mut World, script: Script) {
     world.set_up();
+    let interval = world.options.fault_time / (script.len() as u64 + 1);
+    for choose_command in script {
+        world.run_until(world.now + interval);
+        let command = choose_command(&world.checks.history.latest_state().cloned().unwrap_or_default());
+        world.queue_operation(Operation::Command(Box::new(command)));
+    }
     world.run_until(world.options.fault_time);
     if world.violation.is_some() {
         return;

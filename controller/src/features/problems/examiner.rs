@@ -23,6 +23,7 @@ use wharf_cluster::{
     access::Rights,
     ids::{NodeId, Timestamp},
     model::Volume,
+    planted_bugs::{self, Bug},
     routing::{Routing, addresses::list_managed_hosts},
     state::State,
 };
@@ -169,6 +170,9 @@ impl Examiner {
                 self.unexamined = self.unexamined.saturating_sub(1);
             }
             self.queue.set_timer(&part, deadline);
+            if problems.is_empty() && planted_bugs::is_active(Bug::ProblemsKept) {
+                continue;
+            }
             self.tracker.record(part, problems);
         }
         // The loop has not counted the nodes. No more parts can be unexamined than are queued.

@@ -13,6 +13,7 @@ use crate::replica::Change;
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
+    planted_bugs::{self, Bug},
     state::{NodeLoad, State},
 };
 
@@ -179,6 +180,9 @@ impl Queue {
 
     /// Adds a service, the services that wait for it, and its stack if the service can split it.
     fn add_service(&mut self, state: &State, id: ServiceId) {
+        if planted_bugs::is_active(Bug::ServiceEventsIgnored) {
+            return;
+        }
         self.add(Part::Service(id));
         let Some(service) = state.service(id) else { return };
         if concerns_stack(state, service) {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::ProposeReply;
 use crate::raft::reply::{ChangeError, Members, ProposeError, Reply};
+use wharf_cluster::planted_bugs::{self, Bug};
 
 /// Callback for the result of an entry.
 pub(super) enum Waiter<T> {
@@ -71,7 +72,10 @@ impl<T> Proposals<T> {
         let covered_count = self.waiting.partition_point(|waiting| waiting.index <= index);
         let mut found = None;
         for waiting in self.waiting.drain(..covered_count) {
-            if waiting.index == index && waiting.term == term {
+            // Deliberate bug, which only tests activate: the entry of another leader counts as this one.
+            let is_same_term =
+                waiting.term == term || planted_bugs::is_active(Bug::ReplacedEntryAcknowledged);
+            if waiting.index == index && is_same_term {
                 found = Some(waiting.waiter);
             } else {
                 waiting.waiter.fail(ProposeError::Superseded);

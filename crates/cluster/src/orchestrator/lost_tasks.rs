@@ -13,6 +13,7 @@ use crate::{
     ids::TaskId,
     level::Level,
     model::{DesiredState, NodeState, Task, TaskState},
+    planted_bugs::{self, Bug},
 };
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use std::sync::Arc;
 ///   start it later, beside its successor.
 pub(super) fn release_slot(context: &Context<'_>, task: &Task, changes: &mut ReconciliationBuilder) {
     let is_on_lost_node = task.node.is_some_and(|node| !context.is_reachable(node));
+    assert!(!(is_on_lost_node && planted_bugs::is_active(Bug::LostNodePanics)), "the node of a task is lost");
     let may_return = is_on_lost_node && may_have_started(context, task) && !context.must_leave_node(task);
     // Below feature level 4, some controllers do not know lost tasks.
     if may_return && context.state.level() >= Level::LOST_TASKS {
@@ -85,7 +87,9 @@ fn choose_best_task<'a>(
     changes: &ReconciliationBuilder,
 ) -> Option<&'a Arc<Task>> {
     let is_up_to_date = |task: &Task| {
-        present.is_empty() || present.iter().any(|other| has_same_settings(context, other, task))
+        present.is_empty()
+            || (present.iter().any(|other| has_same_settings(context, other, task))
+                && !planted_bugs::is_active(Bug::ReturnedTaskStopped))
     };
     let is_successor =
         |task: &Task| returned.iter().any(|previous| has_same_settings(context, previous, task));

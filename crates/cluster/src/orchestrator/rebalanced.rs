@@ -18,7 +18,10 @@ use super::{
     reconciliation::ReconciliationBuilder,
     rollout::can_take_over,
 };
-use crate::model::{DesiredState, MOVE_TIMEOUT, NodeState, Task};
+use crate::{
+    model::{DesiredState, MOVE_TIMEOUT, NodeState, Task},
+    planted_bugs::{self, Bug},
+};
 
 /// Whether the move decides which of a slot's tasks stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ pub(super) fn continue_move(
     let node = successor.node.and_then(|node| context.state.node(node));
     let deadline = successor.created.plus(MOVE_TIMEOUT);
     if node.is_some_and(|node| node.status.state == NodeState::Ready)
-        && can_take_over(context, successor, previous)
+        && (can_take_over(context, successor, previous) || planted_bugs::is_active(Bug::MoveStopsEarly))
     {
         changes.set_desired(previous, DesiredState::Shutdown);
     } else if deadline <= context.now {

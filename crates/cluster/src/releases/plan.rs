@@ -17,6 +17,7 @@ use crate::{
         ContainerSpec, FileUse, Release, ReleaseOrigin, RestartCondition, Service, ServiceName, ServiceSpec,
         StackSpec,
     },
+    planted_bugs::{self, Bug},
     state::{
         Rejection, State,
         dependency::{has_finished, is_one_shot},
@@ -58,7 +59,10 @@ pub(super) fn plan_rollback(
         if let Some(service) = service {
             adapt(scope, service, &mut spec, &rollback);
         }
-        if !spec.has_runs() && (target.had_completed || has_ever_completed(scope, &name, &spec)) {
+        if !spec.has_runs()
+            && (target.had_completed || has_ever_completed(scope, &name, &spec))
+            && !planted_bugs::is_active(Bug::RestoredJobRuns)
+        {
             rollback.skipped.insert(name.clone());
         }
         restored.insert(name.clone());

@@ -7,6 +7,7 @@
 use crate::{
     command::UnstartedImage,
     model::{ImageParts, Progress, ReleaseOrigin, Service, ServiceChange, ServiceName, ServiceSpec, Stack},
+    planted_bugs::{self, Bug},
     state::{State, dependency::is_one_shot},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +66,9 @@ impl<'a> Scope<'a> {
             names.into_iter().map(|name| (name.clone(), self.walk_back(name))).collect();
         self.keep_renamed_writers(&mut targets);
         self.keep_needed_services(&mut targets);
+        if planted_bugs::is_active(Bug::OnlyFailedServiceReturns) {
+            targets.retain(|name, _| self.subject == Some(name));
+        }
         targets
     }
 
@@ -136,7 +140,7 @@ impl<'a> Scope<'a> {
         let is_job = spec.mode.is_job() || service.is_some_and(|service| is_one_shot(self.state, service));
         let writes_data =
             container.writes_data() || service.is_some_and(|service| service.has_image_volumes(container));
-        writes_data && !is_own_build && !is_job
+        writes_data && !is_own_build && !is_job && !planted_bugs::is_active(Bug::ConversionIgnored)
     }
 
     fn explain_conversion(self, name: &str, image: &str) -> String {

@@ -19,6 +19,7 @@ use crate::{
         DeploymentState, NodeState, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, ServiceName,
         ServiceSpec, Source, Stack, Task, TaskState, Trial, TrialPhase,
     },
+    planted_bugs::{self, Bug},
     releases::plan_failure,
     state::State,
 };
@@ -67,7 +68,11 @@ pub fn judge_trial(
     };
     let limit = TimeLimit {
         start: deployment.since.max(trial.since).max(leading_since),
-        timeout: source.spec.timeout.to_duration(),
+        timeout: if planted_bugs::is_active(Bug::CommitGetsNoTime) {
+            Duration::ZERO
+        } else {
+            source.spec.timeout.to_duration()
+        },
         now,
     };
     if trial.phase == TrialPhase::Applied {

@@ -445,7 +445,7 @@ impl Planner {
         for node in [order.standby?].into_iter().chain(unit.find_arbiter(state)) {
             let report = self.find_fresh(order, Some(node), now)?;
             let has_ended = report.has_fenced || (report.has_outlasted_grants && have_others_ended);
-            if !has_ended {
+            if !has_ended || planted_bugs::is_active(Bug::TakeoverNeverEnds) {
                 return None;
             }
         }

@@ -18,6 +18,7 @@ use crate::{
         Baseline, Condition, Dependency, DesiredState, Mode, RestartCondition, RolloutState, Service,
         ServiceName, Slot, Task, TaskState,
     },
+    planted_bugs::{self, Bug},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -139,7 +140,9 @@ fn select_versions(state: &State, service: &Service, version: u64, other: &Servi
         (Some(own_last), Some(other_first)) => own_last >= other_first,
         _ => false,
     };
-    let is_new = !has_worked && (service.has_open_update() || is_declared_later);
+    let is_new = !has_worked
+        && (service.has_open_update() || is_declared_later)
+        && !planted_bugs::is_active(Bug::DependencyUpdateIgnored);
     // Below feature level 7, the state does not record the order of changes, so every version counts as new.
     if is_new || state.level() < Level::CHANGE_RECORDS { Versions::Newest } else { Versions::Any }
 }

@@ -136,7 +136,9 @@ impl ExpectedHistory {
         let (expected, events) = state.execute(&envelope);
         if let Some(request) = envelope.request {
             if let Some((first, response)) = self.requests.get(&request) {
-                ensure(events.is_empty() && *response == expected, Check::AppliedTwice, || {
+                // `Joins` reports a second registration, and would never see one if this check came first.
+                let is_join = events.iter().any(|event| matches!(event, Event::NodeRegistered { .. }));
+                ensure(is_join || (events.is_empty() && *response == expected), Check::AppliedTwice, || {
                     format!(
                         "request {request:?} of index {first} did {events:?} again at {index}: {response:?}, {expected:?}"
                     )

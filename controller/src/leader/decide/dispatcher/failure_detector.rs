@@ -212,8 +212,9 @@ impl FailureDetector {
         let nearly_expired = input.now + (2 * input.heartbeat).min(input.node_timeout / 2);
         let unreachable = self.deadlines.expired(nearly_expired).count();
         // Nodes that were declared down within the last `node_timeout` count as lost together with these.
-        // Only tests activate the deliberate bug, which declares lost nodes down at once.
+        // Only tests activate the deliberate bugs, which declare lost nodes down at once.
         let is_mass_loss = !planted_bugs::is_active(Bug::NoGrace)
+            && !planted_bugs::is_active(Bug::MassLossIgnored)
             && self.mass_loss_guard.is_mass_loss(
                 unreachable,
                 input.node_count,

@@ -11,6 +11,7 @@ use crate::{
         Connections, ContainerPhase, DesiredState, Slot, StopReason, Task, TaskState, TaskStatus,
         TaskTemplate,
     },
+    planted_bugs::{self, Bug},
     state::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, get_mut},
@@ -73,7 +74,7 @@ impl Domain for Tasks {
                 if let Some(task) = get_mut(&mut state.tasks, id) {
                     task.lost = *lost;
                 }
-                if *lost {
+                if *lost && !planted_bugs::is_active(Bug::LostTaskUnindexed) {
                     state.lost_tasks.insert(*id);
                 } else {
                     state.lost_tasks.remove(id);
