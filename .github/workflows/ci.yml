@@ -36,7 +36,7 @@ jobs:
         run: |
           if [ "$GITHUB_EVENT_NAME" = schedule ]; then
             # A test has a time limit, so the seeds are spread over several jobs.
-            seq --format='WHARF_SIM_SEEDS=100 deploy/test all simulation # %g' 10
+            seq --format='WHARF_SIM_SEEDS=100 deploy/test all simulation features # %g' 10
           else
             echo 'WHARF_GATE_MINUTES=0 .ci/run'
             shards=$(deploy/test shards)
