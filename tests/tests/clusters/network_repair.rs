@@ -56,7 +56,11 @@ const DAMAGES: [(&str, &str); 23] = [
     ("links | grep ^wh | grep -v ^wharf", "rename_link $1 other"),
     ("echo wharf0", "ip link del $1"),
     ("echo wharf-wg", "ip link del $1"),
-    ("links | grep -v wharf-wg", "ip link set $1 address 02:00:00:00:00:99 group 5"),
+    // The rules find the bridge by its name, so the agent gives it no group.
+    (
+        "links | grep -v wharf-wg",
+        "ip link set $1 address 02:00:00:00:00:99 $([ $1 = wharf0 ] || echo group 5)",
+    ),
     ("links", "ip link set $1 mtu 1000"),
     ("addresses", "ip address del $@"),
     ("destinations", "ip $1 route del $2 table $3"),

@@ -28,6 +28,7 @@ pub(crate) fn wait_for_node(cluster: &Cluster, name: &str, is_expected: impl Fn(
 #[test]
 fn programs_of_a_node_keep_their_ports() {
     let (mut cluster, image) = start_cluster();
+    cluster.allow_error("nftables chain inet mine forward blocks containers");
     let listen = |address: &'static str| run_on(&cluster, 1, move || TcpListener::bind(address).unwrap());
     // Like an SSH server, a log collector, and systemd-resolved, whose address published ports spare.
     let ssh = listen("[::]:22");
