@@ -16,7 +16,8 @@ pub fn directory_contains(directory: &Path, text: &str) -> bool {
     search_entries(entries, text)
 }
 
-/// Skips entries that cannot be read: running programs delete files, and the file of a namespace has no content.
+/// Skips entries that cannot be read: running programs delete files, and the file of a namespace has no
+/// content.
 fn search_entries(entries: ReadDir, text: &str) -> bool {
     entries.flatten().any(|entry| match entry.file_type() {
         Ok(kind) if kind.is_dir() => {

@@ -193,8 +193,8 @@ impl Host {
         run(&["-n", &self.namespace].into_iter().chain(args.split(' ')).collect::<Vec<_>>());
     }
 
-    /// Returns the output of a command that lists something on the host. Repeats it until it succeeds, because a
-    /// change in the kernel can interrupt a list.
+    /// Returns the output of a command that lists something on the host. Repeats it until it succeeds,
+    /// because a change in the kernel can interrupt a list.
     ///
     /// # Panics
     /// If this takes too long.

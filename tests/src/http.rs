@@ -37,8 +37,8 @@ impl Cluster {
         (code == 0).then_some(body)
     }
 
-    /// Runs a program in a task, and returns its exit code and its output. Repeats `wharf exec` until it reaches
-    /// the task, so that its own failure is not taken for that of the program.
+    /// Runs a program in a task, and returns its exit code and its output. Repeats `wharf exec` until it
+    /// reaches the task, so that its own failure is not taken for that of the program.
     fn run_in_task(&self, task: &str, command: &[&str]) -> (u8, String) {
         let args = [&["exec", task, "--", "sh", "-c", r#""$@"; printf ' %s' $?"#, "sh"], command].concat();
         let what = format!("{task} runs {command:?}");

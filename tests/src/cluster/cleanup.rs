@@ -1,5 +1,5 @@
-//! End of a test cluster: checks the logs, stops the programs and deletes everything that they have created. If
-//! the test has failed, the end of each log is printed first.
+//! End of a test cluster: checks the logs, stops the programs and deletes everything that they have created.
+//! If the test has failed, the end of each log is printed first.
 
 use super::{Cluster, Member};
 use nix::mount::{MntFlags, umount2};

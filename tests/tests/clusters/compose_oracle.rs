@@ -3,8 +3,8 @@
 //! observes. Each difference fails the test, unless `docs/compose.md` lists it.
 //!
 //! No result depends on timing: after an event, both sides are observed again and again until they agree. A
-//! difference counts only if it stays. The sides would also agree if an event did nothing, so each project names
-//! effects that it must have on Docker's side.
+//! difference counts only if it stays. The sides would also agree if an event did nothing, so each project
+//! names effects that it must have on Docker's side.
 
 pub mod differences;
 mod events;
@@ -187,7 +187,8 @@ impl Comparison {
         format!("{}/{name}", self.cluster.registry_address())
     }
 
-    /// Moves the tag of the projects' own image, as a build on Docker's machine or a push to the cluster does.
+    /// Moves the tag of the projects' own image, as a build on Docker's machine or a push to the cluster
+    /// does.
     fn push_image(&self, name: &str) {
         let (source, target) = (self.name_image(name), self.name_image("app:latest"));
         self.dockerd.run_ok(&["tag", &source, &target]);

@@ -39,7 +39,8 @@ impl Observer {
         }
     }
 
-    /// Returns the overview. The error has any other response, such as the page for a cluster without a leader.
+    /// Returns the overview. The error has any other response, such as the page for a cluster without a
+    /// leader.
     pub(super) fn read_page(&self, cluster: &Cluster) -> Result<String, String> {
         let page = run_curl(cluster, &["-b", &self.cookies, "-w", "%{http_code}", &self.page]);
         if page.ends_with("200") { Ok(page) } else { Err(page) }
