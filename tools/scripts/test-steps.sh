@@ -52,8 +52,8 @@ check_division() {
 # build_programs_of_tests PROGRAM...: builds these test programs, and Wharf's own.
 build_programs_of_tests() {
     local targets=("${@/#/--test=}")
-    # Cargo builds the unit tests only together with all others, except for `previous`.
-    [[ " $* " != *" unit "* ]] || targets=(--tests --test=previous)
+    # Cargo builds the unit tests only together with all others.
+    [[ " $* " != *" unit "* ]] || targets=(--tests)
     build_tests "${program_targets[@]}" "${targets[@]}"
 }
 
@@ -101,7 +101,6 @@ use_new_seed() {
 # run_shard NAME [NEW_SEED]: sets shard_status and shard_seconds. A failure is only noted, so that the other shards run, too.
 run_shard() {
     local name=$1 start
-    [ "$name" != previous ] || local -x WHARF_PREVIOUS_BIN_DIR
     [ "$name" != previous ] || provide_previous_programs
     print_step "Running the tests of $name"
     started+=("$name")
