@@ -126,7 +126,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns whether `spec`, which `change` has given a service, has an outside image that writes data.
-    fn can_convert(self, name: &str, spec: &ServiceSpec, change: &ServiceChange) -> bool {
+    pub(super) fn can_convert(self, name: &str, spec: &ServiceSpec, change: &ServiceChange) -> bool {
         let service = self.find_service(name);
         let container = &spec.template.container;
         // `wharf update --image` keeps the hint, whatever image it names.
