@@ -37,8 +37,10 @@ impl Level {
     pub const SEVENTH: Level = Level(7);
     /// Volumes that images declare, `pre_start`, and other behaviour of Docker Compose.
     pub const EIGHTH: Level = Level(8);
+    /// Releases as the only record of a change, and reasons as values.
+    pub const NINTH: Level = Level(9);
     /// Highest level that this version supports.
-    pub const NEWEST: Level = Level::EIGHTH;
+    pub const NEWEST: Level = Level::NINTH;
 
     /// Returns whether this is the first level, which is not serialized because older versions do not know
     /// the field.

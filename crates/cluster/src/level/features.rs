@@ -307,3 +307,14 @@ impl Level {
     /// No controller grants a lease after its term, so a takeover can count from the last grant.
     pub const LEASES_WITHIN_TERMS: Level = Level::EIGHTH;
 }
+
+/// Features of level 9.
+impl Level {
+    /// A person can let a writer that has lost its store start empty.
+    pub const EMPTY_WRITERS: Level = Level::NINTH;
+    /// The baseline of a service follows from the releases of its stack, which keep unfinished changes
+    /// listed.
+    pub const RELEASE_BASELINES: Level = Level::NINTH;
+    /// A rollback stores whether a user has accepted it.
+    pub const RELEASE_ACCEPTANCE: Level = Level::NINTH;
+}

@@ -43,7 +43,7 @@ fn corrupt_data_is_rejected() {
     let decode = |bytes| decode_command(bytes, Level::NEWEST);
     assert!(matches!(decode(&[]), Err(CodecError::Empty)));
     // The first byte is the feature level that a reader must support.
-    assert!(matches!(decode(&[9, 1]), Err(CodecError::TooNew { needed: Level(9), .. })));
+    assert!(matches!(decode(&[99, 1]), Err(CodecError::TooNew { needed: Level(99), .. })));
     // `MessagePack` never uses the byte 0xc1.
     assert!(matches!(decode(&[1, 0xc1]), Err(CodecError::Damaged(_))));
 }

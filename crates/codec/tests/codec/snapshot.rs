@@ -56,7 +56,7 @@ fn states_of_all_levels_can_be_encoded_and_decoded() {
             let bytes = encode(&state);
             assert_eq!(decode_snapshot(&*bytes, level).unwrap(), state);
             // A program that supports a higher level can read the state as well.
-            assert_eq!(decode_snapshot(&*bytes, Level(9)).unwrap(), state);
+            assert_eq!(decode_snapshot(&*bytes, Level(99)).unwrap(), state);
         }
     }
     let raised = encode(&raise_level(Level::SECOND, State::default()));
@@ -68,7 +68,7 @@ fn corrupt_data_is_rejected() {
     let decode = |bytes: &[u8]| decode_snapshot(bytes, Level::NEWEST);
     assert!(matches!(decode(&b""[..]), Err(CodecError::Empty)));
     // The first byte is the feature level.
-    assert!(matches!(decode(&[9, 1][..]), Err(CodecError::TooNew { needed: Level(9), .. })));
+    assert!(matches!(decode(&[99, 1][..]), Err(CodecError::TooNew { needed: Level(99), .. })));
     assert!(decode(&[1, 2, 3][..]).is_err());
     for level in LEVELS {
         let whole = encode(&raise_level(level, create_state()));
