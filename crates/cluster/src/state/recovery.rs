@@ -9,9 +9,10 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Step by which ids are skipped. A leader may have assigned ids that this state does not contain; they are
-/// below the next multiple of this step.
-const ID_STEP: u64 = 1 << 40;
+/// Number of ids that a recovery skips at least. A leader may have assigned ids that this state does not
+/// contain, but far fewer. The step equals only a second of [`IDS_PER_MILLISECOND`]: with a larger one,
+/// recoveries would run ahead of the time, and a later restore of an older backup would repeat their ids.
+const ID_STEP: u64 = 1 << 32;
 /// Start of the time that [`IDS_PER_MILLISECOND`] counts: 2026-01-01T00:00:00Z in milliseconds since the Unix
 /// epoch.
 const ID_TIME_ORIGIN: Timestamp = Timestamp(1_767_225_600_000);
@@ -113,7 +114,9 @@ impl State {
     /// step, and by the number possible in the time that has passed. So if the same backup is restored twice,
     /// the second cluster does not reuse the ids of the first one.
     fn skip_ids(&mut self, at: Timestamp) {
-        let next_step = (self.next_id / ID_STEP + 1).saturating_mul(ID_STEP);
+        // A round number keeps the names short that contain an epoch.
+        let next_step = self.next_id.div_ceil(IDS_PER_MILLISECOND).saturating_mul(IDS_PER_MILLISECOND);
+        let next_step = next_step.saturating_add(ID_STEP);
         let by_time = at.millis_since(ID_TIME_ORIGIN).saturating_mul(IDS_PER_MILLISECOND);
         self.next_id = next_step.max(by_time);
     }

@@ -7,8 +7,8 @@ use wharf_cluster::{
     state::{RecoveryController, Reply, SnapshotItem, State},
 };
 
-/// A recovery skips all ids below the next multiple of this number.
-const ID_STEP: u64 = 1 << 40;
+/// A recovery skips at least this number of ids.
+const ID_STEP: u64 = 1 << 32;
 /// 2026-01-01T00:00:00Z in milliseconds since the Unix epoch. The later after this time a recovery happens,
 /// the more ids it skips.
 const ID_TIME_ORIGIN: u64 = 1_767_225_600_000;
@@ -83,4 +83,17 @@ fn restoring_a_backup_twice_does_not_reuse_ids() {
         });
     }
     full.recover_with(&controller, Timestamp(u64::MAX)).unwrap();
+}
+
+#[test]
+fn a_restore_soon_after_two_recoveries_does_not_reuse_their_ids() {
+    let after = |seconds: u64| Timestamp(ID_TIME_ORIGIN + 100 * DAY + seconds * 1000);
+    let mut recovered = create_cluster();
+    for seconds in [0, 5] {
+        recovered.recover_with(&RecoveryController::Survivor(ControllerId(1)), after(seconds)).unwrap();
+    }
+    let mut restored = create_cluster();
+    let controller = RecoveryController::New { name: "n".to_owned(), address: "n:7400".to_owned() };
+    restored.recover_with(&controller, after(10)).unwrap();
+    assert!(next_id(&mut restored) > next_id(&mut recovered));
 }

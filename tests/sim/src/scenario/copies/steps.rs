@@ -259,11 +259,6 @@ impl Cluster {
         Arc::make_mut(&mut self.state).recover_with(controller, now).expect("the controller can continue");
         self.leader = Leader::new(now);
         self.coverage.recoveries += 1;
-        // A further recovery moves the ids minutes ahead of the time from which a restore derives its own.
-        // A restore within these minutes repeats epochs, which the nodes ignore. That is a known limit.
-        if self.coverage.recoveries > 1 {
-            self.backup = None;
-        }
     }
 
     fn remove_volumes(&mut self) {
