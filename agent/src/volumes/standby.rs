@@ -65,7 +65,7 @@ use wharf_cluster::ids::{NodeId, TaskId};
 use crate::images::NodeNeighbours;
 use crate::spec::volume_data_dir;
 use crate::volumes::quota::QuotaError;
-pub(crate) use placement::{Replacement, find_unit, save_content};
+pub(crate) use placement::{Replacement, find_unit, has_lost_store, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;
 pub(crate) use unpack::unpack_stores;

@@ -162,6 +162,9 @@ impl Duties {
         if record.awaits_promotion {
             return self.promote(record).await;
         }
+        if !record.member.is_writer() && record.copy.is_some() && record.leftover.is_none() {
+            self.forget_lost_copy().await?;
+        }
         let contained = self.mount(record).await?;
         let result = if record.is_active_writer() {
             self.behind_since = None;
@@ -178,6 +181,21 @@ impl Duties {
             self.step_back(record, &contained).await
         };
         result.and(self.tend_former_copies().await)
+    }
+
+    /// Stops reporting a copy whose store is gone. The leader would promote a standby without data.
+    async fn forget_lost_copy(&mut self) -> Result<()> {
+        if !self.run_on_disk(|placement| Ok(placement.store.is_missing())).await? {
+            return Ok(());
+        }
+        tracing::warn!(unit = self.unit.id, "the file with the copy of this standby is gone");
+        let forgotten = self.unit.change(|record| {
+            record.member.forget_copy();
+            record.copy = None;
+        });
+        forgotten.await?;
+        self.services.standbys.note_changed_copies();
+        Ok(())
     }
 
     /// Shows new former copies as snapshots, and deletes those that are no longer wanted.
@@ -315,7 +333,8 @@ impl Duties {
             missing.iter().find(|name| record.expects_data(name) || record.seen.contains(*name))
         {
             bail!(
-                "the data of volume {name} is missing on this node; to use its standby: wharf volume use {name} --node NODE"
+                "the data of volume {name} is missing on this node; to use its standby, or to start empty: \
+                 wharf volume use {name} --node NODE"
             );
         }
         if !missing.is_empty() {
@@ -457,6 +476,12 @@ impl Duties {
 
     /// Moves plain volumes into the store.
     async fn attach(&mut self, names: Vec<String>) -> Result<()> {
+        // The leader expects no data of these volumes, so a person has accepted the loss of a former store.
+        let joining = names.clone();
+        self.run_on_disk(move |placement| {
+            joining.iter().try_for_each(|name| placement.leave_lost_store(name))
+        })
+        .await?;
         let volumes = &self.services.standbys.volumes;
         // A volume that is still in another unit has to be detached from that unit first.
         ensure!(

@@ -45,6 +45,14 @@ pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
     marker.exists().then(|| fs::read_to_string(marker).unwrap_or_default())
 }
 
+/// Returns whether the marker of a volume names a store whose file is gone. Its `_data` is then only an empty
+/// mount point.
+pub(crate) fn has_lost_store(volumes: &Path, name: &str) -> bool {
+    let id = find_unit(volumes, name).filter(|id| !id.is_empty());
+    let is_empty = || fs::read_dir(volume_data_dir(volumes, name)).is_ok_and(|mut all| all.next().is_none());
+    id.is_some_and(|id| !Store::new(volumes.join(UNITS_DIR).join(id)).exists()) && is_empty()
+}
+
 pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> String {
     format!(
         "the data of volume {name} should be in {}; if you have copied it to the volume's _data, delete {}",
@@ -177,6 +185,12 @@ impl Placement<'_> {
     fn unmark(self, name: &str) -> io::Result<()> {
         fs::remove_file(self.marker(name))?;
         sync_parent(&self.marker(name))
+    }
+
+    /// Makes a volume plain and empty if the store of its former unit is gone.
+    pub(super) fn leave_lost_store(self, name: &str) -> io::Result<()> {
+        let _markers = self.markers.lock();
+        if has_lost_store(self.volumes, name) { self.unmark(name) } else { Ok(()) }
     }
 
     /// Returns an empty directory on the node's disk for the work on a volume.

@@ -187,6 +187,11 @@ impl Store {
         self.directory.join(IMAGE_FILE).exists()
     }
 
+    /// Returns whether the store has no file, and this agent has not mounted one.
+    pub(super) fn is_missing(&self) -> bool {
+        !self.exists() && self.device.lock().is_none()
+    }
+
     /// Mounts the file system, unless that was done. Creates it if it is missing.
     pub(super) fn mount(&self) -> io::Result<()> {
         let mut device = self.device.lock();

@@ -202,7 +202,8 @@ pub(crate) fn list_volumes(directory: &Path) -> io::Result<BTreeSet<String>> {
         // resolved, and `is_dir` is called only if the result is not a mount point.
         let mount_point =
             data.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(data.file_name()?)));
-        mount_point.is_some_and(|data| mounted.contains(&data)) || data.is_dir()
+        mount_point.is_some_and(|data| mounted.contains(&data))
+            || (data.is_dir() && !crate::volumes::standby::has_lost_store(directory, name))
     });
     Ok(found.collect())
 }

@@ -275,6 +275,11 @@ impl Member {
         is_accepted
     }
 
+    /// Records that this standby has lost its copy, so that it cannot take over before the next round.
+    pub fn forget_copy(&mut self) {
+        self.has_copy = false;
+    }
+
     /// Returns the report for the leader. The wait of a takeover begins with the first report about it.
     pub fn report(&self, observations: &mut Observations, now: Duration) -> Report {
         let StandbyOrder { version, epoch, phase, standby, .. } = self.order;

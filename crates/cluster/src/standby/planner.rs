@@ -13,7 +13,7 @@
 //! * `Handover`: promote the standby when the writer has sent its last round; give up after errors or a
 //!   timeout.
 //! * `Takeover`: promote the standby when it and the arbiter have waited for the end of the writer's lease;
-//!   give up if the writer is back.
+//!   give up if the writer is back, or the standby has lost its copy.
 //!
 //! Times are in the cluster's time. That can jump, so the end of a lease is measured by the *age of the
 //! term*, on the leader's monotonic clock.
@@ -281,6 +281,11 @@ impl Planner {
         self.find_fresh(order, order.standby, now).is_some_and(|report| report.has_released)
     }
 
+    /// Returns whether the standby reports no copy of this epoch, for example because its disk was replaced.
+    fn lacks_copy(&self, order: &StandbyOrder, now: Timestamp) -> bool {
+        self.find_fresh(order, order.standby, now).is_some_and(|report| report.copy_age.is_none())
+    }
+
     /// Returns the time of the data in the standby's copy.
     fn find_copy_time(&self, order: &StandbyOrder) -> Option<Timestamp> {
         let (time, report) = self.find_latest(order, order.standby)?;
@@ -388,6 +393,10 @@ impl Planner {
         }
         let is_lost = is_writer_lost(state, order);
         if is_lost || self.lost_stores.find(unit, now).is_some() {
+            // This writer sends no new copy. While the state promises one, it refuses every other choice.
+            if unit.record.has_copy && self.lacks_copy(order, now) {
+                return order.standby.map(StandbyStep::Choose);
+            }
             // A takeover ends the lease of a writer that may be alive. So it begins only if it can succeed,
             // for which the standby has to report.
             let report = self.find_fresh(order, order.standby, now);
@@ -436,7 +445,7 @@ impl Planner {
         let must_go_on = record.is_forced && unit.check_promotable(state).is_ok();
         let is_back = has_state(state.node(order.writer), NodeState::Ready)
             && self.lost_stores.find(unit, now).is_none();
-        if (is_back && !must_go_on) || self.has_released(order, now) {
+        if (is_back && !must_go_on) || self.has_released(order, now) || self.lacks_copy(order, now) {
             return Some(StandbyStep::Resume);
         }
         // `has_fenced` covers the leases of the node and of all leaders. It comes later, but needs neither a

@@ -252,6 +252,52 @@ fn a_lost_store_fails_over_unless_a_task_runs_or_the_standby_fails() {
     }
 }
 
+/// Lets a new leader decide once, after the standby has reported that it has no copy.
+fn report_no_copy(world: &mut World, standby: NodeId) {
+    let order = read_record(world).order;
+    let report = Report { version: order.version, epoch: order.epoch, has_fenced: true, ..Report::default() };
+    let mut planner = Planner::new(world.now);
+    planner.receive(&world.state, standby, &order.unit, report, world.now);
+    for command in planner.decide(&world.state, world.now) {
+        world.propose(command).unwrap();
+    }
+}
+
+#[test]
+fn a_takeover_ends_if_the_standby_has_lost_its_copy() {
+    let (mut world, writer, standby) = start();
+    world.lose_node(writer);
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    assert_eq!(read_record(&world).order.phase, StandbyPhase::Takeover);
+    (0..2).for_each(|_| report_no_copy(&mut world, standby));
+    let record = read_record(&world);
+    assert_eq!(
+        (record.order.phase, record.order.writer, record.has_copy),
+        (StandbyPhase::Steady, writer, false)
+    );
+}
+
+#[test]
+fn a_writer_without_its_store_starts_empty_only_if_the_standby_has_no_copy() {
+    let (mut world, writer, standby) = start();
+    let report = |names: &[&str]| Command::ReportVolumes {
+        node: writer,
+        held: Some(names.iter().map(|name| (*name).to_owned()).collect()),
+    };
+    let choose_writer = || Command::UseVolume { name: DATA.to_owned(), node: writer };
+    world.propose(report(&[DATA, LOGS])).unwrap();
+    world.request(choose_writer()).unwrap();
+    assert!(read_record(&world).has_copy, "the choice of a healthy writer changes nothing");
+
+    world.propose(report(&[])).unwrap();
+    let refusal = world.request(choose_writer()).unwrap_err();
+    assert!(refusal.to_string().contains("use that copy first"), "{refusal}");
+    world.lose_node(standby);
+    world.request(Command::RemoveNode { node: standby, force: true }).unwrap();
+    world.request(choose_writer()).unwrap();
+    assert_eq!(world.state.volume(DATA).unwrap().standby, None, "its agent would wait for the lost data");
+}
+
 #[test]
 fn the_plan_warns_of_writes_to_a_volume_of_the_image() {
     let (mut world, ..) = start();

@@ -2,7 +2,7 @@
 
 use super::{COUNTER, TIMEOUT, Trial, find_index};
 use std::fs;
-use wharf_tests::import_busybox;
+use wharf_tests::{import_busybox, wait_until};
 
 fn check_run_stops_nothing(trial: &Trial, image: &str) {
     let task = trial.find_task();
@@ -29,6 +29,40 @@ fn check_one_controller_is_a_problem(trial: &Trial, writer: &str) {
     assert!(plan.contains("would fail over"), "{plan}");
 }
 
+/// Lets these nodes boot without the files of their stores.
+fn lose_stores(trial: &mut Trial, nodes: &[&str]) {
+    for node in nodes {
+        trial.cluster.cut_power(find_index(node));
+        for unit in fs::read_dir(trial.locate(node, ".standby")).unwrap() {
+            fs::remove_file(unit.unwrap().path().join("btrfs.img")).unwrap();
+        }
+    }
+    for node in nodes {
+        trial.cluster.restore_power(find_index(node));
+    }
+}
+
+#[test]
+fn a_volume_whose_two_stores_are_lost_waits_until_a_person_lets_it_start_empty() {
+    let mut trial = Trial::start(2, &[]);
+    let image = import_busybox(&trial.cluster, "1");
+    trial.apply(COUNTER, &image, "{x-wharf-standby: {}}");
+    trial.wait_for_writes(|_| true);
+    let (writer, standby) = trial.wait_for_copy();
+    lose_stores(&mut trial, &[&writer, &standby]);
+    let known = trial.read_witness().len();
+    for volume in ["shop_data", "shop_index"] {
+        // It is refused until the leader has learned that the standby has no copy.
+        let choose = || trial.cluster.run(&["volume", "use", volume, "--node", &writer]);
+        wait_until("the writer may start empty", TIMEOUT, choose, |output| output.status.success());
+        if volume == "shop_data" {
+            assert_eq!(trial.read_witness().len(), known, "the service has started by itself");
+        }
+    }
+    trial.wait_for_writes(|node| node == writer);
+    assert_eq!(trial.wait_for_copy(), (writer, standby));
+}
+
 #[test]
 fn a_run_stops_no_database_and_a_lost_store_fails_over() {
     let mut trial = Trial::start(2, &[]);
@@ -41,11 +75,7 @@ fn a_run_stops_no_database_and_a_lost_store_fails_over() {
 
     trial.wait_for_writes(|node| node == writer);
     trial.wait_for_copy();
-    trial.cluster.cut_power(find_index(&writer));
-    for unit in fs::read_dir(trial.locate(&writer, ".standby")).unwrap() {
-        fs::remove_file(unit.unwrap().path().join("btrfs.img")).unwrap();
-    }
-    trial.cluster.restore_power(find_index(&writer));
+    lose_stores(&mut trial, &[&writer]);
     trial.wait_for_writes(|node| node == standby);
     let lost = trial.check_witness().pop().unwrap().unwrap_or_default();
     let (reported, _) = trial.read_failover();

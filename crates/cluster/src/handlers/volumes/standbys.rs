@@ -17,7 +17,11 @@
 //! already has need not be sent again for that. Each new phase or epoch gets a new `version`, and a step that
 //! was decided for an older version is rejected.
 
-use super::{find_volume, volume_data::check_not_busy, volume_holds::find_tasks_to_stop};
+use super::{
+    find_volume,
+    volume_data::{check_not_busy, start_empty},
+    volume_holds::find_tasks_to_stop,
+};
 use crate::{
     error::Obstacle,
     event::Event,
@@ -28,8 +32,8 @@ use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
-        CopyRole, DesiredState, Failover, KEPT_PREFIX, NodeState, Standby, StandbyArbiter, StandbyChange,
-        StandbyOrder, StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
+        CopyRole, DesiredState, Failover, KEPT_PREFIX, Node, NodeState, Standby, StandbyArbiter,
+        StandbyChange, StandbyOrder, StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
     },
     state::{Rejection, State, volumes::standby_units::Unit},
 };
@@ -300,6 +304,26 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
         }
     };
     Some(Ok(record_all(&unit.volumes, Standby { is_forced: true, ..record })))
+}
+
+/// Handles a user's choice of a writer that has lost the data of a volume: the volume starts empty there.
+/// It leaves its unit, whose agents would otherwise go on waiting for that data, and later joins one as a new
+/// volume. Returns `None` unless `node` is such a writer.
+pub(super) fn start_empty_writer(state: &State, volume: &Volume, node: &Node) -> Option<EventsResult> {
+    let record = volume.standby.as_deref().filter(|record| record.order.writer == node.id)?;
+    let lacks_data = node.volumes.held.is_some() && !node.volumes.has_data_of(&volume.name);
+    if state.level() < Level::EMPTY_WRITERS || !lacks_data {
+        return None;
+    }
+    if let Err(rejection) = check_no_waiting_copy(state, volume) {
+        return Some(Err(rejection));
+    }
+    if record.order.phase != StandbyPhase::Steady {
+        return Some(Err(create_conflict()));
+    }
+    let mut events = vec![Event::StandbyChanged { name: volume.name.clone(), standby: None }];
+    events.extend(start_empty(state, volume, node.id));
+    Some(Ok(events))
 }
 
 /// Fails if the volume's standby is still in the cluster and has a complete copy. It is called before a

@@ -220,6 +220,9 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         if volume.is_shared() || state.is_csi_volume(volume) {
             return Err(Rejection::Precondition(format!("volume {name} is the same on every node")));
         }
+        if let Some(result) = standbys::start_empty_writer(state, volume, node) {
+            return result;
+        }
         if volume.missing_on.contains(&id) {
             return Ok(start_empty(state, volume, id));
         }
@@ -229,7 +232,7 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
 
 /// Returns the events that let a volume start empty on a node on which its data is missing. Its tasks there
 /// are replaced, because they wait for that data, or write to a deleted directory.
-fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<Event> {
+pub(super) fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<Event> {
     let tasks =
         state.tasks_using_volume(&volume.name).filter(|task| task.node == Some(node) && task.is_wanted());
     let stops = tasks.map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown });

@@ -77,10 +77,7 @@ impl Cluster {
         if is_changing || (self.is_usable(name) && !awaits_choice) {
             return;
         }
-        if may_force && let Some(index) = self.find_node_without_store(name) {
-            self.update_check_of_starts(Step::RemoveNode(index));
-            self.take(Step::RemoveNode(index));
-        } else if may_force && copies.is_empty() {
+        if may_force && copies.is_empty() {
             let index = self.rng.index(NODES);
             self.take(Step::ForceUse(name, index));
         } else {
@@ -99,21 +96,6 @@ impl Cluster {
             let store = self.machines[standby].disk.stores.get(&record.order.unit);
             store.is_some_and(|store| store.member.has_current_copy())
         })
-    }
-
-    /// Returns a machine that a person has to remove, because the writer and the standby have both lost
-    /// their data. No other command ends these two waits, which is a known fault:
-    ///
-    /// * The state goes on waiting for the standby's copy, and refuses the choice of another node.
-    /// * `wharf volume use` succeeds on the writer, but its agent goes on waiting for the data in its store.
-    fn find_node_without_store(&self, name: &str) -> Option<usize> {
-        let record = self.state.volume(name)?.standby.as_deref()?;
-        let writer = self.find_index(record.order.writer);
-        let has_store = writer.is_some_and(|writer| self.machines[writer].disk.find_store(name).is_some());
-        if !record.was_copied || has_store || self.has_standby_copy(name) {
-            return None;
-        }
-        self.find_standby(name).filter(|_| record.has_copy).or(writer)
     }
 
     /// Deletes the other data of a volume that is protected again, as the manual advises.
