@@ -16,7 +16,7 @@ use std::{
 use wharf_tests::{
     Cluster, Options, import_busybox,
     node_resources::{NodeResources, ProcessUsage, cgroup_parent, children, shims},
-    stack, wait_until,
+    read_number, stack, wait_until,
 };
 
 /// Number of replicas that start together.
@@ -171,8 +171,4 @@ fn wait_until_tasks_are_gone(cluster: &Cluster) {
         || cluster.run_ok(&["get", "tasks", "--all", "-o", "name"]),
         String::is_empty,
     );
-}
-
-fn read_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("the value is a number"))
 }

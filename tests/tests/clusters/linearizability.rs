@@ -9,16 +9,11 @@ use wharf_identity::ClientContext;
 use wharf_tests::{
     ALL_PACKETS, Cluster, Direction, Options, linear,
     linear::{Call, Client, Consistency, History, Nemesis, Operation, Outcome, Route, RunClock, Workload},
-    wait_for,
+    read_number, wait_for,
 };
 
 /// Longest time from the end of the last fault to the next acknowledged write.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(10);
-
-fn read_number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|error| panic!("{name}={text}: {error}")))
-}
 
 /// Injects faults while clients read and write. Afterwards, all controllers must accept writes again, and the
 /// history must be linearizable.

@@ -14,7 +14,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use wharf_tests::{Cluster, Host, Options, import_hello, wait_until};
+use wharf_tests::{Cluster, Host, Options, import_hello, read_number, wait_until};
 
 /// Shell functions that list the agent's objects in the kernel, one on each line.
 const LISTS: &str = r#"
@@ -230,10 +230,6 @@ fn count_repairs(cluster: &Cluster, node: &str) -> usize {
         .sum()
 }
 
-fn read_number(variable: &str) -> u64 {
-    std::env::var(variable).map_or(1, |value| value.parse().unwrap())
-}
-
 fn start_shop() -> (Cluster, Clients) {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
     let image = import_hello(&cluster, "1");
@@ -265,9 +261,9 @@ fn a_node_repairs_its_network_or_tells_why_it_cannot() {
     for node in ["a1", "a2"] {
         assert!(!cluster.read_log(node).contains("repairing it"), "{node} takes its own changes for damage");
     }
-    let mut random = fastrand::Rng::with_seed(read_number("WHARF_DAMAGE_SEED"));
+    let mut random = fastrand::Rng::with_seed(read_number("WHARF_DAMAGE_SEED").unwrap_or(1));
     let mut durations = Vec::new();
-    let mut damages = DAMAGES.repeat(read_number("WHARF_DAMAGE_ROUNDS") as usize);
+    let mut damages = DAMAGES.repeat(read_number("WHARF_DAMAGE_ROUNDS").unwrap_or(1) as usize);
     random.shuffle(&mut damages);
     let intact = [0, 1].map(|agent| read_lines(cluster.agent_host(agent), "everything"));
     for (list, command) in damages {
