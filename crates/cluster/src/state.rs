@@ -94,7 +94,7 @@ pub use route_labels::{list_declaring_services, read_declarations, select_route_
 pub use silent_cluster::ACTIVATE_COMMAND;
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
-pub use volumes::copies::KnownCopy;
+pub use volumes::{copies::KnownCopy, users::VolumeUsers};
 pub use volumes::events::describe_pause;
 
 use crate::{

@@ -229,6 +229,13 @@ pub fn may_expand_to(name: &str, volume: &str, allow_empty: bool) -> bool {
     volume.len() >= min_length && volume.starts_with(before) && volume.ends_with(after)
 }
 
+/// Returns the text with which all expansions of `name` begin, or `None` if it has no placeholder.
+#[must_use]
+pub fn find_fixed_prefix(name: &str) -> Option<&str> {
+    let (before, _) = name.split_once(OPEN)?;
+    name.contains(CLOSE).then_some(before)
+}
+
 /// Returns the labels of the service that fill placeholders of a container.
 pub fn list_used_labels(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     let parts = list_expanded_texts(spec).flat_map(|text| parse_parts(text).unwrap_or_default());

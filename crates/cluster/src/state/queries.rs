@@ -268,18 +268,20 @@ impl State {
     /// Returns the services that use something, such as a volume: their current template or the template of a
     /// live task does. `uses` tells whether a template does.
     pub(super) fn services_using(&self, uses: impl Fn(&TaskTemplate) -> bool) -> BTreeSet<ServiceName> {
-        let is_user = |service: &&Arc<Service>| {
-            let is_declared = !service.removing && uses(&service.spec.template);
-            // A service has far fewer templates than tasks, so this cheap check comes first.
-            let is_in_any_template = || service.templates.iter().any(|(_, template)| uses(&template.spec));
-            let is_in_live_task = || {
-                self.tasks_of(service.id).any(|task| {
-                    !task.is_final() && self.template_of(task).is_some_and(|template| uses(template))
-                })
-            };
-            is_declared || (is_in_any_template() && is_in_live_task())
+        let users = self.services().filter(|service| self.is_using(service, &uses));
+        users.map(|service| service.name.clone()).collect()
+    }
+
+    /// Returns whether `uses` holds for the current template of a service, or for that of a live task.
+    pub(super) fn is_using(&self, service: &Service, uses: impl Fn(&TaskTemplate) -> bool) -> bool {
+        let is_declared = !service.removing && uses(&service.spec.template);
+        // A service has far fewer templates than tasks, so this cheap check comes first.
+        let is_in_any_template = || service.templates.iter().any(|(_, template)| uses(&template.spec));
+        let is_in_live_task = || {
+            self.tasks_of(service.id)
+                .any(|task| !task.is_final() && self.template_of(task).is_some_and(|template| uses(template)))
         };
-        self.services().filter(is_user).map(|service| service.name.clone()).collect()
+        is_declared || (is_in_any_template() && is_in_live_task())
     }
 
     /// Returns the id that the next new object gets.

@@ -6,6 +6,7 @@ mod image_volumes;
 mod project_directories;
 pub(super) mod standby_events;
 pub(crate) mod standby_units;
+pub(super) mod users;
 
 use super::{Rejection, State};
 use crate::{
@@ -116,9 +117,11 @@ impl State {
                 || service.templates.values().any(|template| self.may_use_volume(&template.spec, volume))
         });
         let tasks = services.flat_map(|service| self.tasks_of(service.id));
-        tasks.filter(move |task| {
-            task.node.is_some() && !task.is_final() && self.volumes_of(task).iter().any(|name| name == volume)
-        })
+        tasks.filter(move |task| self.is_mounting(task, volume))
+    }
+
+    fn is_mounting(&self, task: &Task, volume: &str) -> bool {
+        task.node.is_some() && !task.is_final() && self.volumes_of(task).iter().any(|name| name == volume)
     }
 
     /// Returns the names of a task's named volumes: those of its mounts, and then its image volumes.
@@ -134,6 +137,7 @@ impl State {
     }
 
     /// Returns the services with a volume in their current template or in the template of a live task.
+    /// It searches all services. For many volumes, use [`State::index_volume_users`].
     #[must_use]
     pub fn services_using_volume(&self, name: &str) -> BTreeSet<ServiceName> {
         let mut users = self.services_using(|template| self.may_use_volume(template, name));
