@@ -140,10 +140,10 @@ impl FailureDetector {
         self.deadlines.last_message(node).is_some_and(|at| at + 2 * heartbeat > now)
     }
 
-    /// Returns whether a message arrived from a node within the last two heartbeat intervals before the last
-    /// check.
-    pub(super) fn was_responding(&self, node: NodeId, heartbeat: Duration) -> bool {
-        self.is_responding(node, self.last_check, heartbeat)
+    /// Like [`FailureDetector::is_responding`], for a caller that does not know the time. It judges by the
+    /// time of the next check, because a node may have counted as silent since the last one.
+    pub(super) fn is_still_responding(&self, node: NodeId, heartbeat: Duration) -> bool {
+        self.is_responding(node, self.next_check(heartbeat), heartbeat)
     }
 
     /// Returns the time of a monitored node's last message.

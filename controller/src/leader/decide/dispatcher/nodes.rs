@@ -118,10 +118,9 @@ impl DispatcherState {
     /// Called after a command has changed the state of a node to `new_state`, which is `down` or `unknown`.
     /// If the node's agent has sent something since the command was proposed, the node becomes ready again.
     pub(super) fn observe_node_state(&mut self, node: NodeId, new_state: NodeState) {
-        // The current time is not known here, so `was_responding` uses the time of the last check.
         let has_sent_something = self.sessions.contains_key(&node)
             && !self.failure_detector.is_unknown(node)
-            && self.failure_detector.was_responding(node, self.heartbeat_interval());
+            && self.failure_detector.is_still_responding(node, self.heartbeat_interval());
         if has_sent_something {
             self.node_updates.mark_responding(node);
         } else if new_state == NodeState::Down {

@@ -117,6 +117,23 @@ fn a_node_that_responds_while_it_is_declared_down_becomes_ready() {
 }
 
 #[test]
+fn a_node_that_a_user_declares_down_between_two_checks_stays_down() {
+    let (mut cluster, nodes) = TestCluster::new(4);
+    cluster.advance(seconds(3), &nodes);
+    cluster.advance(TIMINGS.heartbeat, &nodes[1..]);
+    cluster.now += TIMINGS.heartbeat * 3 / 4;
+    cluster.apply_proposals();
+    assert!(cluster.dispatcher.is_responding(nodes[0], cluster.now));
+    // From this moment on, `wharf node down` accepts the node.
+    cluster.now += TIMINGS.heartbeat / 4;
+    assert!(!cluster.dispatcher.is_responding(nodes[0], cluster.now));
+    let states = vec![(nodes[0], NodeState::Down, "declared down".to_owned())];
+    cluster.execute(Command::SetNodeStates { nodes: states });
+    cluster.apply_proposals();
+    assert!(cluster.has_state(nodes[0], NodeState::Down));
+}
+
+#[test]
 fn a_node_that_never_connects_after_joining_is_declared_down() {
     let (mut cluster, nodes) = TestCluster::new(3);
     let never = cluster.register("never");
