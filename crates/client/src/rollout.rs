@@ -9,6 +9,7 @@
 //! Stacks, services and tasks arrive in separate watches, so each can be slightly ahead of the others.
 
 mod legacy;
+mod legacy_counts;
 mod monitor;
 mod removal;
 mod status;

@@ -85,6 +85,8 @@ pub enum Event {
     ReleaseProgressed { stack: Arc<str>, reports: Vec<crate::command::ProgressReport> },
     /// A release has failed, or was taken back.
     ReleaseEnded { stack: Arc<str>, number: u64, outcome: crate::model::ReleaseOutcome, reason: String },
+    /// A user has accepted a rollback that removed a failed new service. (Since feature level 9.)
+    ReleaseAccepted { stack: Arc<str>, number: u64 },
     /// A service was created.
     ServiceCreated { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
     /// The spec of a service changed. Its tasks should run `template_version`. If that is another version

@@ -25,6 +25,7 @@ pub mod feasibility;
 pub mod handlers;
 pub mod ids;
 pub mod image_updates;
+pub mod intent;
 pub mod level;
 pub mod model;
 pub mod orchestrator;
@@ -35,6 +36,7 @@ pub mod rebalance;
 pub mod registry_refill;
 pub mod registry_roles;
 pub mod releases;
+pub mod removal;
 pub mod routing;
 pub mod scaling;
 pub mod scheduler;
@@ -48,4 +50,7 @@ pub mod trust;
 pub mod versions;
 
 pub use model::{expand, keywords, local_name};
-pub use state::{change, dependency};
+pub use state::{
+    dependency,
+    services::{baseline::LastChanges, skipped_runs::list_skipped_slots},
+};

@@ -21,7 +21,6 @@ mod balance;
 mod branch_preview;
 mod canary;
 mod certificate;
-mod change;
 mod cluster_socket;
 mod console_session;
 mod container;
@@ -40,6 +39,7 @@ mod image_volume;
 mod isolation;
 mod kernel_settings;
 pub mod keywords;
+mod legacy;
 mod levels;
 pub mod local_name;
 mod log_driver;
@@ -95,7 +95,6 @@ pub(crate) use branch_preview::format_host_prefix;
 pub use branch_preview::{PREVIEW_MARK, find_preview_label};
 pub use canary::{Canary, CanaryVerdict};
 pub use certificate::{CertificateHolder, HolderRole, NewAuthority, Rotation};
-pub use change::{Baseline, ChangeRecord, FinishedChange};
 pub use cluster_socket::{ROLE_LABEL, mounts_socket};
 pub use console_session::ConsoleSession;
 pub use container::{
@@ -130,6 +129,7 @@ pub use isolation::{
     MASKED_PATHS, READONLY_PATHS, Seccomp, Terminal,
 };
 pub use kernel_settings::{BlockIo, DeviceRate, DeviceWeight, KernelSettings};
+pub use legacy::{ChangeRecord, FinishedChange};
 pub use log_driver::LogDriver;
 pub use network::{
     INGRESS_NETWORK, MAX_NETWORK_PREFIX, MTU_OPTION, NETWORK_PROBLEM, Network, NetworkDriver, NetworkSpec,
@@ -166,7 +166,9 @@ pub use registry::{
     DOCKER_HUB, PROBED_REPOSITORY, Registry, RegistryLogin, RegistryReplica, RegistryRoles, RoleGuards,
     explicit_registry, image_registry, qualify_image_name,
 };
-pub use release::{Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange};
+pub use release::{
+    Acceptance, Baseline, Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange,
+};
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub(crate) use scaling::count_replicas;
 pub use scaling::{Activity, ScalePolicy, ScalingChange, ScalingHistory, ScalingObstacle};

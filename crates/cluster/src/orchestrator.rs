@@ -55,8 +55,8 @@ mod verdict;
 pub use crate::state::{ReconcileQueue, Scope};
 pub use backoff::calculate_restart_delay;
 pub use restart::MAX_COUNTED_RESTARTS;
-pub use unreplaced_tasks::find_unreplaced_tasks;
 pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};
+pub use unreplaced_tasks::{find_unreplaced_tasks, list_repeated_failures};
 
 use crate::{
     command::Command,

@@ -103,6 +103,8 @@ pub enum Bug {
     OnlyFailedServiceReturns,
     /// A rollback restores an earlier image, although a later one may have converted the data.
     ConversionIgnored,
+    /// The baseline of a job does not say that the job had completed.
+    CompletionForgotten,
     /// A job runs again when a rollback restores its earlier version.
     RestoredJobRuns,
     /// A volume that has a backup is never due again.

@@ -15,7 +15,7 @@
 //! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
 //! * `slot_claims`: tasks of a slot that must not run at the same time
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
-//! * [`dependency`]: unmet conditions of `depends_on`; [`change`]: the baselines of services
+//! * [`dependency`]: unmet conditions of `depends_on`
 
 pub(crate) mod access;
 mod activity;
@@ -23,7 +23,6 @@ mod affinities;
 pub(crate) mod audit;
 mod balance;
 mod certificates;
-pub mod change;
 mod cluster;
 pub(crate) mod cluster_repository;
 mod console_sessions;
@@ -94,8 +93,8 @@ pub use route_labels::{list_declaring_services, read_declarations, select_route_
 pub use silent_cluster::ACTIVATE_COMMAND;
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
-pub use volumes::{copies::KnownCopy, users::VolumeUsers};
 pub use volumes::events::describe_pause;
+pub use volumes::{copies::KnownCopy, users::VolumeUsers};
 
 use crate::{
     command::{Command, Envelope},

@@ -18,15 +18,15 @@ use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
     canary::awaits_promotion,
-    change::list_skipped_slots,
     current_tasks::CurrentTasks,
     dependency,
     event::Event,
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
     ids::{ServiceId, TaskId, Timestamp},
     image_updates::{Assessment, assess, find_policy},
+    list_skipped_slots,
     model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
-    orchestrator::find_unreplaced_tasks,
+    orchestrator::{find_unreplaced_tasks, list_repeated_failures},
     scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
     timetable::Timetable,
@@ -363,6 +363,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         waiting: describe_wait(state, service, no_eligible_node.as_ref(), has_too_few_tasks)
             .unwrap_or_default(),
         given_up: given_up.iter().map(ToString::to_string).collect(),
+        verdict: Some(judge_slots(state, service, &counts)),
         finished: counts.finished,
         unconfirmed: counts.unconfirmed,
         unplaceable: is_unplaceable,
@@ -374,6 +375,12 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         next_run: find_next_run(service).map_or(0, |time| time.0),
         runs: convert_executions(state, service),
     }
+}
+
+fn judge_slots(state: &State, service: &model::Service, counts: &TaskCounts) -> v1::ServiceVerdict {
+    let lacks_tasks = counts.up_to_date.max(counts.completed) < counts.desired;
+    let failures = if lacks_tasks { list_repeated_failures(state, service) } else { Vec::new() };
+    v1::ServiceVerdict { repeated_failures: failures.iter().map(ToString::to_string).collect() }
 }
 
 fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {

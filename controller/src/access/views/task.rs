@@ -212,6 +212,8 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
         signal: status.exit.and_then(|exit| exit.signal).map(u32::from),
         pid: status.pid,
         unhealthy_start: status.has_unhealthy_start(),
+        failed_first_check: status.hindrances.failed_first_check,
+        lacks_networks: status.hindrances.lacks_networks,
         hold_until: task.hold_until.map(|at| at.0),
         devices: task.allocation.iter().flat_map(|allocation| allocation.devices.iter().cloned()).collect(),
         device_shares: task

@@ -19,6 +19,12 @@ impl EarlierReleases {
         }
     }
 
+    /// Returns the release that the command has made: the first new one, because a write names the version
+    /// of the stack that it expects.
+    fn find_own<'a>(&self, stack: &'a Stack) -> Option<&'a Release> {
+        stack.releases.iter().find(|release| !self.0.contains_key(&identify(stack, release)))
+    }
+
     /// Returns whether a release is new, or was still open. An open one no longer counts once a user has
     /// undone it, because the command itself may have done that.
     fn is_current(&self, stack: &Stack, release: &Release) -> bool {
@@ -43,13 +49,18 @@ pub(super) struct Verdicts<'a> {
     changes: BTreeMap<&'a str, (&'a Release, &'a ReleaseService)>,
     /// Services whose last change has failed before the command, each with the number of that release.
     earlier_failures: BTreeMap<&'a str, u64>,
+    /// The command's own release, if another change has replaced it before its verdict.
+    superseded: Option<FailedRelease<'a>>,
 }
 
 /// Release that has failed, or was taken back.
+#[derive(Clone, Copy)]
 pub(super) struct FailedRelease<'a> {
     pub(super) release: &'a Release,
     /// Release that has taken it back.
     rollback: Option<&'a Release>,
+    /// Release that has superseded it, with its change of the service that both have.
+    successor: Option<(&'a Release, &'a ReleaseService)>,
 }
 
 impl<'a> Verdicts<'a> {
@@ -59,9 +70,19 @@ impl<'a> Verdicts<'a> {
         earlier: &EarlierReleases,
         is_selected: impl Fn(&str) -> bool,
     ) -> Self {
-        let mut verdicts =
-            Verdicts { releases: Vec::new(), changes: BTreeMap::new(), earlier_failures: BTreeMap::new() };
+        let mut verdicts = Verdicts {
+            releases: Vec::new(),
+            changes: BTreeMap::new(),
+            earlier_failures: BTreeMap::new(),
+            superseded: None,
+        };
         for stack in stacks {
+            if let Some(release) = earlier.find_own(stack)
+                && let Some(successor) = find_successor(stack, release, &is_selected)
+            {
+                verdicts.superseded =
+                    Some(FailedRelease { release, rollback: None, successor: Some(successor) });
+            }
             for release in stack.releases.iter().filter(|release| !earlier.is_current(stack, release)) {
                 let has_failed = release.outcome() == Some(ReleaseOutcome::Failed);
                 for change in release.services.iter().filter(|change| change.action != "configure") {
@@ -114,7 +135,7 @@ impl<'a> Verdicts<'a> {
 
     /// Returns the oldest release that has failed, unless later ones have replaced its failed services.
     pub(super) fn find_failure(&self) -> Option<FailedRelease<'a>> {
-        self.releases.iter().copied().find_map(|(stack, release)| {
+        let failed = self.releases.iter().copied().find_map(|(stack, release)| {
             let is_replaced = |change: &ReleaseService| {
                 change.superseded
                     || self
@@ -125,9 +146,29 @@ impl<'a> Verdicts<'a> {
             let outcome = release.outcome()?;
             let has_failed = outcome.is_taken_back() || (outcome == ReleaseOutcome::Failed && !is_corrected);
             let rollback = stack.releases.iter().find(|other| other.number == release.undone_by);
-            has_failed.then_some(FailedRelease { release, rollback })
-        })
+            has_failed.then_some(FailedRelease { release, rollback, successor: None })
+        });
+        failed.or(self.superseded)
     }
+}
+
+/// Returns the release that has replaced a selected service of a superseded release, with that change. A
+/// restart does not count, because it keeps all settings.
+fn find_successor<'a>(
+    stack: &'a Stack,
+    release: &Release,
+    is_selected: impl Fn(&str) -> bool,
+) -> Option<(&'a Release, &'a ReleaseService)> {
+    if release.outcome() != Some(ReleaseOutcome::Superseded) {
+        return None;
+    }
+    let replaced = release.services.iter().filter(|change| change.superseded && is_selected(&change.name));
+    let replaced = std::collections::BTreeSet::from_iter(replaced.map(|change| &change.name));
+    let later = stack.releases.iter().filter(|later| later.number > release.number);
+    later.filter(|later| later.origin() != Some(ReleaseOrigin::Restart)).find_map(|later| {
+        let mut changes = later.services.iter().filter(|change| change.action != "configure");
+        Some((later, changes.find(|change| replaced.contains(&change.name))?))
+    })
 }
 
 impl FailedRelease<'_> {
@@ -144,6 +185,14 @@ impl FailedRelease<'_> {
         };
         if !reason.is_empty() {
             text += &format!(": {reason}");
+        }
+        if let Some((successor, change)) = self.successor {
+            text += &format!(
+                ": release {} ({}) has replaced {} before it was known to work",
+                successor.number,
+                wharf_proto::display::describe_origin(&[], successor),
+                change.name
+            );
         }
         if let Some(rollback) = self.rollback {
             text.extend(rollback.kept.iter().map(|kept| format!("\n  {}", describe_kept(kept))));
@@ -253,6 +302,21 @@ mod tests {
         assert_eq!(explain(vec![failed.clone()], &[&crash, &retry]), None);
         assert_eq!(explain(vec![create_release(1, "failed", "done")], &[&crash]), None);
         assert_eq!(explain(vec![failed, create_release(2, "open", "waiting")], &[&crash]), None);
+    }
+
+    #[test]
+    fn a_command_fails_if_another_change_supersedes_its_own_release() {
+        let mut first = create_release(2, "superseded", "waiting");
+        first.services[0].superseded = true;
+        let second =
+            |origin: &str| Release { origin: origin.to_owned(), ..create_release(3, "open", "waiting") };
+        assert_eq!(
+            describe_failure(Vec::new(), vec![first.clone(), second("apply")]).unwrap(),
+            "release 2 is superseded: release 3 (apply) has replaced shop/web before it was known to work"
+        );
+        assert_eq!(describe_failure(Vec::new(), vec![first.clone(), second("restart")]), None);
+        let earlier = vec![create_release(2, "open", "waiting")];
+        assert_eq!(describe_failure(earlier, vec![first, second("apply")]), None);
     }
 
     #[test]

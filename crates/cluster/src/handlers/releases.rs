@@ -15,7 +15,7 @@ use crate::{
     ids::ServiceId,
     level::Level,
     model::{Progress, ReleaseOutcome, RollbackCause, Rollout, RolloutState, Service},
-    state::{State, services::change_records::find_failed_task},
+    state::{State, services::failed_task::find_failed_task},
 };
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@
 //!  a release's outcome:   Open --> Good | Superseded | Failed --> RolledBack | Undone
 //! ```
 
-use super::{Commit, Mode, NetworkSpec, ServiceSpec, Stack, VolumeSpec, is_default};
+use super::{Commit, Mode, NetworkSpec, ServiceSpec, Stack, VolumeSpec, is_default, legacy};
 use crate::ids::{TaskId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Release {
     /// Reason for the outcome, for users.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: String,
+    /// For a rollback after a failure: whether a user has accepted it. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub acceptance: Option<Acceptance>,
     /// Services that it creates, changes or removes, by their names within the stack.
     pub services: OrdMap<String, ServiceChange>,
     /// Other objects that it changes, for users: `secret shop_key`.
@@ -62,6 +65,16 @@ pub struct Release {
     /// Earlier version of the stack's project; empty if it had none.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_project: String,
+}
+
+/// Answer of users to a rollback that has removed a failed new service. Other services record it in their
+/// rollouts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Acceptance {
+    /// Nobody has reacted yet.
+    Awaited,
+    /// A user has applied the stack without the service.
+    Given,
 }
 
 /// Way in which a release was made.
@@ -167,6 +180,32 @@ pub enum Progress {
     Done,
 }
 
+/// Last settled state of a service, before its unfinished changes: absent, running a template version, or
+/// having completed one, as a job does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Baseline {
+    /// Nothing records the last change any more, or it was made below feature level 7.
+    #[default]
+    Unknown,
+    /// The service did not exist.
+    Absent,
+    /// The service ran this template version.
+    Running(u64),
+    /// The tasks of this template version had completed.
+    Completed(u64),
+}
+
+impl Baseline {
+    /// Returns the template version to which a rollback leads.
+    #[must_use]
+    pub fn version(self) -> Option<u64> {
+        match self {
+            Baseline::Unknown | Baseline::Absent => None,
+            Baseline::Running(version) | Baseline::Completed(version) => Some(version),
+        }
+    }
+}
+
 /// Facts of a service's Compose file that only rollbacks need. A spec that differs in nothing else is no
 /// change. Each `apply` stores `is_default`, and the next change of the service stores both. (Since feature
 /// level 8.)
@@ -184,6 +223,11 @@ impl Release {
     #[must_use]
     pub fn is_watched(&self) -> bool {
         matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Failed)
+    }
+
+    /// Returns whether a user has accepted this rollback.
+    fn is_accepted(&self) -> bool {
+        self.acceptance.map_or_else(|| legacy::is_accepted(self), |answer| answer == Acceptance::Given)
     }
 }
 
@@ -241,7 +285,7 @@ impl Stack {
 
     /// Returns the last release if it is a rollback that has removed a failed new service, and that nobody
     /// else reports: no service has a rollout for it, and no source has made the failed release. That release
-    /// and the name of the service follow. A rollback has a reason once a user has accepted it.
+    /// and the name of the service follow. A rollback that a user has accepted is not returned.
     #[must_use]
     pub fn find_rolled_back_creation(&self) -> Option<(&Release, &Release, &str)> {
         let rollback: &Release = self.releases.last()?;
@@ -249,7 +293,7 @@ impl Stack {
             change.replaces_tasks && change.before.is_some() && change.mode.is_some()
         };
         if rollback.origin != ReleaseOrigin::Rollback
-            || !rollback.reason.is_empty()
+            || rollback.is_accepted()
             || rollback.services.values().any(has_rollout)
         {
             return None;

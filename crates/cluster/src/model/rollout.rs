@@ -1,7 +1,7 @@
 //! Rollouts: replacement of a service's tasks after a change of its template, with the settings and the
 //! state.
 
-use super::is_default;
+use super::{Node, Service, is_default};
 use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     planted_bugs::{self, Bug},
@@ -176,5 +176,32 @@ impl RolloutState {
     #[must_use]
     pub fn is_active(self) -> bool {
         matches!(self, RolloutState::Updating | RolloutState::RollingBack)
+    }
+}
+
+impl Service {
+    /// Returns whether this is a job that a rollback has restored. It counts as completed, and does not run.
+    #[must_use]
+    pub fn skips_run(&self) -> bool {
+        self.change.skipped_since.is_some()
+    }
+
+    /// Returns whether a global job skips its run on a node. It still runs on nodes that join after the
+    /// rollback.
+    pub(crate) fn skips_run_on(&self, node: &Node) -> bool {
+        self.change.skipped_since.is_some_and(|since| node.joined <= since)
+    }
+
+    /// Returns whether the service has an update that has neither completed nor been rolled back.
+    #[must_use]
+    pub fn has_open_update(&self) -> bool {
+        let state = self.rollout.as_ref().map(|rollout| rollout.state);
+        matches!(state, Some(RolloutState::Updating | RolloutState::Paused))
+    }
+
+    /// Returns whether the tasks are being replaced by tasks of an earlier template.
+    #[must_use]
+    pub fn is_rolling_back(&self) -> bool {
+        self.rollout.as_ref().is_some_and(|rollout| rollout.state == RolloutState::RollingBack)
     }
 }

@@ -87,8 +87,6 @@ pub(super) fn restore_slot(
 fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
     let state = context.state;
     let service = context.service;
-    let baseline =
-        service.change.baseline.version().filter(|version| service.templates.contains_key(version))?;
     let is_held_up = |task: &Task| {
         task.node.is_none()
             && dependency::is_untried(state, service, task.template_version)
@@ -97,7 +95,10 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
     let is_stranded = service.has_open_update()
         && slot.wanted().next().is_some()
         && slot.wanted().all(|task| is_held_up(task));
-    is_stranded.then_some(baseline)
+    if !is_stranded {
+        return None;
+    }
+    state.find_baseline(service).version().filter(|version| service.templates.contains_key(version))
 }
 
 /// Returns the previous version, if the update of a service that has slept is paused, and a slot has no

@@ -18,6 +18,8 @@
 //!                      +-- too many failures --> RollbackPaused
 //! ```
 //!
+//! A paused rollout completes if all slots come to work with the new template after all.
+//!
 //! A new template or an undo starts a new rollout from any state. An update also pauses if its rollback is
 //! impossible: its author may not run the previous template, or a port or network of that template is gone.
 //!
@@ -68,6 +70,9 @@ pub(super) fn continue_rollout(
         stop_replaced_tasks(context, &reconciled.slot, changes);
     }
     if context.is_paused() {
+        if has_all_tasks {
+            complete_repaired_rollout(context, slots, changes);
+        }
         return;
     }
     let active = context.service.rollout.as_ref().filter(|rollout| rollout.state.is_active());
@@ -332,6 +337,40 @@ pub(super) fn handle_failure(
         verdict::fail(context, message, changes);
     }
     stops
+}
+
+/// Completes a paused rollout once every slot has run the new template for the `monitor` time since the
+/// pause, for example because somebody has repaired the data. While an old task remains, a user decides.
+fn complete_repaired_rollout(
+    context: &Context<'_>,
+    slots: &[ReconciledSlot<'_>],
+    changes: &mut ReconciliationBuilder,
+) {
+    let Context { state, service, now, .. } = *context;
+    let Some(rollout) = &service.rollout else { return };
+    if state.level() < Level::RELEASES || service.runs_canary() || dependency::is_one_shot(state, service) {
+        return;
+    }
+    let find_start = |reconciled: &ReconciledSlot<'_>| {
+        let mut wanted = reconciled.slot.wanted();
+        let task = wanted.next().filter(|_| wanted.next().is_none())?;
+        let works = task.status.state == TaskState::Running
+            && context.current.contains(task)
+            && context.is_live(task);
+        task.status.running.filter(|_| works)
+    };
+    let starts: Option<Vec<Timestamp>> = slots.iter().map(find_start).collect();
+    let Some(latest) = starts.into_iter().flatten().max() else { return };
+    let until = latest.max(rollout.since).plus(context.update_config().monitor);
+    if until > now {
+        changes.reconcile_at(service.id, until);
+    } else if rollout.state == RolloutState::Paused {
+        changes.set_rollout(service.id, rollout.to, RolloutState::Completed, "");
+    } else {
+        // The message of a finished rollback marks it as automatic.
+        let reason = if rollout.is_automatic { &*rollout.message } else { "" };
+        changes.set_rollout(service.id, rollout.to, RolloutState::RolledBack, reason);
+    }
 }
 
 /// Completes a rollout whose slots are all updated, once the latest new task has run for the `monitor` time

@@ -36,25 +36,39 @@ pub(super) fn describe_end(state: &State, task: &Task) -> String {
     format!("{} {}: {reason}", state.task_name(task), task.status.state)
 }
 
-/// Returns the last task of a slot in which the current version has ended at least `MAX_SLOT_FAILURES` times,
-/// unless that task has completed as intended. Ends that a node has caused do not count.
+/// Returns the last task of a slot that keeps failing.
 fn find_repeated_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
+    state.slots_of(service.id).find_map(|(_, tasks)| select_repeated_failures(service, tasks)?.pop())
+}
+
+/// Returns the tasks whose ends show that a slot keeps failing, oldest first; none if no slot does. This is
+/// the verdict where no release waits for one: after scaling, or after the service has worked.
+///
+/// Of several such slots, the one whose failures began last is chosen, because a command only blames its
+/// change for failures that came after it.
+#[must_use]
+pub fn list_repeated_failures(state: &State, service: &Service) -> Vec<TaskId> {
+    let slots = state.slots_of(service.id).filter_map(|(_, tasks)| select_repeated_failures(service, tasks));
+    let latest = slots.max_by_key(|failures| failures.first().map(|task| task.status.since));
+    latest.into_iter().flatten().map(|task| task.id).collect()
+}
+
+/// Returns the last `MAX_SLOT_FAILURES` of a slot's `tasks` in which the current version has ended, if it has
+/// ended so often, and has not completed as intended. Ends that a node has caused do not count.
+fn select_repeated_failures<'a>(
+    service: &Service,
+    mut tasks: Vec<&'a Arc<Task>>,
+) -> Option<Vec<&'a Arc<Task>>> {
     let started = service.rollout.as_ref().map(|rollout| rollout.started).unwrap_or_default();
     let is_meant_to_end =
         service.spec.mode.is_job() || service.spec.template.restart.condition != RestartCondition::Any;
-    let is_attempt = |task: &Task| {
+    tasks.retain(|task| {
         let is_current = task.template_version == service.template_version && task.created >= started;
         is_current && ended_by_itself(task) && !task.status.node_trouble
-    };
-    state.slots_of(service.id).find_map(|(_, mut attempts)| {
-        attempts.retain(|task| is_attempt(task));
-        if attempts.len() < MAX_SLOT_FAILURES {
-            return None;
-        }
-        let last = *attempts.last()?;
-        let has_succeeded = is_meant_to_end && last.status.state == TaskState::Complete;
-        if has_succeeded { None } else { Some(last) }
-    })
+    });
+    let failures = tasks.split_off(tasks.len().checked_sub(MAX_SLOT_FAILURES)?);
+    let has_succeeded = is_meant_to_end && failures.last()?.status.state == TaskState::Complete;
+    if has_succeeded { None } else { Some(failures) }
 }
 
 /// Returns the failed and interrupted tasks that are not replaced although the service wants a task in their

@@ -99,7 +99,7 @@ fn find_wait_for(
     // A restored version has run before, so it does not wait for a one-shot again. But a job that has runs
     // may never have run, if it has been waiting for the very first migration.
     let awaits_first_run =
-        service.spec.has_runs() && other.change.baseline == Baseline::Absent && other.rollout.is_some();
+        service.spec.has_runs() && other.rollout.is_some() && state.find_baseline(other) == Baseline::Absent;
     if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
         return None;
     }
@@ -117,7 +117,7 @@ fn is_restored(state: &State, service: &Service) -> bool {
     let rollout = service.rollout.as_ref().map(|rollout| rollout.state);
     state.level() >= Level::CHANGE_RECORDS
         && matches!(rollout, Some(RolloutState::RollingBack | RolloutState::RolledBack))
-        && service.change.baseline != Baseline::Absent
+        && state.find_baseline(service) != Baseline::Absent
 }
 
 /// Returns whether a template version was replaced before any of its tasks has started.
@@ -125,23 +125,23 @@ pub(crate) fn is_untried(state: &State, service: &Service, version: u64) -> bool
     let differs_from = |other: u64| other != version && !service.has_equivalent_templates(version, other);
     let has_started = |task: &Arc<Task>| task.template_version == version && task.status.has_started();
     differs_from(service.template_version)
-        && service.change.baseline.version().is_some_and(differs_from)
+        && state.find_baseline(service).version().is_some_and(differs_from)
         && !state.tasks_of(service.id).any(has_started)
 }
 
 /// Returns the versions of `other` with which this template version of `service` may start.
 fn select_versions(state: &State, service: &Service, version: u64, other: &Service) -> Versions {
     let has_worked = version != service.template_version
-        && service.change.baseline != Baseline::Absent
+        && state.find_baseline(service) != Baseline::Absent
         && !is_untried(state, service, version);
-    // Changes are numbered in their order. `service` was declared for the newest version of `other` if it was
-    // last changed with or after the first change of `other` since its baseline.
-    let is_declared_later = match (service.change.numbers.last(), other.change.numbers.first()) {
-        (Some(own_last), Some(other_first)) => own_last >= other_first,
-        _ => false,
+    // `service` was declared for the newest version of `other` if it was last changed with or after the first
+    // change of `other` since its baseline.
+    let is_declared_later = || {
+        let [own, others] = [service, other].map(|service| state.find_last_changes(service).releases);
+        own.zip(others).is_some_and(|(own, others)| own.end() >= others.start())
     };
     let is_new = !has_worked
-        && (service.has_open_update() || is_declared_later)
+        && (service.has_open_update() || is_declared_later())
         && !planted_bugs::is_active(Bug::DependencyUpdateIgnored);
     // Below feature level 7, the state does not record the order of changes, so every version counts as new.
     if is_new || state.level() < Level::CHANGE_RECORDS { Versions::Newest } else { Versions::Any }
@@ -222,8 +222,8 @@ fn find_unmet_condition(
     versions: Versions,
 ) -> Option<String> {
     let has_completed_before = versions == Versions::Any
-        && matches!(service.change.baseline, Baseline::Completed(_))
-        && is_one_shot(state, service);
+        && is_one_shot(state, service)
+        && matches!(state.find_baseline(service), Baseline::Completed(_));
     // Nobody waits for a job that has runs, because its next run may be months away, nor for a job that
     // counts as completed.
     if service.spec.has_runs() || service.skips_run() || has_completed_before {

@@ -131,9 +131,10 @@ impl Event {
             | Event::DefaultRollbackSet { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
-            Event::ReleaseBegan { .. } | Event::ReleaseProgressed { .. } | Event::ReleaseEnded { .. } => {
-                &crate::state::releases::Releases
-            }
+            Event::ReleaseBegan { .. }
+            | Event::ReleaseProgressed { .. }
+            | Event::ReleaseEnded { .. }
+            | Event::ReleaseAccepted { .. } => &crate::state::releases::Releases,
             Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
                 &crate::state::services::scaling::Scaling
             }

@@ -8,13 +8,16 @@ use crate::{
     command::ProgressReport,
     event::Event,
     ids::Timestamp,
+    level::Level,
     model::{
-        Progress, Release, ReleaseOutcome, Service, ServiceChange, ServiceName, ServiceSpec, Stack, Task,
+        Acceptance, Progress, Release, ReleaseOutcome, Service, ServiceChange, ServiceName, ServiceSpec,
+        Stack, Task,
     },
 };
 use std::sync::Arc;
 
-/// Number of releases that a stack lists. It keeps more while none of the later ones is good.
+/// Number of releases that a stack lists. It keeps more while none of the later ones is good, or while a
+/// service has not finished the change of the oldest one.
 const KEPT_RELEASES: usize = 10;
 /// Largest number of releases that a stack lists, besides an open one for each service.
 const MAX_RELEASES: usize = 30;
@@ -90,13 +93,25 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     while releases.len() > limit
         || (releases.len() > KEPT_RELEASES
             && !releases.iter().take(2).any(|oldest| is_open(oldest))
-            && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good))
+            && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)
+            && !releases.first().is_some_and(|oldest| has_needed_baseline(state, stack, oldest)))
     {
         releases.remove(0);
     }
     if let Some(stack) = get_mut(&mut state.stacks, name) {
         stack.releases = releases;
     }
+}
+
+/// Returns whether `release` has the baseline of a service whose last change is not known to work.
+fn has_needed_baseline(state: &State, stack: &Stack, release: &Release) -> bool {
+    let is_needed = |name: &String| {
+        stack.list_watched_changes(name).next().is_some()
+            && state.service_named(&ServiceName::new(&stack.name, name)).is_some_and(|service| {
+                state.find_last_changes(service).releases.is_some_and(|all| *all.start() == release.number)
+            })
+    };
+    state.level >= Level::RELEASE_BASELINES && release.services.keys().any(is_needed)
 }
 
 /// Ends the judging of the services of `earlier` whose tasks `next` replaces.
@@ -173,6 +188,9 @@ impl Domain for Releases {
                     release.since = now;
                     release.reason.clone_from(reason);
                 });
+            }
+            Event::ReleaseAccepted { stack, number } => {
+                edit_release(state, stack, *number, |release| release.acceptance = Some(Acceptance::Given));
             }
             _ => {}
         }

@@ -1,16 +1,19 @@
 //! Applies the events about stacks and services, and keeps the records that follow from them.
 //!
 //! * `events`: stacks, specs, templates and rollouts; `canaries`: which versions are canaries
-//! * `change_records`: the baseline of each service, and the order of its changes
+//! * `baseline`: what each service was before its last changes; `skipped_runs`: jobs that a rollback restored
+//! * `failed_task`: the task that explains a failed update
 //! * `image_updates`, `scaling`: the histories of automatic image updates and of autoscaling
 //! * `run_queue`: which queued runs of a job can start
 
+pub(crate) mod baseline;
 pub(crate) mod canaries;
-pub(crate) mod change_records;
 pub(super) mod events;
+pub(crate) mod failed_task;
 pub(super) mod image_updates;
 mod run_queue;
 pub(super) mod scaling;
+pub(crate) mod skipped_runs;
 
 use super::State;
 use crate::{

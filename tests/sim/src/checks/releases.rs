@@ -1,7 +1,10 @@
 //! Checks of automatic rollbacks: they restore all services that they do not name as staying, and give no
 //! service an earlier image after an outside image has run on its data. The checks keep their own history.
 
+mod baselines;
+
 use super::{Check, Checked, ensure};
+use baselines::Baselines;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -26,17 +29,18 @@ pub struct Releases {
     replaced: BTreeMap<(Arc<str>, u64), EarlierSpecs>,
     /// Services of which a task has run on data with the present image.
     started: BTreeSet<ServiceName>,
+    baselines: Baselines,
 }
 
 impl Releases {
     /// Checks the events of a command, which led to `state`.
     ///
     /// # Errors
-    /// If they are an automatic rollback that breaks one of the two rules.
+    /// If they are an automatic rollback that breaks one of the two rules, or give a service a wrong baseline.
     pub fn apply_events(&mut self, state: &State, events: &[Event]) -> Checked {
         let mut began: Option<(&Arc<str>, &Release)> = None;
         let mut replaced = BTreeMap::new();
-        let mut checked: Checked = Ok(());
+        let mut checked = self.baselines.apply_events(state, events);
         for event in events {
             let (id, spec) = match event {
                 Event::ReleaseBegan { stack, release } => {

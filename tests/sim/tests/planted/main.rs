@@ -257,6 +257,8 @@ test_bugs! {
         run_release(Defect::Breaks(Role::Web), has_migration);
     a_start_before_its_dependency_is_found: DependencyUpdateIgnored => WrongVersion "starts release",
         run_release(Defect::None, has_api);
+    a_wrong_baseline_is_found: CompletionForgotten => WrongVersion "the baseline of",
+        run_release(Defect::None, has_migration);
     a_repeated_migration_is_found: RestoredJobRuns => MigrationRepeated,
         run_release(Defect::Breaks(Role::Web), has_migration);
     a_canary_that_passes_with_errors_is_found: CanaryErrorsIgnored => CanaryUnproven,

@@ -132,6 +132,7 @@ impl DispatcherState {
             | Event::ReleaseBegan { .. }
             | Event::ReleaseProgressed { .. }
             | Event::ReleaseEnded { .. }
+            | Event::ReleaseAccepted { .. }
             | Event::RunSkipped { .. }
             | Event::RollbackAccepted { .. }
             | Event::DefaultRollbackSet { .. }

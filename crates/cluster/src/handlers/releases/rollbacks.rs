@@ -12,12 +12,12 @@ use crate::{
     },
     level::Level,
     model::{
-        AuditEntry, INGRESS_NETWORK, Release, ReleaseOrigin, ReleaseOutcome, RollbackCause, Rollout, Service,
-        ServiceName, Stack, StackSpec,
+        Acceptance, AuditEntry, INGRESS_NETWORK, Release, ReleaseOrigin, ReleaseOutcome, RollbackCause,
+        Rollout, Service, ServiceName, Stack, StackSpec,
     },
     state::{
         Rejection, State,
-        services::{canaries::list_other_versions, change_records::find_failed_task},
+        services::{canaries::list_other_versions, failed_task::find_failed_task},
         volumes::redact_volume,
     },
 };
@@ -77,6 +77,14 @@ fn check_rights(user: User, rollback: &Rollback) -> Result<(), Refusal> {
 /// Returns the events of a rollback, or why it is not possible.
 pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
     let stack = check_plan(state, rollback)?;
+    // A user undoes what the cluster has rolled back already. Like the earlier file, that accepts the rollback.
+    if state.level() >= Level::NINTH
+        && rollback.failure.is_none()
+        && rollback.undoes.is_empty()
+        && rollback.spec.services == state.list_declared_specs(&stack.name)
+    {
+        return Ok(crate::handlers::services::changes::accept_rollbacks(state, &rollback.spec, &[]));
+    }
     let name: Arc<str> = stack.name.as_str().into();
     let mut spec = rollback.spec.clone();
     keep_scaled_numbers(state, &mut spec);
@@ -108,7 +116,9 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
     events.extend(skips);
     events.extend(projects::apply_stack(state, &spec)?);
 
+    let awaits_acceptance = rollback.failure.is_some() && state.level() >= Level::RELEASE_ACCEPTANCE;
     let release = Release {
+        acceptance: awaits_acceptance.then_some(Acceptance::Awaited),
         origin: if rollback.failure.is_some() { ReleaseOrigin::Rollback } else { ReleaseOrigin::Undo },
         undoes: rollback.undoes.clone(),
         kept: rollback.kept.clone(),

@@ -26,7 +26,7 @@ use crate::{
         Rejection, State, apply,
         dependency::is_one_shot,
         legacy::joint_rollback::{choose_rollback_version, plan_joint_rollback},
-        services::change_records,
+        services::failed_task::find_failed_task,
     },
 };
 use std::sync::Arc;
@@ -139,7 +139,7 @@ pub(super) fn roll_back(
     if state.level() >= Level::RELEASES {
         return Vec::new();
     }
-    let cause = change_records::find_failed_task(state, service);
+    let cause = find_failed_task(state, service);
     let to = choose_rollback_version(state, service, rollout.from);
     match derive_automatic_rollback(state, service, rollout, to, (message.clone(), cause)) {
         Ok(events) => extend_rollback(state, service, Cause::Failure(message), events),

@@ -103,7 +103,7 @@ fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
     // A service can request to be restarted when one that it depends on is updated.
     services::restart_dependents(state, &spec.name, &mut events);
     // If the spec undoes an unfinished update, its jobs, such as migrations, do not run again.
-    events.extend(services::changes::skip_reverted_jobs(state, &events));
+    events.extend(services::changes::derive_skipped_runs(state, &spec.name, &events));
 
     // `StackUpdated` creates the stack or increases its version, so it comes first, and only with a change.
     let has_same_volumes = state.stack(&spec.name).is_some_and(|stack| stack.volumes == spec.volumes);

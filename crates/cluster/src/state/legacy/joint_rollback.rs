@@ -16,14 +16,11 @@
 //!
 //! `handlers/services/legacy.rs` turns the result into events.
 
+use super::change_records::{find_baseline, is_waiting};
 use crate::{
     ids::ServiceId,
     model::Service,
-    state::{
-        State,
-        change::{find_baseline, is_waiting},
-        dependency::is_one_shot,
-    },
+    state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeSet;
 

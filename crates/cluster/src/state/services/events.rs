@@ -1,12 +1,12 @@
 //! Applies the events about stacks, services and their rollouts.
 
-use super::{change_records, find_run_owner};
+use super::{failed_task::find_failed_task, find_run_owner};
 use crate::{
     event::{Event, NewRollout},
     ids::{ServiceId, Timestamp},
     level::Level,
     model::{
-        AllowedSources, Author, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS,
+        AllowedSources, Author, Baseline, ChangeRecord, Execution, ExecutionState, KEPT_EXECUTIONS,
         KEPT_PARAMETER_RUNS, Rollout, RolloutState, Service, ServiceName, ServiceSpec, Stack,
         TemplateVersion, VolumeSpec,
     },
@@ -14,6 +14,7 @@ use crate::{
         ReconcileQueue, State,
         domain::{Domain, advance_next_id, change, get_mut},
         history::Content,
+        legacy::change_records,
         projects, route_labels,
         tasks::standalone,
     },
@@ -368,26 +369,27 @@ fn update_service(
     let now = state.now;
     let versions_in_use: BTreeSet<u64> = state.tasks_of(id).map(|task| task.template_version).collect();
     let Some(before) = state.service(id) else { return };
-    let record = change_records::record_update(state, before, spec, template_version, rollout);
+    let record = change_records::record_update(state, before, template_version, rollout);
+    let from = find_replaced_version(state, before, template_version, rollout);
     let is_rollback = matches!(rollout, Some(NewRollout::Rollback));
-    let cause = if is_rollback { change_records::find_failed_task(state, before) } else { None };
+    let cause = if is_rollback { find_failed_task(state, before) } else { None };
     let Some(service) = get_mut(&mut state.services, &id) else { return };
     service.change = record;
     service.version += 1;
     service.updated = now;
     change_schedule(service, spec, now);
+    super::skipped_runs::note_change(service, spec);
     super::scaling::note_change(service, spec);
     super::image_updates::note_change(service, spec, rollout);
     let author = find_template_author(service, spec, template_version, rollout);
     service.spec = spec.clone();
     if let Some(rollout) = rollout {
-        // `from` is derived from the previous rollout and template version, which `service` still has here.
         service.rollout = Some(Rollout {
             state: match rollout {
                 NewRollout::Update => RolloutState::Updating,
                 NewRollout::Rollback => RolloutState::RollingBack,
             },
-            from: find_rollback_version(service, template_version),
+            from,
             to: template_version,
             started: now,
             since: now,
@@ -408,12 +410,13 @@ fn update_service(
     template.author = author;
     template.allowed_sources.clone_from(&spec.allowed_sources);
     service.template_version = template_version;
-    prune_templates(service, &versions_in_use);
+    let Some(baseline) = state.service(id).map(|service| state.find_baseline(service)) else { return };
+    change(&mut state.services, &id, |service| prune_templates(service, baseline, &versions_in_use));
 }
 
 /// Deletes the old templates that neither a task nor a rollback needs, with the explanations why their tasks
 /// found no node.
-fn prune_templates(service: &mut Service, versions_in_use: &BTreeSet<u64>) {
+fn prune_templates(service: &mut Service, baseline: Baseline, versions_in_use: &BTreeSet<u64>) {
     let template_version = service.template_version;
     let oldest_kept = service.templates.keys().rev().nth(TEMPLATES_KEPT - 1).copied().unwrap_or(0);
     let previous_version = service.rollout.as_ref().map_or(template_version, |rollout| rollout.from);
@@ -423,7 +426,7 @@ fn prune_templates(service: &mut Service, versions_in_use: &BTreeSet<u64>) {
         .filter(|(version, _)| {
             let is_needed = **version == template_version
                 || **version == previous_version
-                || Some(**version) == service.change.baseline.version()
+                || Some(**version) == baseline.version()
                 || versions_in_use.contains(version);
             is_needed || **version >= oldest_kept
         })
@@ -439,18 +442,19 @@ fn prune_templates(service: &mut Service, versions_in_use: &BTreeSet<u64>) {
         .collect();
 }
 
-/// Returns the version to which a new rollout to `to` would be rolled back. That is the service's present
-/// version, or the one before it if the update to the present version was never completed. The earlier
-/// version is not used if it is `to` itself, or a canary that was never promoted.
-fn find_rollback_version(service: &Service, to: u64) -> u64 {
-    match &service.rollout {
-        Some(rollout)
-            if matches!(rollout.state, RolloutState::Updating | RolloutState::Paused)
-                && rollout.from != to
-                && !service.is_canary_version(rollout.from) =>
-        {
-            rollout.from
-        }
-        _ => service.template_version,
+/// Returns the version that a new rollout to `to` replaces. That is the service's present version, or its
+/// baseline if one update follows another that was never completed. The release is listed already.
+fn find_replaced_version(state: &State, service: &Service, to: u64, kind: Option<NewRollout>) -> u64 {
+    if state.level < Level::RELEASE_BASELINES {
+        return change_records::find_rollback_version(service, to);
     }
+    if kind == Some(NewRollout::Update)
+        && service.has_open_update()
+        && let Some(baseline) = state.find_baseline(service).version()
+        && baseline != to
+        && !service.is_canary_version(baseline)
+    {
+        return baseline;
+    }
+    service.template_version
 }

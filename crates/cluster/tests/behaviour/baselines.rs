@@ -1,0 +1,144 @@
+//! What follows from the releases of a stack for one service: its baseline, and the verdict on its slots. In
+//! the simulated cluster, containers of `job` images complete, and those of `failing` images exit with an
+//! error.
+
+use crate::{
+    changes::{list_migrations, list_started_images},
+    dependencies::add_dependency,
+    world::{
+        World,
+        spec::{modify, replicated},
+    },
+};
+use wharf_cluster::{
+    LastChanges,
+    command::Command,
+    ids::Millis,
+    level::Level,
+    model::{
+        Acceptance, Baseline, ChangeRecord, Condition, FailureAction, ReleaseOutcome, RolloutState,
+        ServiceSpec,
+    },
+    orchestrator::list_repeated_failures,
+};
+
+const MINUTE: u64 = 60_000;
+
+fn apply(world: &mut World, services: Vec<(&str, ServiceSpec)>) {
+    world.apply("shop", services).unwrap();
+    world.run_for(MINUTE);
+    world.recreate_replica();
+}
+
+fn create_world(level: Level) -> World {
+    let mut world = World::with_nodes(2);
+    world.propose(Command::RaiseLevel { to: level }).unwrap();
+    world
+}
+
+fn find_changes(world: &World, name: &str) -> LastChanges {
+    world.state.find_last_changes(world.service(name))
+}
+
+/// Returns a migration, and a web server that waits for it and takes ten minutes for each of its two slots.
+fn create_shop(version: u32) -> Vec<(&'static str, ServiceSpec)> {
+    let [migration, _] = list_migrations(&format!("job:{version}"));
+    let web =
+        modify(replicated(&format!("web:{version}"), 2), |spec| spec.update.delay = Millis(10 * MINUTE));
+    vec![("migrate", migration), ("web", add_dependency(web, "migrate", Condition::Completed))]
+}
+
+#[test]
+fn the_baseline_follows_from_releases_alone() {
+    let mut world = World::at_newest_level(2);
+    apply(&mut world, create_shop(1));
+    assert_eq!(find_changes(&world, "shop/web").baseline, Baseline::Absent);
+    apply(&mut world, create_shop(2));
+    assert_eq!(find_changes(&world, "shop/migrate").baseline, Baseline::Completed(1));
+    // The update to version 2 has not ended.
+    apply(&mut world, create_shop(3));
+    let expected = LastChanges { baseline: Baseline::Running(1), releases: Some(2..=3) };
+    assert_eq!(find_changes(&world, "shop/web"), expected);
+    assert_eq!(world.service("shop/web").rollout.as_ref().unwrap().from, 1);
+    world.run_for(60 * MINUTE);
+    apply(&mut world, create_shop(4));
+    let expected = LastChanges { baseline: Baseline::Running(3), releases: Some(4..=4) };
+    assert_eq!(find_changes(&world, "shop/web"), expected);
+    assert!(world.state.services().all(|service| service.change == ChangeRecord::default()));
+}
+
+#[test]
+fn a_rollout_continues_when_the_level_rises_from_8() {
+    let mut world = create_world(Level::EIGHTH);
+    apply(&mut world, create_shop(1));
+    apply(&mut world, create_shop(2));
+    let observe = |world: &World| {
+        let changes = ["shop/migrate", "shop/web"].map(|name| find_changes(world, name));
+        (changes, world.running("shop/web"))
+    };
+    let before = observe(&world);
+    assert_eq!(world.service("shop/web").rollout.as_ref().unwrap().state, RolloutState::Updating);
+    world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+    world.run_for(MINUTE);
+    assert_eq!(observe(&world), before);
+    world.run_for(60 * MINUTE);
+    assert_eq!(world.state.stack("shop").unwrap().release(2).unwrap().outcome, ReleaseOutcome::Good);
+    assert_eq!(list_started_images(&world, "shop/web"), ["web:1", "web:1", "web:2", "web:2"]);
+    assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2"]);
+}
+
+#[test]
+fn the_previous_file_skips_the_migration_at_both_levels_and_across_the_rise() {
+    for levels in [[Level::EIGHTH; 2], [Level::EIGHTH, Level::NEWEST], [Level::NEWEST; 2]] {
+        let mut world = create_world(levels[0]);
+        for version in 1..=3 {
+            apply(&mut world, create_shop(version));
+        }
+        world.propose(Command::RaiseLevel { to: levels[1] }).unwrap();
+        apply(&mut world, create_shop(1));
+        assert_eq!(list_started_images(&world, "shop/migrate"), ["job:1", "job:2", "job:3"], "{levels:?}");
+    }
+}
+
+#[test]
+fn a_paused_update_keeps_its_baseline_while_other_services_change() {
+    let mut world = World::at_newest_level(1);
+    let create_stack = |web: &str, api: u32| {
+        vec![("api", replicated(&format!("api:{api}"), 1)), ("web", replicated(web, 1))]
+    };
+    apply(&mut world, create_stack("web:1", 0));
+    for api in 0..15 {
+        apply(&mut world, create_stack("failing:2", api));
+    }
+    assert!(world.service("shop/web").is_paused());
+    assert_eq!(find_changes(&world, "shop/web").baseline, Baseline::Running(1));
+}
+
+#[test]
+fn the_acceptance_of_a_rollback_is_stored_also_for_one_of_level_8() {
+    for level in [Level::EIGHTH, Level::NEWEST] {
+        let mut world = create_world(level);
+        let web = || ("web", replicated("web:1", 1));
+        let mail =
+            modify(replicated("failing:1", 1), |spec| spec.update.failure_action = FailureAction::Rollback);
+        apply(&mut world, vec![web()]);
+        apply(&mut world, vec![("mail", mail), web()]);
+        world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+        assert!(world.state.stack("shop").unwrap().find_rolled_back_creation().is_some());
+        apply(&mut world, vec![web()]);
+        let stack = world.state.stack("shop").unwrap();
+        assert_eq!(stack.releases.last().unwrap().acceptance, Some(Acceptance::Given));
+        assert!(stack.find_rolled_back_creation().is_none());
+    }
+}
+
+#[test]
+fn a_slot_that_keeps_failing_after_scaling_gets_a_verdict() {
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, vec![("web", replicated("failing:1", 0))]);
+    assert_eq!(list_repeated_failures(&world.state, world.service("shop/web")), []);
+    world.request(Command::ScaleServices { replicas: vec![("shop/web".parse().unwrap(), 1)] }).unwrap();
+    world.run_for(5 * MINUTE);
+    let failures = list_repeated_failures(&world.state, world.service("shop/web"));
+    assert!(failures.len() == 3 && failures.is_sorted(), "{failures:?}");
+}
