@@ -312,6 +312,8 @@ impl Level {
 impl Level {
     /// A person can let a writer that has lost its store start empty.
     pub const EMPTY_WRITERS: Level = Level::NINTH;
+    /// A deployment from Git stores the warnings of its plan apart from its other lines.
+    pub const DEPLOYMENT_WARNINGS: Level = Level::NINTH;
     /// The baseline of a service follows from the releases of its stack, which keep unfinished changes
     /// listed.
     pub const RELEASE_BASELINES: Level = Level::NINTH;
