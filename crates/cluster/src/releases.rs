@@ -5,16 +5,22 @@
 //! * `plan`: the one function that plans a rollback; `targets`: what each service returns to, or why it stays
 //! * `failures`: whether a failure is rolled back; `undo`: the requests of users
 //! * `builds`: images that were rolled back
+//! * `conversions`: data that an undo would give to an earlier image
+//! * `left_failures`: rollbacks that leave the failed service as it is
 
 mod builds;
+mod conversions;
 mod failures;
+mod left_failures;
 mod plan;
 mod scope;
 mod targets;
 mod undo;
 
 pub use builds::{RolledBackBuild, find_rolled_back_build, list_rolled_back_builds};
+pub use conversions::{Conversion, find_conversion};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};
+pub use left_failures::find_left_failure;
 pub use plan::limit_restored_routes;
-pub use undo::{create_undo, plan_service_undo, plan_stack_undo};
+pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_undo};

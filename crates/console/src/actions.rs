@@ -14,8 +14,7 @@ use tonic::Status;
 use wharf_client::request_id;
 use wharf_proto::v1::{
     ApproveSourceRequest, PromoteRolloutRequest, RestartServiceRequest, ScaleServicesRequest,
-    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, UndoRolloutRequest,
-    proxy_api_client::ProxyApiClient,
+    SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, proxy_api_client::ProxyApiClient,
 };
 
 use crate::{
@@ -62,6 +61,7 @@ pub(crate) fn execute<'a>(
         "remove-stack" => Box::pin(stacks::remove(visitor, form)),
         "plan-undo" => Box::pin(releases::plan_undo(visitor, form)),
         "undo" => Box::pin(releases::undo(visitor, form)),
+        "roll-back" => Box::pin(releases::roll_back(visitor, form)),
         "set-image" => Box::pin(stacks::set_image(visitor, form, registry)),
         "read-plan" => Box::pin(async move { Ok(Reply::Show(source::load_plan(visitor, name).await)) }),
         "volume-job" => Box::pin(volumes::start_job(visitor, form)),
@@ -122,17 +122,6 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
         "promote" => {
             api.promote_rollout(PromoteRolloutRequest { request_id, service: name.clone() }).await?;
             format!("The update of {name} continues.")
-        }
-        "roll-back" => {
-            let version = parse_number(form, "version")?;
-            api.undo_rollout(UndoRolloutRequest {
-                request_id,
-                service: name.clone(),
-                to: Some(version),
-                ..Default::default()
-            })
-            .await?;
-            format!("Returning {name} to version {version}.")
         }
         "set-availability" => {
             let availability = form.get("availability");

@@ -44,6 +44,7 @@ impl SortKey {
 
 /// Conditions of a request. A kind ignores conditions that do not apply to it.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent options of a request")]
 pub(crate) struct Filter {
     pub(crate) kind: Kind,
     /// Names or ids of the objects. Empty for all objects.
@@ -60,6 +61,8 @@ pub(crate) struct Filter {
     pub(crate) is_brief: bool,
     /// True to include tasks that no longer represent their slot, and the releases of stacks.
     pub(crate) includes_old_tasks: bool,
+    /// True to include the values in releases that may be secret.
+    pub(crate) shows_values: bool,
     /// Number of the last event that the client has received, or 0.
     pub(crate) last_event: u64,
     /// Rights of a non-admin user, which limit the result. `None` for an admin, who gets everything.

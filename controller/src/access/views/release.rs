@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    diff::{copy_authorship, diff_specs},
-    model::{self, ServiceChange},
+    diff::{Disclosure, copy_authorship, diff_specs},
+    model::{self, ReleaseOutcome, ServiceChange},
+    releases::find_left_failure,
     state::State,
 };
-use wharf_proto::v1;
+use wharf_proto::{differences::disclose, v1};
 
 /// Converts the releases of a stack, oldest first. Reading the specs takes most of the time, so images and
-/// differences are optional.
+/// differences are optional. These have all values: see [`hide_values`].
 pub(crate) fn convert_releases(
     state: &State,
     stack: &model::Stack,
@@ -18,17 +19,20 @@ pub(crate) fn convert_releases(
 ) -> Vec<v1::Release> {
     let convert_service = |number: u64, name: &str, change: &ServiceChange| {
         let after = if with_differences { state.find_released_spec(stack, number, name) } else { None };
-        let differences = match (&change.before, &after) {
+        let settings: Vec<v1::Difference> = match (&change.before, &after) {
             (Some(before), Some(after)) => {
                 let before = copy_authorship(before, after);
-                diff_specs(&stack.name, &before, after).iter().map(ToString::to_string).collect()
+                diff_specs(&stack.name, &before, after).into_iter().map(Into::into).collect()
             }
             _ => Vec::new(),
         };
+        let before = change.before.as_ref().filter(|_| with_differences);
         v1::ReleaseService {
             name: format!("{}/{name}", stack.name),
             action: describe_action(change).to_owned(),
-            differences,
+            differences: settings.iter().map(ToString::to_string).collect(),
+            settings,
+            earlier_image: before.map(|before| before.template.container.image.clone()).unwrap_or_default(),
             image: after.map(|after| after.template.container.image).unwrap_or_default(),
             progress: change.progress.to_string(),
             superseded: change.is_superseded,
@@ -38,6 +42,7 @@ pub(crate) fn convert_releases(
     let releases = stack.releases.iter().map(|release| {
         let number = release.number;
         let successor = stack.releases.iter().find(|later| later.undoes.contains(&number));
+        let (outcome, reason) = find_outcome(state, stack, release);
         v1::Release {
             number,
             origin: release.origin.to_string(),
@@ -49,9 +54,9 @@ pub(crate) fn convert_releases(
                 deployment: *deployment,
             }),
             created: release.created.0,
-            outcome: release.outcome.to_string(),
+            outcome: outcome.to_string(),
             since: release.since.0,
-            reason: release.reason.clone(),
+            reason,
             services: release
                 .services
                 .iter()
@@ -64,6 +69,16 @@ pub(crate) fn convert_releases(
         }
     });
     releases.collect()
+}
+
+/// Returns the outcome of a release with its reason. A rollback is not good while the failed service stays.
+fn find_outcome(state: &State, stack: &model::Stack, release: &model::Release) -> (ReleaseOutcome, String) {
+    match find_left_failure(state, stack, release) {
+        Some((name, _)) if release.outcome == ReleaseOutcome::Good => {
+            (ReleaseOutcome::Failed, format!("service {name} still fails"))
+        }
+        _ => (release.outcome, release.reason.clone()),
+    }
 }
 
 /// Converts the services that a rollback of `stack` leaves as they are.
@@ -82,12 +97,9 @@ fn describe_action(change: &ServiceChange) -> &'static str {
     }
 }
 
-/// Leaves only the names of the settings that a release has changed, because values may be secret.
-pub(super) fn remove_values(release: &mut v1::Release) {
-    for service in &mut release.services {
-        for difference in &mut service.differences {
-            difference.truncate(difference.find(": ").unwrap_or(0));
-        }
-        service.differences.dedup();
+/// Removes the values from the differences of releases that `disclosure` does not allow.
+pub(super) fn hide_values(releases: &mut [v1::Release], disclosure: Disclosure) {
+    for change in releases.iter_mut().flat_map(|release| &mut release.services) {
+        disclose(&mut change.settings, &mut change.differences, disclosure);
     }
 }

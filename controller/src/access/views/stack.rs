@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Filter, SortKey, View, convert_releases, release::remove_values, service::count_tasks};
+use super::{Filter, SortKey, View, convert_releases, release::hide_values, service::count_tasks};
 use crate::core::Core;
 use wharf_cluster::{
     access::{Action, Rights, find_service_owner},
+    diff::Disclosure,
     model::{self, RUN_STACK},
     state::State,
 };
@@ -22,6 +23,9 @@ impl View for v1::Stack {
                 if filter.includes_old_tasks {
                     view.releases =
                         convert_releases(state, stack, /* with_differences */ !filter.is_brief);
+                    if !filter.shows_values {
+                        hide_values(&mut view.releases, Disclosure::Harmless);
+                    }
                 }
                 view
             })
@@ -34,7 +38,7 @@ impl View for v1::Stack {
             for volume in self.volumes.values_mut() {
                 volume.mask_passwords();
             }
-            self.releases.iter_mut().for_each(remove_values);
+            hide_values(&mut self.releases, Disclosure::Names);
         }
         rights.allows(Action::Read, &self.name)
     }

@@ -95,6 +95,7 @@ impl Selection {
             node: request.node,
             is_brief: request.brief,
             includes_old_tasks: request.all,
+            shows_values: request.show_values,
             last_event: request.after,
             rights,
         };

@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::{plan::describe_plan, stacks::parse_service_name};
+use super::{plan::plan_change, stacks::parse_service_name};
 use crate::{
     access::{
         Call, audit, refuse,
@@ -11,17 +11,25 @@ use crate::{
         write_request::{Lookup, look_up, write},
     },
     core::propose::{WriteError, parse_request_id},
+    features::plans::Change,
 };
 use wharf_cluster::{
     access::Action,
     command::{Command, Rollback},
     handlers::check_command,
-    model::{AuditEntry, ReleaseOrigin, ServiceName},
-    preview::preview_rollback,
-    releases::{create_undo, limit_restored_routes, plan_service_undo, plan_stack_undo},
+    model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
+    releases::{
+        Conversion, create_undo, find_conversion, limit_restored_routes, plan_acceptance, plan_service_undo,
+        plan_stack_undo,
+    },
     state::{Rejection, State},
 };
-use wharf_proto::v1::{PlanUndoRequest, UndoPlan, UndoRolloutRequest, WriteResponse};
+use wharf_proto::{
+    display::strip_digest,
+    remarks::NoteKind,
+    v1::{PlanUndoRequest, PlannedNote, UndoPlan, UndoRolloutRequest, WriteResponse},
+};
+use wharf_units::CommandLine;
 
 /// Object that a request takes back.
 enum Subject<'a> {
@@ -42,6 +50,14 @@ impl<'a> Subject<'a> {
         match self {
             Subject::Stack(name) => name,
             Subject::Service(name) => &name.stack,
+        }
+    }
+
+    /// Returns the rollback that changes nothing, if the cluster has already made this undo.
+    fn plan_acceptance(&self, state: &State, to: Option<u64>) -> Option<Rollback> {
+        match (self, to) {
+            (Subject::Service(name), None) => plan_acceptance(state, name),
+            _ => None,
         }
     }
 
@@ -108,18 +124,50 @@ fn create_command(
             "stack {stack} has changed since the plan was made: plan again"
         )));
     }
+    if let Some(rollback) = subject.plan_acceptance(state, request.to) {
+        return Ok(Command::RollBack { rollback: Box::new(rollback) });
+    }
     let planned = match subject {
         Subject::Stack(name) => plan_stack_undo(state, name, request.to)
             .map(|(_, rollback)| Command::RollBack { rollback: Box::new(rollback) }),
         Subject::Service(name) => create_undo(state, name, request.to),
     };
     let mut command = planned.map_err(reject)?;
-    if let Command::RollBack { rollback } = &mut command
-        && !call.rights().is_admin()
-    {
-        limit_restored_routes(state, rollback);
+    if let Command::RollBack { rollback } = &mut command {
+        if let Some(conversion) = find_conversion(state, rollback)
+            && conversion.needs_consent
+            && !request.accepts_converted_data
+        {
+            return Err(refuse_conversion(&conversion));
+        }
+        if !call.rights().is_admin() {
+            limit_restored_routes(state, rollback);
+        }
     }
     Ok(command)
+}
+
+/// Says why an earlier image endangers the data of a service.
+fn explain_conversion(conversion: &Conversion) -> String {
+    let converter = strip_digest(&conversion.converter);
+    let earlier = match strip_digest(&conversion.earlier) {
+        earlier if earlier == converter => "its earlier build",
+        earlier => earlier,
+    };
+    format!(
+        "{converter} has started on its data, and may have converted it; {earlier} may fail on that data, or damage it"
+    )
+}
+
+/// Returns the error for a client that has shown no warning. Its command also works with clients that cannot
+/// send a consent.
+fn refuse_conversion(conversion: &Conversion) -> Status {
+    let service = conversion.service.to_string();
+    let command = CommandLine::wharf(["update", &service, "--image", &conversion.earlier]);
+    reject(Rejection::Precondition(format!(
+        "service {service}: {}. Nothing was changed. If it can read the data, or you have restored a backup: {command}",
+        explain_conversion(conversion)
+    )))
 }
 
 /// Returns what an undo would change, without changing anything.
@@ -127,29 +175,50 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
     let subject = Subject::parse(&request.stack, &request.service)?;
     let state = call.read_latest().await?.state;
     subject.authorize(call, &state)?;
-    let (to, mut rollback) = match &subject {
-        Subject::Stack(name) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
-        Subject::Service(name) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
+    let acceptance = subject.plan_acceptance(&state, request.to);
+    let is_rolled_back = acceptance.is_some();
+    let (to, mut rollback) = match (&subject, acceptance) {
+        (_, Some(rollback)) => (0, rollback),
+        (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
+        (Subject::Service(name), None) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
     };
     if !call.rights().is_admin() {
         limit_restored_routes(&state, &mut rollback);
     }
-    let command = Command::RollBack { rollback: Box::new(rollback.clone()) };
-    call.check(&state, &command)?;
-    let rights = call.rights().clone();
-    let planned = crate::leader::offload::run_preview(move || -> Result<UndoPlan, Status> {
-        let planned = preview_rollback(&state, &rollback).map_err(reject)?;
-        let (release, others) = list_others(&state, &rollback).unwrap_or_default();
-        Ok(UndoPlan {
-            plan: Some(describe_plan(&state, &rights, &command, &rollback.spec, planned)),
-            to,
-            undoes: rollback.undoes.iter().copied().collect(),
-            kept: convert_kept(&rollback.spec.name, &rollback.kept),
-            release,
-            others,
-        })
-    });
-    planned.await.ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?
+    let change = Change::Rollback(Box::new(rollback.clone()));
+    let mut plan = plan_change(call, &state, change, request.show_values).await?;
+    if let Some((service, number)) = find_failed_target(&state, &rollback) {
+        let text = format!("this version has failed in release {number}, and may fail again");
+        plan.notes.insert(0, PlannedNote::warning(NoteKind::Rollout, service, text));
+    }
+    let conversion = find_conversion(&state, &rollback);
+    if let Some(conversion) = &conversion {
+        let note = PlannedNote::danger(NoteKind::Data, &conversion.service, explain_conversion(conversion));
+        plan.notes.insert(0, note);
+    }
+    let (release, others) = list_others(&state, &rollback).filter(|_| !is_rolled_back).unwrap_or_default();
+    Ok(UndoPlan {
+        plan: Some(plan),
+        to,
+        undoes: rollback.undoes.iter().copied().collect(),
+        kept: convert_kept(&rollback.spec.name, &rollback.kept),
+        release,
+        others,
+        risks_converted_data: conversion.is_some_and(|conversion| conversion.needs_consent),
+        is_rolled_back,
+    })
+}
+
+/// Returns the service that a user has named, and the last release with the version to which it returns, if
+/// it has failed there. The undo of an undo goes to such a version.
+fn find_failed_target(state: &State, rollback: &Rollback) -> Option<(ServiceName, u64)> {
+    let stack = state.stack(&rollback.spec.name)?;
+    let named = rollback.named.as_ref()?;
+    let target = &rollback.spec.services.get(named)?.template;
+    let (release, change) = stack.list_changes(named).find(|(release, _)| {
+        state.find_released_spec(stack, release.number, named).is_some_and(|spec| spec.template == *target)
+    })?;
+    (change.progress == Progress::Failed).then(|| (ServiceName::new(&stack.name, named), release.number))
 }
 
 /// Returns the release that has last replaced the tasks of the service which a user has named, with its other

@@ -75,7 +75,7 @@ impl<'a> Scope<'a> {
     /// Takes the changes of a service back one by one, newest first, until one has to stay.
     fn walk_back(self, name: &str) -> Target {
         let service = self.find_service(name);
-        let is_forced = self.forces_subject && self.subject == Some(name);
+        let is_forced = (self.forces_subject && self.subject == Some(name)) || self.keeps_image(name);
         let changes = Vec::from_iter(self.stack.list_changes(name));
         let count = changes.iter().rposition(|(release, _)| self.releases.contains(&release.number));
         let mut target = Target { spec: service.map(|service| (*service.spec).clone()), ..Target::default() };
@@ -123,6 +123,18 @@ impl<'a> Scope<'a> {
             target.reverted = Some(release.number);
         }
         target
+    }
+
+    /// Returns whether a service ends with the image that it has now, as after an undo. What other images did
+    /// to its data in between then is no reason to stay.
+    fn keeps_image(self, name: &str) -> bool {
+        let first = self.releases.first().copied().unwrap_or(u64::MAX);
+        let changes = || self.stack.list_changes(name).take_while(|(release, _)| release.number >= first);
+        let earliest = changes().last().and_then(|(_, change)| change.before.as_deref());
+        changes().all(|(release, _)| self.releases.contains(&release.number))
+            && earliest
+                .zip(self.find_service(name))
+                .is_some_and(|(old, now)| get_image(old) == get_image(&now.spec))
     }
 
     /// Returns whether `spec`, which `change` has given a service, has an outside image that writes data.

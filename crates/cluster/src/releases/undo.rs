@@ -2,6 +2,7 @@
 //! The caller checks the user's rights on the resulting command.
 
 use super::{
+    left_failures::find_left_failure,
     plan::{explain_no_change, plan_rollback},
     scope::list_abandoned,
     targets::{Scope, Target, revert},
@@ -24,6 +25,22 @@ pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result
         return Ok(Command::UndoRollout { service: name.clone(), to });
     }
     Ok(Command::RollBack { rollback: Box::new(plan_service_undo(state, name, to)?) })
+}
+
+/// Plans the undo of a service that the cluster has already rolled back, as in `wharf apply || wharf rollout
+/// undo SERVICE`. It changes nothing, and only accepts that rollback. Returns `None` for any other service.
+#[must_use]
+pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
+    let service = state.service_named(name)?;
+    let stack = find_stack(state, &name.stack).ok()?;
+    let is_rolled_back =
+        !service.is_paused() && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback);
+    is_rolled_back.then(|| Rollback {
+        spec: state.complete_spec(stack, state.list_declared_specs(&stack.name)),
+        version: stack.version,
+        named: Some(name.service.to_string()),
+        ..Rollback::default()
+    })
 }
 
 fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> {
@@ -53,7 +70,13 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
         Some(number) => vec![number],
         None => {
             let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart);
-            if last.is_some_and(|last| last.origin == ReleaseOrigin::Rollback) {
+            if let Some(rollback) = last.filter(|last| last.origin == ReleaseOrigin::Rollback) {
+                if let Some((service, reason)) = find_left_failure(state, stack, rollback) {
+                    return Err(Rejection::Precondition(format!(
+                        "stack {name}: the last release was rolled back automatically, but {service} still \
+                         fails. It stays, because {reason}"
+                    )));
+                }
                 return Err(Rejection::Precondition(format!(
                     "stack {name}: the last release failed and was rolled back automatically, so there is nothing to \
                      undo. To choose an older release: {history}"

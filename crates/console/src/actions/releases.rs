@@ -1,4 +1,4 @@
-//! Returns a stack to one of its releases, after showing the plan.
+//! Returns a stack to one of its releases, or a service to one of its versions.
 
 use maud::html;
 use wharf_client::request_id;
@@ -8,7 +8,7 @@ use super::{Reply, parse_number};
 use crate::{
     api::{Result, Visitor},
     html::render_notice,
-    pages::releases::render_undo_plan,
+    pages::releases::{render_risky_undo, render_undo_plan},
     route::Fields,
 };
 
@@ -34,4 +34,33 @@ pub(super) async fn undo(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let text = format!("Returning {stack} to release {release}.");
     // The empty element replaces the plan.
     Ok(Reply::Show(html! { (render_notice(Ok(&text))) div id={ "undo-" (release) } {} }))
+}
+
+/// Returns a service to a version, and shows the warnings of its plan. If that risks data, it only shows the
+/// plan, whose button sends the form again with the version of the stack in `accepted`.
+pub(super) async fn roll_back(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let service = form.get("name");
+    let version: u64 = parse_number(form, "version")?;
+    let accepted: Option<u64> =
+        if form.get("accepted").is_empty() { None } else { Some(parse_number(form, "accepted")?) };
+    let request = PlanUndoRequest { service: service.to_owned(), to: Some(version), ..Default::default() };
+    // A cluster without releases has no plan. The undo itself reports any other error.
+    let undo = visitor.api().plan_undo(request).await.map(tonic::Response::into_inner).unwrap_or_default();
+    let plan = undo.plan.unwrap_or_default();
+    if undo.risks_converted_data && accepted.is_none() {
+        return Ok(Reply::Show(render_risky_undo(service, version, &plan)));
+    }
+    let request = UndoRolloutRequest {
+        request_id: request_id(),
+        service: service.to_owned(),
+        to: Some(version),
+        expected_version: accepted,
+        accepts_converted_data: accepted.is_some(),
+        ..UndoRolloutRequest::default()
+    };
+    visitor.api().undo_rollout(request).await?;
+    let warnings = plan.notes.iter().filter(|note| note.is_warning && accepted.is_none());
+    let mut sentences = vec![format!("Returning {service} to version {version}.")];
+    sentences.extend(warnings.map(|note| format!("Warning for {}: {}.", note.service, note.text)));
+    Ok(Reply::done(&sentences.join(" ")))
 }

@@ -1,18 +1,29 @@
 //! The releases on the page of a stack, and the plan for the return to one of them.
 
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
 use maud::{Markup, html};
-use wharf_client::rollout::describe_reason;
+use wharf_client::{
+    release_changes::{Builds, describe_images, fetch_builds, list_moved_digests, summarize_release},
+    rollout::describe_reason,
+};
 use wharf_cluster::{
     access::{Action, Rights},
+    diff::DifferenceKind,
     model::ReleaseOutcome,
 };
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome, find_verdict, shorten_image_digest},
-    v1::{Release, ReleaseService, Source, UndoPlan},
+    v1::{Difference, PlanStackResponse, Release, ReleaseService, Source, UndoPlan},
 };
 
 use super::{deploy::render_changes, source};
 use crate::{
+    api::Visitor,
     html::{Tone, buttons, count, render_age, render_state},
     route::link,
 };
@@ -21,14 +32,48 @@ use crate::{
 const NEWEST: usize = 3;
 /// Largest number of services whose changes are shown for one release.
 const MAX_SERVICES: usize = 50;
+/// Largest number of changes in the line that says what a release was.
+const MAX_SUMMARY_ITEMS: usize = 4;
+/// Time for which the answer of the nodes about an image is used again.
+const BUILD_RETENTION: Duration = Duration::from_secs(60);
+
+/// Recent answers about images, with their times, by digest. A page is rendered again after each change, and
+/// must not ask all nodes each time. Everybody who may read a stack gets the same answers.
+static RECENT_BUILDS: Mutex<BTreeMap<String, (Instant, Option<String>)>> = Mutex::new(BTreeMap::new());
+
+/// Returns the versions and dates of the images in `releases` that their tags do not tell apart.
+pub(super) async fn load_builds(visitor: &Visitor, releases: &[Release]) -> Builds {
+    let lock = || RECENT_BUILDS.lock().unwrap_or_else(PoisonError::into_inner);
+    let digests = list_moved_digests(releases);
+    let unknown: BTreeSet<&str> = {
+        let mut recent = lock();
+        recent.retain(|_, (asked, _)| asked.elapsed() < BUILD_RETENTION);
+        digests.iter().copied().filter(|digest| !recent.contains_key(*digest)).collect()
+    };
+    let mut fetched = fetch_builds(&visitor.client(), &unknown).await;
+    let mut recent = lock();
+    recent.extend(
+        unknown.into_iter().map(|digest| (digest.to_owned(), (Instant::now(), fetched.remove(digest)))),
+    );
+    digests
+        .into_iter()
+        .filter_map(|digest| Some((digest.to_owned(), recent.get(digest)?.1.clone()?)))
+        .collect()
+}
 
 /// Renders the releases of a stack, newest first. Before them comes a commit that has not become a release.
-pub(super) fn render(stack: &str, releases: &[Release], source: Option<&Source>, rights: &Rights) -> Markup {
+pub(super) fn render(
+    stack: &str,
+    releases: &[Release],
+    builds: &Builds,
+    source: Option<&Source>,
+    rights: &Rights,
+) -> Markup {
     let (older, newest) = releases.split_at(releases.len().saturating_sub(NEWEST));
     let render_all = |shown: &[Release]| {
         html! {
             @for release in shown.iter().rev() {
-                (render_release(stack, releases, release, source.is_some(), rights))
+                (render_release(stack, releases, release, builds, source.is_some(), rights))
             }
         }
     };
@@ -55,6 +100,7 @@ fn render_release(
     stack: &str,
     releases: &[Release],
     release: &Release,
+    builds: &Builds,
     has_source: bool,
     rights: &Rights,
 ) -> Markup {
@@ -70,7 +116,7 @@ fn render_release(
                 (render_outcome(release)) " " strong { "Release " (number) }
                 @if is_current { " " span .tag { "current" } }
                 span .muted { " · " (describe_origin(releases, release)) " · " (render_age(release.created)) }
-                @if let Some(commit) = &release.commit { small { (commit.subject) } }
+                small { (summarize(release, builds)) }
             }
             @if !reason.is_empty() { code .excerpt { (reason) } }
             @for kept in &release.kept { p { (describe_kept(kept)) } }
@@ -78,7 +124,7 @@ fn render_release(
                 details {
                     summary { "Changes of " (count(release.services.len(), "service")) }
                     ul .differences {
-                        @for change in release.services.iter().take(MAX_SERVICES) { (render_change(change)) }
+                        @for change in release.services.iter().take(MAX_SERVICES) { (render_change(change, builds)) }
                         @if release.services.len() > MAX_SERVICES { li { "…" } }
                         @for object in &release.objects { li { (object) } }
                     }
@@ -107,14 +153,34 @@ fn render_release(
     }
 }
 
-fn render_change(change: &ReleaseService) -> Markup {
+/// Says in one line what a release was: its commit, or else its images and the names of the changed settings.
+fn summarize(release: &Release, builds: &Builds) -> String {
+    if let Some(commit) = &release.commit {
+        return commit.subject.clone();
+    }
+    let mut changes = summarize_release(release, builds, |difference| difference.setting.clone());
+    if changes.len() > MAX_SUMMARY_ITEMS {
+        changes.truncate(MAX_SUMMARY_ITEMS);
+        changes.push("…".to_owned());
+    }
+    changes.join("; ")
+}
+
+fn render_change(change: &ReleaseService, builds: &Builds) -> Markup {
     let digest = shorten_image_digest(&change.image);
+    let describe = |difference: &Difference| {
+        if difference.read_kind() == DifferenceKind::NewBuild {
+            format!("image: {}", describe_images(&change.earlier_image, &change.image, builds))
+        } else {
+            difference.to_string()
+        }
+    };
     html! {
         li {
             strong { (change.name) } " " (change.action)
             @if !digest.is_empty() { span .muted { " · image " (digest) } }
             @if matches!(change.action.as_str(), "update" | "configure") {
-                ul { @for difference in &change.differences { li { (difference.replace(" -> ", " → ")) } } }
+                ul { @for difference in &change.settings { li { (describe(difference).replace(" -> ", " → ")) } } }
             }
         }
     }
@@ -147,6 +213,24 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
                         &format!("Return {stack} to release {release}? Its data stays as it is."),
                     ))
                 }
+            }
+        }
+    }
+}
+
+/// Renders the plan for a service's return that risks its data, in the place of a notice. Its button names
+/// the stack's version, so it applies no other plan.
+pub(crate) fn render_risky_undo(service: &str, version: u64, plan: &PlanStackResponse) -> Markup {
+    let (number, accepted) = (version.to_string(), plan.version.to_string());
+    let fields = [("name", service), ("version", number.as_str()), ("accepted", accepted.as_str())];
+    let question = format!("Can version {version} of {service} read the present data?");
+    html! {
+        div #notice role="status" {
+            div .card {
+                h2 { "Nothing was changed yet" }
+                (render_changes(plan))
+                (buttons::render_button("roll-back", &fields, "Return anyway", &question))
+                button type="button" data-dismiss { "Close" }
             }
         }
     }

@@ -12,8 +12,8 @@ use crate::{
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
-        Ink, Style, describe_schedule, fit_rows, fit_table, format_value, object_table, run_table, sanitize,
-        service_image, time::format_timestamp,
+        Ink, Style, advise_wharf, describe_schedule, fit_rows, fit_table, format_value, object_table,
+        run_table, service_image, time::format_timestamp,
     },
 };
 use std::io::{Write, stdout};
@@ -22,6 +22,7 @@ use wharf_proto::{
     kinds::{Described, Description, JOBS, KINDS, SERVICES, STACKS, TASKS},
     v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Route, Service, Stack},
 };
+use wharf_units::text::escape_value;
 
 /// Maximum number of recent events that are shown.
 const MAX_EVENTS: usize = 10;
@@ -103,7 +104,7 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
 
 /// Appends a line with a label, unless the value is empty.
 fn add_line(text: &mut String, label: &str, value: &str) {
-    let value = sanitize(value);
+    let value = escape_value(value);
     if !value.is_empty() {
         let start = format!("{:<LABEL_WIDTH$}", format!("{label}:"));
         text.push_str(&Style::detect().wrap(&start, LABEL_WIDTH, &[(Ink::Plain, &value)]));
@@ -173,15 +174,15 @@ async fn list_routes(client: &Client, stack: &str) -> Vec<Route> {
 fn format_settings(service: &Service) -> String {
     // There is no list if the service has a setting that this client does not support.
     let Some(settings) = list_further_settings(service) else {
-        let hint = format!("For all its settings, use: wharf inspect {}", service.name);
+        let hint = format!("For all its settings, use: {}", advise_wharf(["inspect", &service.name]));
         return format!("\n{}\n", Style::detect().wrap("", 2, &[(Ink::Plain, &hint)]));
     };
     let mut text = String::new();
     let style = Style::detect();
     for (name, values) in &settings {
-        let label = format!("  {}:", sanitize(name));
+        let label = format!("  {}:", escape_value(name));
         let wrap =
-            |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &sanitize(value))]) + "\n";
+            |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &escape_value(value))]) + "\n";
         // A single value follows its label. Several values get a line each.
         if let [value] = &values[..] {
             text += &wrap(&format!("{label} "), value);
@@ -245,7 +246,7 @@ async fn describe_service(
     match image.split_once('@') {
         Some((name, digest)) if !fits_one_line() => {
             add_line(&mut text, "Image", name);
-            text += &format!("        {}\n", sanitize(digest));
+            text += &format!("        {}\n", escape_value(digest));
         }
         _ => add_line(&mut text, "Image", &image),
     }
@@ -289,7 +290,7 @@ async fn describe_service(
     if service.history.len() > 1 {
         text.push('\n');
         text.push_str(
-            &crate::commands::services::rollout::version_table(service, &Default::default(), &[]).render(),
+            &crate::commands::services::rollout::version_table(service, &Default::default()).render(),
         );
     }
     Ok(text)

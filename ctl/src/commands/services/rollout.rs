@@ -8,7 +8,10 @@ use crate::commands::{
     source,
     stacks::{
         follow::{self, Scope},
-        releases,
+        releases::{
+            self,
+            undo::{self, UndoOptions},
+        },
     },
 };
 use crate::{
@@ -16,18 +19,23 @@ use crate::{
     client::{Client, into_services, list_request, request_id},
     failure::{Failure, Result},
     names,
-    output::{self, Table, print_line, sanitize, strip_digest, time::format_age},
+    output::{self, Table, print_line, strip_digest, time::format_age},
 };
 use std::{
     collections::BTreeMap,
     io::{Write, stdout},
     time::Duration,
 };
-use wharf_cluster::model::RolloutState;
-use wharf_proto::display::{compare_versions, find_release_of, shorten_image_digest};
+use wharf_client::release_changes::{Builds, describe_images, fetch_builds, find_moved_digests};
+use wharf_cluster::{
+    diff::Disclosure,
+    model::{MASK, RolloutState},
+};
+use wharf_proto::display::{compare_versions, find_release_of};
 use wharf_proto::v1::{
     GetRequest, Kind, PromoteRolloutRequest, Release, RestartServiceRequest, Service, TemplateVersion,
 };
+use wharf_units::text::clean_output_line;
 
 /// Runs a subcommand of `wharf rollout`.
 ///
@@ -38,13 +46,13 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
         RolloutCommand::Status { service, now } => {
             show_status(client, names::resolve_service(client, &service).await?, now, wait_timeout).await
         }
-        RolloutCommand::History { name, output } => {
+        RolloutCommand::History { name, output, show_values } => {
+            let disclosure = Disclosure::from_request(show_values);
             if let Some(stack) = names::find_stack(client, &name).await? {
-                return releases::print_history(client, &stack, output).await;
+                return releases::print_history(client, &stack, output, disclosure).await;
             }
             let service = get_service(client, &names::resolve_service(client, &name).await?).await?;
-            let releases = follow::list_releases(client, &service.stack).await?;
-            print_history(&service, &source::list_commits(client, &service.stack).await, &releases, output)
+            print_history(client, service, output, disclosure).await
         }
         RolloutCommand::Promote { service, detach } => {
             let service = names::resolve_service(client, &service).await?;
@@ -56,19 +64,20 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             }
             follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
-        RolloutCommand::Undo { name, to, yes, detach } => {
-            let (scope, before) = match names::find_stack(client, &name).await? {
-                Some(stack) => releases::undo_stack(client, stack, to, yes).await?,
-                None => {
-                    releases::undo_service(client, names::resolve_service(client, &name).await?, to).await?
-                }
+        RolloutCommand::Undo { name, to, yes, detach, show_values } => {
+            let options = UndoOptions { to, yes, disclosure: Disclosure::from_request(show_values) };
+            let (scope, before) = if let Some(stack) = names::find_stack(client, &name).await? {
+                undo::undo_stack(client, stack, options).await?
+            } else {
+                undo::undo_service(client, &name, names::resolve_service(client, &name).await?, options)
+                    .await?
             };
             if detach {
                 return Ok(());
             }
             match follow::wait_until_running(client, &scope, &before.for_rollback(true), wait_timeout).await {
                 Ok(()) => Ok(()),
-                Err(failure) => Err(releases::add_way_back(client, &scope, &name, failure).await),
+                Err(failure) => Err(undo::add_way_back(client, &scope, &name, failure).await),
             }
         }
         RolloutCommand::Restart { service, detach } => {
@@ -99,8 +108,11 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
             service.running, service.desired
         ));
     };
-    let message =
-        if rollout.message.is_empty() { String::new() } else { format!(": {}", sanitize(&rollout.message)) };
+    let message = if rollout.message.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", clean_output_line(&rollout.message))
+    };
     print_line(&format!(
         "{name}: {} (version {} to {}), {} of {} tasks updated{message}",
         rollout.state, rollout.from, rollout.to, service.up_to_date, service.desired
@@ -121,27 +133,98 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
 }
 
-fn print_history(
-    service: &Service,
-    commits: &BTreeMap<u64, String>,
-    releases: &[Release],
+/// Prints the versions of a service, oldest first.
+async fn print_history(
+    client: &Client,
+    mut service: Service,
     format: Format,
+    disclosure: Disclosure,
 ) -> Result<()> {
     match format {
         Format::Table | Format::Wide => {
-            Ok(write!(stdout().lock(), "{}", version_table(service, commits, releases).render())?)
+            let pairs = service.history.iter().zip(service.history.iter().skip(1));
+            let moved =
+                pairs.filter_map(|(earlier, later)| find_moved_digests(get_image(earlier), get_image(later)));
+            let digests = moved.flatten().collect();
+            let details = VersionDetails {
+                commits: source::list_commits(client, &service.stack).await,
+                releases: follow::list_releases(client, &service.stack).await?,
+                builds: fetch_builds(client, &digests).await,
+                disclosure,
+            };
+            Ok(write!(stdout().lock(), "{}", version_table(&service, &details).render())?)
         }
-        Format::Json | Format::Yaml => output::print_value(&service.history, format),
+        Format::Json | Format::Yaml => {
+            if disclosure != Disclosure::All {
+                service.history.iter_mut().for_each(mask_values);
+            }
+            output::print_value(&service.history, format)
+        }
         Format::Name => {
             service.history.iter().try_for_each(|version| print_line(&version.version.to_string()))
         }
     }
 }
 
-/// Returns a table of the versions of a service, with the differences from the previous version. If the stack
-/// follows a Git repository, `commits` has the applied commits by the time of their change, which is also the
-/// creation time of a version. With `releases`, each version has the outcome of the release that created it.
-pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>, releases: &[Release]) -> Table {
+/// Masks the values of a version that a plan hides too, because they may contain a variable's value.
+fn mask_values(version: &mut TemplateVersion) {
+    let Some(container) = version.template.as_mut().and_then(|template| template.container.as_mut()) else {
+        return;
+    };
+    let hooks = container
+        .hooks
+        .iter_mut()
+        .flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop).chain(&mut hooks.pre_start));
+    let commands = container.entrypoint.iter_mut().chain(&mut container.command);
+    let values = hooks
+        .flat_map(|hook| hook.environment.values_mut().chain(&mut hook.command))
+        .chain(commands.flat_map(|command| &mut command.items))
+        .chain(container.healthcheck.iter_mut().flat_map(|check| check.test.iter_mut().skip(1)))
+        .chain(container.logging.iter_mut().flat_map(|logging| logging.options.values_mut()))
+        .chain(container.environment.values_mut())
+        .chain(container.labels.values_mut())
+        .chain(container.annotations.values_mut());
+    for value in values {
+        MASK.clone_into(value);
+    }
+}
+
+fn get_image(version: &TemplateVersion) -> &str {
+    let container = version.template.as_ref().and_then(|template| template.container.as_ref());
+    container.map_or("", |container| &container.image)
+}
+
+/// What the table of versions shows beyond the service itself.
+#[derive(Default)]
+pub struct VersionDetails {
+    /// Applied commits by the time of their change, which is also the creation time of a version.
+    commits: BTreeMap<u64, String>,
+    /// Releases of the stack. Each version has the outcome of the release that created it.
+    releases: Vec<Release>,
+    builds: Builds,
+    disclosure: Disclosure,
+}
+
+/// Describes the differences of a version from the previous one.
+fn describe_version(
+    stack: &str,
+    previous: &TemplateVersion,
+    version: &TemplateVersion,
+    details: &VersionDetails,
+) -> String {
+    let changes = compare_versions(stack, previous, version).into_iter().map(|change| {
+        if change.setting == "image" {
+            format!("image: {}", describe_images(get_image(previous), get_image(version), &details.builds))
+        } else {
+            change.disclose(details.disclosure).to_string()
+        }
+    });
+    Vec::from_iter(changes).join("; ")
+}
+
+/// Returns a table of the versions of a service, with the differences from the previous version.
+pub fn version_table(service: &Service, details: &VersionDetails) -> Table {
+    let VersionDetails { commits, releases, .. } = details;
     let mut headings = vec!["VERSION", "IMAGE", "RUNNING", "AGE", "CURRENT"];
     if !commits.is_empty() {
         headings.push("COMMIT");
@@ -153,17 +236,9 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>, release
     let mut rows = Vec::new();
     let mut previous: Option<&TemplateVersion> = None;
     for version in &service.history {
-        let container = version.template.as_ref().and_then(|template| template.container.as_ref());
-        let image = container.map_or("", |container| &container.image);
-        let changes =
-            previous.iter().flat_map(|previous| compare_versions(&service.stack, previous, version));
-        let changes = changes.map(|change| match shorten_image_digest(image) {
-            digest if change.setting == "image" && !digest.is_empty() => format!("{change} ({digest})"),
-            _ => change.to_string(),
-        });
         let mut row = vec![
             version.version.to_string(),
-            strip_digest(image).to_owned(),
+            strip_digest(get_image(version)).to_owned(),
             version.running.to_string(),
             format_age(version.created),
             // `template` is the number of the current version.
@@ -180,7 +255,8 @@ pub fn version_table(service: &Service, commits: &BTreeMap<u64, String>, release
                     .unwrap_or_default(),
             );
         }
-        row.push(changes.collect::<Vec<_>>().join("; "));
+        let changes = previous.map(|previous| describe_version(&service.stack, previous, version, details));
+        row.push(changes.unwrap_or_default());
         rows.push(row);
         previous = Some(version);
     }

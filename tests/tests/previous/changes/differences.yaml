@@ -7,4 +7,10 @@
 #   expect:               # as in script.yaml; a fact of a task or a volume holds until a later step changes it
 #     replaced: shop/db.1 shop/web.1
 #     shop/db.1: {image: v2}
-[]
+- step: the script undoes the failed apply
+  reason: the previous version runs, which is what the undo asks for
+  expect: {exit: 0}
+
+- step: the status after the failed apply
+  reason: the undo has accepted the rollback
+  expect: {exit: 0}

@@ -8,7 +8,11 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use serde_json::json;
-use wharf_proto::v1::{self, ApplyServiceRequest, UndoRolloutRequest};
+use wharf_proto::{
+    remarks::list_remarks,
+    v1::{self, ApplyServiceRequest, PlanUndoRequest, UndoRolloutRequest},
+};
+use wharf_units::text::clean_message_line;
 
 use super::{
     describe::has_replaced_tasks,
@@ -46,10 +50,11 @@ pub(super) async fn create(engine: &Arc<Engine>, mut call: Call) -> Reply {
         )));
     }
     let name = full_name(&posted.name, &posted.labels);
-    let ConvertedService { spec, jobs, warnings } =
+    let ConvertedService { spec, jobs, mut warnings } =
         convert(engine, &call, &name, /* service */ None, posted).await?;
     // Version 0: the service must not exist.
-    let created = store_service(engine, name, spec, 0).await?;
+    let StoredService { service: created, remarks } = store_service(engine, name, spec, 0).await?;
+    warnings.extend(remarks);
     jobs.apply(engine).await?;
     reply::json(StatusCode::CREATED, &json!({ "ID": service_id(&created), "Warnings": warnings }))
 }
@@ -68,12 +73,12 @@ pub(super) async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> 
         return Err(ApiError::unsupported("renaming services is not supported"));
     }
     let posted = ServiceSpec { name: current_name, ..posted };
-    let ConvertedService { spec, jobs, warnings } =
+    let ConvertedService { spec, jobs, mut warnings } =
         convert(engine, &call, &service.name, Some(&service), posted).await?;
     // The jobs are changed first. If that fails, the service still has its previous labels, so the client's
     // next attempt finds the same differences again.
     jobs.apply(engine).await?;
-    store_service(engine, service.name, spec, service.version).await?;
+    warnings.extend(store_service(engine, service.name, spec, service.version).await?.remarks);
     reply::json(StatusCode::OK, &json!({ "Warnings": warnings }))
 }
 
@@ -166,6 +171,13 @@ fn container_spec(spec: &ServiceSpec) -> ContainerSpec {
     spec.task_template.container_spec.clone().unwrap_or_default()
 }
 
+/// Result of [`store_service`].
+pub(super) struct StoredService {
+    service: v1::Service,
+    /// What the plan of the change has to say.
+    remarks: Vec<String>,
+}
+
 /// Creates or replaces a service. Fails if its present version is not `expected_version`; 0 means that it
 /// must not exist.
 pub(super) async fn store_service(
@@ -173,11 +185,19 @@ pub(super) async fn store_service(
     service: String,
     spec: v1::ServiceSpec,
     expected_version: u64,
-) -> Result<v1::Service, ApiError> {
+) -> Result<StoredService, ApiError> {
     let request =
         ApplyServiceRequest { request_id: ids::request_id(), service, spec: Some(spec), expected_version };
     let response = engine.api().apply_service(request).await?.into_inner();
-    response.service.ok_or_else(|| ApiError::internal("the cluster did not return the service"))
+    let service =
+        response.service.ok_or_else(|| ApiError::internal("the cluster did not return the service"))?;
+    Ok(StoredService { service, remarks: response.plan.as_ref().map(format_remarks).unwrap_or_default() })
+}
+
+/// Returns the warnings and notes of a plan for the field `Warnings`. Docker's clients print them as they are.
+fn format_remarks(plan: &v1::PlanStackResponse) -> Vec<String> {
+    let remarks = list_remarks(plan).into_iter();
+    remarks.map(|remark| clean_message_line(&format!("{}: {}", remark.heading, remark.text))).collect()
 }
 
 /// Returns a service to the template from before its last rollout.
@@ -193,8 +213,11 @@ async fn roll_back(engine: &Engine, service: v1::Service) -> Reply {
             service.name
         )));
     }
+    // Older clusters have no plan, and the undo itself reports any other error.
+    let request = PlanUndoRequest { service: service.name.clone(), ..Default::default() };
+    let plan = engine.api().plan_undo(request).await.ok().and_then(|undo| undo.into_inner().plan);
     let request =
         UndoRolloutRequest { request_id: ids::request_id(), service: service.name, ..Default::default() };
     engine.api().undo_rollout(request).await?;
-    reply::json(StatusCode::OK, &json!({ "Warnings": [] }))
+    reply::json(StatusCode::OK, &json!({ "Warnings": format_remarks(&plan.unwrap_or_default()) }))
 }
