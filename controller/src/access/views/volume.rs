@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
     csi::plan_volume,
-    directories::{list_companions, list_inner_volumes},
+    directories::{list_companions, list_inner_volumes, list_nested_volumes},
     model,
-    state::{KnownCopy, State},
+    state::{KnownCopy, State, VolumeUsers},
 };
 use wharf_proto::v1;
 
@@ -26,11 +26,18 @@ impl View for v1::Volume {
                 && filter.selects_any_node(state, is_on)
                 && filter.selects_name(&volume.name)
         });
-        let mut neighbours = None;
+        let mut indexes = None;
         selected.map(move |volume| {
-            let neighbours = neighbours.get_or_insert_with(|| index_mounted_together(state));
-            let companions = list_tied_volumes(state, neighbours, volume);
-            (SortKey::from_name(&volume.name), v1::Volume { companions, ..convert_volume(state, volume) })
+            let indexes = indexes.get_or_insert_with(|| Indexes::new(state));
+            let is_nested = indexes.nested.contains(&*volume.name);
+            let converted = v1::Volume {
+                companions: list_tied_volumes(state, indexes, volume),
+                used_by: indexes.users.list_services(&volume.name).iter().map(ToString::to_string).collect(),
+                inner_volumes: if is_nested { list_inner_names(state, volume) } else { Vec::new() },
+                csi: convert_csi_status(state, &indexes.users, volume),
+                ..convert_volume(state, volume)
+            };
+            (SortKey::from_name(&volume.name), converted)
         })
     }
 
@@ -47,9 +54,31 @@ impl View for v1::Volume {
     }
 }
 
+/// Results of the searches that a list of volumes makes once, and not for each volume.
+struct Indexes<'a> {
+    users: VolumeUsers<'a>,
+    neighbours: MountedTogether,
+    /// Names of the directories that contain another one, or lie within one.
+    nested: BTreeSet<&'a str>,
+}
+
+impl<'a> Indexes<'a> {
+    fn new(state: &'a State) -> Self {
+        Indexes {
+            users: state.index_volume_users(),
+            neighbours: index_mounted_together(state),
+            nested: list_nested_volumes(state),
+        }
+    }
+}
+
+fn list_inner_names(state: &State, volume: &model::Volume) -> Vec<String> {
+    list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect()
+}
+
 /// Converts a volume. The message has two lists of nodes: `homes` are those whose data the volume's tasks
 /// use, and `copies` are others that have data under the same name, for example from before the volume was
-/// moved. The `companions` are left out, because they need a search of all tasks.
+/// moved. The fields that need `Indexes` are left out.
 pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volume {
     let copies = state.nodes_with_copies(volume).map(|node| v1::VolumeHome {
         node_id: node.id.to_string(),
@@ -73,16 +102,13 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         spec: Some((&volume.spec).into()),
         homes: homes.collect(),
         created: volume.created.0,
-        used_by: state.services_using_volume(&volume.name).iter().map(ToString::to_string).collect(),
         copies: copies.collect(),
         all_copies: state.list_copies(volume).iter().map(convert_copy).collect(),
         conflicts: state.list_conflicts(volume),
-        inner_volumes: list_inner_volumes(state, volume).iter().map(|inner| inner.name.to_string()).collect(),
         standby: convert_standby(state, volume).map(Box::new),
         held: volume.hold.is_some(),
         shared: volume.is_shared(),
         size: None,
-        csi: convert_csi_status(state, volume),
         moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),
         ..convert_backups(state, volume)
     }
@@ -90,7 +116,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
 
 /// Returns the other volumes that have to be on the node of a volume: the directories around or within it,
 /// the volumes that a task mounts together with it, and in turn those that are tied to these.
-fn list_tied_volumes(state: &State, neighbours: &MountedTogether, volume: &model::Volume) -> Vec<String> {
+fn list_tied_volumes(state: &State, indexes: &Indexes<'_>, volume: &model::Volume) -> Vec<String> {
     // The volumes of a standby unit are handed over together, so they need not follow each other.
     let moves_alone = |volume: &model::Volume| {
         volume.nodes.len() == 1
@@ -101,10 +127,16 @@ fn list_tied_volumes(state: &State, neighbours: &MountedTogether, volume: &model
     };
     let mut tied = BTreeSet::from([&*volume.name]);
     let mut unvisited = vec![volume];
+    // All companions of a directory have the same companions, so one search serves them all.
+    let mut searched = BTreeSet::new();
     while let Some(next) = unvisited.pop() {
-        let mut found = list_companions(state, next);
+        let mut found = Vec::new();
+        if indexes.nested.contains(&*next.name) && !searched.contains(&*next.name) {
+            found = list_companions(state, next);
+            searched.extend(found.iter().map(|&other| &*other.name));
+        }
         if moves_alone(next) {
-            for name in neighbours.get(&*next.name).into_iter().flatten() {
+            for name in indexes.neighbours.get(&*next.name).into_iter().flatten() {
                 let Some(other) = state.volume(name) else { continue };
                 if moves_alone(other) {
                     found.push(other);
@@ -197,9 +229,13 @@ fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyS
 }
 
 /// Returns the status of a volume that a CSI plugin provides, or `None` for other volumes.
-fn convert_csi_status(state: &State, volume: &model::Volume) -> Option<v1::CsiStatus> {
+fn convert_csi_status(
+    state: &State,
+    users: &VolumeUsers<'_>,
+    volume: &model::Volume,
+) -> Option<v1::CsiStatus> {
     let csi = volume.csi.as_ref()?;
-    let users = Vec::from_iter(state.tasks_using_volume(&volume.name));
+    let users = users.list_tasks(&volume.name);
     // Whether a snapshot or restore runs is unknown here. Assuming that one runs keeps pending copies in the
     // plan.
     let has_job = true;

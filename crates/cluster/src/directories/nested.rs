@@ -2,12 +2,13 @@
 //! parent module). If one service mounts `./app` and another `./app/uploads`, there can be two volumes, which
 //! the first service sees as one tree. So such volumes are copied and moved together.
 
-use super::{find_inner_path, has_data};
+use super::{find_inner_path, has_data, list_outer_paths};
 use crate::{
     level::Level,
     model::{Volume, find_volume_owner},
     state::State,
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Volumes of a new snapshot or backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +35,27 @@ fn list_siblings<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item
     let stack = volume.spec.directory.is_some().then(|| find_volume_owner(volume));
     let siblings = stack.into_iter().flat_map(move |stack| state.list_directory_volumes(stack));
     siblings.map(|sibling| &**sibling).filter(|sibling| !sibling.removing)
+}
+
+/// Returns the names of the directories that may contain another one, or lie within one. All other volumes
+/// have neither inner volumes nor companions, so a list of volumes can skip those searches for them.
+#[must_use]
+pub fn list_nested_volumes(state: &State) -> BTreeSet<&str> {
+    let mut by_path: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    for volume in state.volumes() {
+        if let Some(directory) = &volume.spec.directory {
+            by_path.entry((find_volume_owner(volume), &directory.path)).or_default().push(&volume.name);
+        }
+    }
+    let mut nested = BTreeSet::new();
+    for &(stack, path) in by_path.keys() {
+        let outer = list_outer_paths(path).filter_map(|outer| by_path.get(&(stack, outer)));
+        let chain = Vec::from_iter(outer.flatten().copied());
+        if chain.len() > 1 {
+            nested.extend(chain);
+        }
+    }
+    nested
 }
 
 /// Returns the other volumes whose data containers see within a directory.
