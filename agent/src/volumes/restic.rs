@@ -19,11 +19,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use wharf_files::if_exists;
-use wharf_proto::v1::{OpenRepository, SavedCopy, UploadBackup};
+use wharf_proto::v1::{OpenRepository, SavedCopy, StepFailure, UploadBackup};
 
 use super::mirror::extras::{EXTRAS_FILE, Extras};
 use super::progress::Progress;
-use process::{Launcher, ResticError};
+use process::{DirectoryError, Launcher, ResticError};
 
 /// Exit code of `restic backup` if it has stored a backup without some files.
 const INCOMPLETE: i32 = 3;
@@ -280,6 +280,14 @@ impl Restic {
         let last_line = output.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
         serde_json::from_slice(last_line).context("cannot read the output of restic")
     }
+}
+
+/// Returns the cause of a failed step, if the leader acts on it.
+pub(crate) fn classify_failure(error: &anyhow::Error) -> Option<StepFailure> {
+    if error.is::<DirectoryError>() {
+        return Some(StepFailure::RepositoryDirectory);
+    }
+    error.downcast_ref::<ResticError>()?.is_missing().then_some(StepFailure::NoRepository)
 }
 
 /// Looks for the file of the backup with this short id in the directory of a repository. This needs neither

@@ -10,6 +10,7 @@ mod legacy;
 mod node_paths;
 mod origin;
 mod repository;
+mod restic_errors;
 mod retention;
 
 pub use crate::state::describe_pause;
@@ -30,6 +31,7 @@ pub use origin::{
     StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
 };
 pub use repository::Repository;
+pub use restic_errors::reports_missing_repository;
 pub use retention::find_expired;
 
 use crate::{

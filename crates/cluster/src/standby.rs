@@ -28,6 +28,7 @@ mod arbiter;
 mod failover;
 mod grouping;
 mod leftovers;
+mod legacy;
 mod limits;
 mod lineage;
 mod member;

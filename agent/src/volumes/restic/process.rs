@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
-use wharf_cluster::backup::Repository;
+use wharf_cluster::backup::{Repository, reports_missing_repository};
 use wharf_proto::v1::OpenRepository;
 
 use super::confinement::Confinement;
@@ -39,13 +39,11 @@ const MAX_MESSAGE_CHARS: usize = 600;
 const NO_REPOSITORY: i32 = 10;
 /// Exit code for a locked repository, since version 0.17.
 const LOCKED: i32 = 11;
-/// Ends of the errors with which a directory, SFTP and S3 say that something does not exist.
-const MISSING_ENDINGS: [&str; 4] = [
-    "no such file or directory",
-    "file does not exist",
-    "specified key does not exist",
-    "specified bucket does not exist",
-];
+
+/// Reason why the directory of a repository cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:#}")]
+pub(super) struct DirectoryError(anyhow::Error);
 
 /// Failure of restic.
 #[derive(Debug, thiserror::Error)]
@@ -62,11 +60,7 @@ impl ResticError {
     /// Returns whether the storage has answered that there is no repository. Before version 0.17, restic has
     /// no exit code for that.
     pub(super) fn is_missing(&self) -> bool {
-        // restic ends the error with "Is there a repository at the following location?" and the location.
-        // That part is cut off, because the location could contain any words.
-        let cause = self.message.split("Is there a repository").next().unwrap_or_default().trim_end();
-        let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
-        self.code == Some(NO_REPOSITORY) || (cause.contains("unable to open config file") && is_absent)
+        self.code == Some(NO_REPOSITORY) || reports_missing_repository(&self.message)
     }
 
     /// Returns whether another program has locked the repository.
@@ -92,7 +86,7 @@ impl Launcher {
         // to exist: restic creates the directories below it, where `Confinement` lets it follow no link.
         let directory = if request.base.is_empty() { location } else { &request.base };
         if kind == Repository::Directory {
-            check_directory(directory).await?;
+            check_directory(directory).await.map_err(DirectoryError)?;
         }
         let confinement = Confinement::new(&kind, directory, cache);
         let mut launcher = Launcher { progress, confinement, ..Launcher::default() };

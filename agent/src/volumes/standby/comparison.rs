@@ -21,7 +21,7 @@ use wharf_proto::v1::{StandbyComparison, StandbyDigest};
 use super::digest::{Reading, Scope};
 use super::link::{receive, receive_done, send};
 use super::run_blocking;
-use super::unit::{BAD_COPY, Unit};
+use super::unit::Unit;
 use crate::images::NodeLink;
 
 /// The pause after a comparison is this multiple of its duration, within the bounds below.
@@ -100,7 +100,10 @@ impl Comparisons {
         loop {
             if let Some(verdict) = poll(unit, link, self.epoch, snapshot, Scope::Sample).await? {
                 self.conclude(unit, &verdict, Scope::Sample);
-                ensure!(!self.needs_repair, BAD_COPY);
+                ensure!(
+                    !self.needs_repair,
+                    "the comparison before the handover has failed, so the copy is replaced first"
+                );
                 return Ok(());
             }
             // Each further attempt would take as long, so a node with a slow disk could never be drained.
@@ -122,7 +125,7 @@ impl Comparisons {
                 find_pause(*duration)
             }
             Verdict::Different(duration) => {
-                tracing::warn!(unit = unit.id, "{BAD_COPY}");
+                tracing::warn!(unit = unit.id, "the copy differs from the data, and is being replaced");
                 self.needs_repair = true;
                 self.is_repaired = false;
                 // The first repair is checked at once. If it has not helped, full streams must not follow

@@ -39,10 +39,6 @@ use super::{UNITS_DIR, run_blocking};
 use crate::error::format_error;
 use crate::tasks::task::now;
 
-/// Error of a writer from a failed comparison to the next successful one.
-pub(super) const BAD_COPY: &str = "the copy on the standby differs from the data, and is being replaced; if \
-                                   that recurs, check the standby's disk: dmesg";
-
 /// Name of the record in the directory of a unit. It is stored on the disks of nodes.
 const RECORD_FILE: &str = "record.json";
 /// Minimum remaining time of the lease for a task to start.
@@ -399,9 +395,6 @@ impl Unit {
             ..record.member.report(&mut status.observations, read_clock())
         };
         report.round_time = report.copy_age.and(record.copy.as_deref()).and_then(find_round_time);
-        if has_bad_copy && report.error.is_empty() {
-            report.error = BAD_COPY.to_owned();
-        }
         StandbyReport { unit: self.id.clone(), volumes: record.volumes.clone(), ..report.into() }
     }
 

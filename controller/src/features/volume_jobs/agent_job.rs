@@ -3,6 +3,8 @@
 //! The leader sends one `Step` at a time. The agent answers with replies that show its progress, and marks
 //! the last reply of a step as `done`. Each error names the node.
 
+mod legacy;
+
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Error, Result, anyhow, bail};
@@ -16,7 +18,8 @@ use crate::leader::{
 };
 use wharf_cluster::{ids::NodeId, state::State};
 use wharf_proto::v1::{
-    OpenVolume, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data, volume_step::Step,
+    OpenVolume, StepFailure, StreamData, VolumeReply, VolumeStep, open_stream::What, stream_data::Data,
+    volume_step::Step,
 };
 
 /// Longest time without progress. It is longer than the agents' own timeouts, so that their more specific
@@ -31,6 +34,8 @@ pub(super) struct AgentJob {
     reports_progress: bool,
     /// False for agents that lose the data of a restore with their stream.
     pub(super) keeps_restores: bool,
+    /// False for agents that send only the text of an error.
+    names_failures: bool,
     /// Entry in the list of running jobs that shows the progress to users, and the name of the volume.
     shown_in: Option<(Arc<RunningJob>, String)>,
 }
@@ -43,6 +48,19 @@ pub(super) enum OpenError {
     Refused(String),
     #[error("{0:#}")]
     Unreachable(Error),
+}
+
+/// Error of a step whose cause decides what happens next.
+#[derive(Debug, thiserror::Error)]
+#[error("{error:#}")]
+struct StepError {
+    failure: StepFailure,
+    error: Error,
+}
+
+/// Returns the cause of an error of [`AgentJob::run`].
+pub(super) fn find_step_failure(error: &Error) -> StepFailure {
+    error.downcast_ref::<StepError>().map_or(StepFailure::Other, |error| error.failure)
 }
 
 impl AgentJob {
@@ -93,6 +111,7 @@ impl AgentJob {
                 node: node.to_owned(),
                 reports_progress: reply.reports_progress,
                 keeps_restores: reply.keeps_restores,
+                names_failures: reply.names_failures,
                 shown_in: None,
             }),
             Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {
@@ -107,9 +126,21 @@ impl AgentJob {
         // A service's command shows no progress, and the agent limits its time. So silence is not a failure
         // there.
         let has_timeout = self.reports_progress && !matches!(step, Step::RunCommand(_));
+        let repository = match &step {
+            Step::OpenRepository(request) => Some(request.repository.clone()),
+            _ => None,
+        };
         self.send(step).await?;
+        let mut failure = StepFailure::Other;
         loop {
-            let reply = self.receive_within(if has_timeout { MAX_SILENCE } else { Duration::MAX }).await?;
+            let received = self.receive_within(if has_timeout { MAX_SILENCE } else { Duration::MAX }).await;
+            let reply = received.map_err(|error| {
+                if !self.names_failures {
+                    failure = legacy::classify_failure(&error, repository.as_deref());
+                }
+                StepError { failure, error }
+            })?;
+            failure = reply.failure();
             if let Some((running, volume)) = &self.shown_in
                 && let Some(progress) = reply.progress
             {

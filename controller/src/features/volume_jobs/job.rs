@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::{
     JobVolume, ResourceLocks, RunningJob, RunningJobs,
-    agent_job::AgentJob,
+    agent_job::{AgentJob, find_step_failure},
     locks::{Resource, ResourceGuard},
 };
 use crate::{core::Core, features::scaling::Lease, leader::dispatcher::Sessions};
@@ -38,7 +38,7 @@ use wharf_cluster::{
     sleep::is_about_to_run,
     state::State,
 };
-use wharf_proto::v1::{RunCommand, SavedCopy, VolumeJobProgress, volume_step::Step};
+use wharf_proto::v1::{Cause, RunCommand, SavedCopy, StepFailure, VolumeJobProgress, volume_step::Step};
 
 /// Largest number of tasks that a note names.
 const MAX_NAMED_TASKS: usize = 5;
@@ -144,11 +144,12 @@ impl Job {
         if self.client.is_some() {
             self.core.extension::<RunningJobs>().record_end(&self.running, result.as_ref().err());
         }
-        self.send(
-            result
-                .map(|()| VolumeJobProgress { complete: true, ..Default::default() })
-                .map_err(|reason| Status::aborted(format!("{reason:#}"))),
-        );
+        self.send(result.map(|()| VolumeJobProgress { complete: true, ..Default::default() }).map_err(
+            |reason| {
+                let lacks_repository = find_step_failure(&reason) == StepFailure::NoRepository;
+                Cause { lacks_repository, ..Cause::default() }.attach(Status::aborted(format!("{reason:#}")))
+            },
+        ));
     }
 
     fn send(&self, message: Result<VolumeJobProgress, Status>) {

@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::agent_job::AgentJob;
+use super::agent_job::{AgentJob, find_step_failure};
 use crate::{
     core::Core,
     leader::{LoopResult, dispatcher::Sessions},
@@ -28,7 +28,7 @@ use wharf_cluster::{
     ids::NodeId,
     model::BackupResult,
 };
-use wharf_proto::v1::{OpenRepository, OpenVolume, open_stream::What, volume_step::Step};
+use wharf_proto::v1::{OpenRepository, OpenVolume, StepFailure, open_stream::What, volume_step::Step};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for a node to answer. It waits up to a minute for the file system.
@@ -127,9 +127,8 @@ async fn probe_node(core: Arc<Core>, sessions: Arc<Sessions>, directories: Vec<U
 
 async fn find_failure(core: &Core, sessions: &Sessions, directory: &UntriedDirectory) -> Option<String> {
     let error = timeout(PROBE_TIMEOUT, probe(core, sessions, directory)).await.ok()?.err()?;
-    // The agent's errors about the directory name it. Other errors, such as a lost connection, say nothing
-    // about the backups, and the scheduled one will tell.
-    Some(format!("{error:#}")).filter(|reason| reason.contains(&directory.path))
+    // Other errors, such as a lost connection, say nothing about the backups, and the scheduled one will tell.
+    (find_step_failure(&error) == StepFailure::RepositoryDirectory).then(|| format!("{error:#}"))
 }
 
 async fn probe(core: &Core, sessions: &Sessions, directory: &UntriedDirectory) -> Result<()> {

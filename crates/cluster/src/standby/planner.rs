@@ -23,6 +23,7 @@ use super::{
     arbiter::choose_arbiter_step,
     failover::{LostStores, check_room, find_failover_obstacle, find_max_age, is_loss_allowed},
     grouping::regroup,
+    legacy::{BAD_COPY, mentions_bad_copy},
     limits::loses_quorum,
     users::{list_unfenced_starts, list_unfenced_tasks, select_stoppable},
 };
@@ -55,8 +56,6 @@ const DELAY_INTERVAL: Duration = Duration::from_secs(10);
 const HANDOVER_ERROR_TIME: Duration = Duration::from_secs(20);
 /// Time after which a handover is given up in any case.
 const HANDOVER_TIME: Duration = Duration::from_secs(10 * 60);
-/// Part of the reason of a delay, from which a later leader learns that the copy is bad.
-const BAD_COPY: &str = "the copy on the standby differs from the data";
 
 /// Reports of the nodes during one term, and the decisions that follow from them.
 #[derive(Debug)]
@@ -272,7 +271,11 @@ impl Planner {
         let order = &unit.record.order;
         match self.find_latest(order, Some(order.writer)) {
             Some((_, report)) => report.epoch == order.epoch && report.has_bad_copy,
-            None => unit.record.delay.as_ref().is_some_and(|delay| delay.reason.contains(BAD_COPY)),
+            None => {
+                unit.record.delay.as_ref().is_some_and(|delay| {
+                    delay.has_bad_copy.unwrap_or_else(|| mentions_bad_copy(&delay.reason))
+                })
+            }
         }
     }
 
@@ -352,12 +355,18 @@ impl Planner {
             None => format!("{writer} {cause}"),
         };
         let reason = if is_bad { format!("{reason}, and {BAD_COPY}") } else { reason };
+        let has_bad_copy = (state.level() >= Level::NINTH).then_some(is_bad);
         let is_known = unit.record.delay.as_ref().is_some_and(|stored| {
             let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
             stored.loss.is_some() && is_same
         });
-        let delay =
-            StandbyDelay { recorded: now, copied: Some(estimate.copied), loss: Some(estimate.loss), reason };
+        let delay = StandbyDelay {
+            recorded: now,
+            copied: Some(estimate.copied),
+            loss: Some(estimate.loss),
+            reason,
+            has_bad_copy,
+        };
         (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
 
@@ -496,17 +505,24 @@ impl Planner {
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = match reason {
-            Some(reason) if is_bad && !reason.contains(BAD_COPY) => format!("{BAD_COPY}; {reason}"),
+            // The error of a released agent says it already.
+            Some(reason) if is_bad && !mentions_bad_copy(&reason) => {
+                format!("{BAD_COPY}; {reason}")
+            }
             Some(reason) => reason,
-            None => (if is_bad { BAD_COPY } else { slow }).to_owned(),
+            None if is_bad => {
+                format!("{BAD_COPY}, and is being replaced; if that recurs, check the standby's disk: dmesg")
+            }
+            None => slow.to_owned(),
         };
+        let has_bad_copy = (state.level() >= Level::NINTH).then_some(is_bad);
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
         // gives a slightly different time for the same copy, so a small difference does not count as a
         // change.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
-            let is_same = stored.reason == reason && !has_moved;
+            let is_same = stored.reason == reason && stored.has_bad_copy == has_bad_copy && !has_moved;
             stored.loss.is_none() && (is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL)
         });
         let copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
@@ -514,6 +530,7 @@ impl Planner {
             recorded: now,
             copied,
             loss: None,
+            has_bad_copy,
             reason,
         })))
     }

@@ -33,6 +33,9 @@ run_restic() {
         die "cannot read $RESTIC_REPOSITORY; see the cause above, and check the location, --password-file and --secret-file"
 }
 
+# print_restic_errors: prints why restic cannot open the repository, or nothing if it can.
+print_restic_errors() { { restic "${restic_options[@]}" snapshots </dev/null >/dev/null || true; } 2>&1; }
+
 # print_stored_file BACKUP PATH: prints a file of a backup in base64.
 print_stored_file() { run_restic dump -- "$1" "$2" | base64 -w 0; }
 

@@ -17,7 +17,7 @@ use crate::{
     client::{Api, Client, into_volumes, is_transient, list_request},
     failure::{Failure, Result},
     output::{
-        Table, print_line, print_value, sanitize,
+        Table, advise_wharf, print_line, print_name, print_sentence, print_value,
         time::{format_age, format_timestamp},
     },
 };
@@ -26,6 +26,7 @@ use wharf_cluster::backup::describe_pause;
 use wharf_proto::v1::{
     BackupPolicy, Kind, NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What,
 };
+use wharf_units::text::{clean_output_line, escape_value};
 
 /// Kind of the copies that a command concerns.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,10 +47,7 @@ pub(super) async fn create_snapshot(client: &Client, copy: CopyArgs, name: Optio
     let requested = request.names.clone();
     let result =
         run_job(client, VolumeJobRequest { programs: copy.programs.unwrap_or_default(), ..request }).await?;
-    print_line(&sanitize(&format!(
-        "created snapshot {name} of {}",
-        result.volumes.unwrap_or(requested).join(", ")
-    )))
+    print_sentence(&format!("created snapshot {name} of {}", result.volumes.unwrap_or(requested).join(", ")))
 }
 
 pub(super) async fn list_snapshots(
@@ -98,9 +96,9 @@ pub(super) async fn create_backup(
         create_request(client, copy.volumes, repository, What::CreateBackup(NoArguments {})).await?;
     let programs = copy.programs.unwrap_or_default();
     let backups = run_job(client, VolumeJobRequest { names, backup, programs, what, ..flags }).await?.copies;
-    backups.iter().try_for_each(|backup| {
-        print_line(&sanitize(&format!("created backup {} of {}", backup.id, backup.volume)))
-    })
+    backups
+        .iter()
+        .try_for_each(|backup| print_sentence(&format!("created backup {} of {}", backup.id, backup.volume)))
 }
 
 pub(super) async fn remove_backup(client: &Client, names: Vec<String>, id: String, yes: bool) -> Result<()> {
@@ -128,18 +126,15 @@ pub(super) async fn check(
 pub(super) fn print_backup_trouble(volume: &Volume) {
     let name = &volume.name;
     if volume.backups_paused {
-        eprintln!("{}", sanitize(&format!("the backups of {name} are paused: {}", describe_pause(name))));
+        eprintln!("the backups of {name} are paused: {}", describe_pause(name));
     }
     // The check only matters while a stack still declares these backups.
     if let Some(check) = &volume.repository_check
         && volume.backups_declared
         && !check.message.is_empty()
     {
-        let advice = format!("to check it again: wharf volume check {name}");
-        eprintln!(
-            "{}",
-            sanitize(&format!("the repository of {name} has failed its check: {}; {advice}", check.message))
-        );
+        let advice = format!("to check it again: {}", advise_wharf(["volume", "check", name]));
+        eprintln!("the repository of {name} has failed its check: {}; {advice}", check.message);
     }
 }
 
@@ -188,7 +183,7 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let within = if inner.is_empty() {
         String::new()
     } else {
-        format!(" (with {})", sanitize(&Vec::from_iter(inner.iter().copied()).join(", ")))
+        format!(" (with {})", escape_value(&Vec::from_iter(inner.iter().copied()).join(", ")))
     };
     // The question shows the age of the latest backup. The cluster only knows that age for backups that it
     // has made of these volumes with their own settings, so not for another repository or another volume
@@ -215,13 +210,13 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let result = run_job(client, VolumeJobRequest { source, node, includes_inner: true, ..request }).await?;
     // A controller that adds volumes names them.
     if result.volumes.is_none() {
-        for name in inner.iter().copied().map(sanitize) {
+        for name in inner.iter().copied().map(clean_output_line) {
             eprintln!(
                 "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
             );
         }
     }
-    let names = result.volumes.map_or(names, |all| sanitize(&all.join(", ")));
+    let names = result.volumes.map_or(names, |all| escape_value(&all.join(", ")));
     print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
         return Ok(());
@@ -249,10 +244,7 @@ async fn omit_later_directories(
         return Ok(names.to_vec());
     }
     for name in &later {
-        eprintln!(
-            "{}",
-            sanitize(&format!("leaving out {name}, which keeps its data: it has no snapshot {snapshot}"))
-        );
+        eprintln!("leaving out {name}, which keeps its data: it has no snapshot {snapshot}");
     }
     Ok(names.iter().filter(|name| !later.contains(name)).cloned().collect())
 }
@@ -300,13 +292,14 @@ async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose)
         .filter(|volume| volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack)))
     {
         match find_reason_to_omit(&volume, &stack, purpose) {
-            Some(reason) => eprintln!("leaving out {}: {reason}", sanitize(&volume.name)),
+            Some(reason) => eprintln!("leaving out {}: {reason}", volume.name),
             None => names.push(volume.name),
         }
     }
     if names.is_empty() {
         return Err(Failure::failed(format!(
-            "stack {stack} has no suitable volumes; to list them: wharf volume ls"
+            "stack {stack} has no suitable volumes; to list them: {}",
+            advise_wharf(["volume", "ls"])
         )));
     }
     Ok(names)
@@ -367,7 +360,7 @@ pub(in crate::commands) async fn follow_job(
             Ok(Some(message)) if message.complete => return Ok(result),
             Ok(Some(message)) => {
                 if !message.note.is_empty() {
-                    eprintln!("{}", sanitize(&message.note));
+                    eprintln!("{}", message.note);
                 }
                 if !message.volumes.is_empty() {
                     result.volumes = Some(message.volumes);
@@ -378,7 +371,10 @@ pub(in crate::commands) async fn follow_job(
             Err(status) if is_transient(&status) => {
                 return Err(Failure::failed(format!("{}; {CONNECTION_LOST}", status.message())));
             }
-            Err(status) => return Err(Failure::failed(sanitize(status.message()))),
+            Err(status) => {
+                let cause = Box::new(wharf_proto::v1::Cause::read(&status));
+                return Err(Failure { cause, ..Failure::failed(status.message()) });
+            }
         }
     }
 }
@@ -387,7 +383,7 @@ pub(in crate::commands) async fn follow_job(
 fn print_copies(copies: &[SavedCopy], kind: &str, format: Format) -> Result<()> {
     match format {
         Format::Json | Format::Yaml => print_value(&copies, format),
-        Format::Name => copies.iter().try_for_each(|copy| print_line(&sanitize(&copy.id))),
+        Format::Name => copies.iter().try_for_each(|copy| print_name(&copy.id)),
         Format::Table | Format::Wide if copies.is_empty() => {
             eprintln!("no {kind}s found");
             Ok(())

@@ -34,7 +34,7 @@ use crate::{
     contexts::{Contexts, DEFAULT_CONTEXT},
     failure::{Failure, Result},
     login::GlobalOptions,
-    output::{print_line, sanitize, time::format_timestamp},
+    output::{print_line, print_sentence, time::format_timestamp},
     registries::Registries,
 };
 use source::Source;
@@ -50,6 +50,8 @@ use wharf_proto::{
         Volume, VolumeJobRequest, volume_job_request::What,
     },
 };
+use wharf_units::CommandLine;
+use wharf_units::text::clean_message_line;
 
 /// Name of the new context, if the user has others.
 const RESTORED_CONTEXT: &str = "restored";
@@ -169,17 +171,20 @@ impl<'a> Restore<'a> {
         }
         let size = state.len().to_string();
         shell.call_with_input(&["restore_controller", &first.address, &size], state.as_slice()).await?;
-        print_line(&sanitize(&format!(
+        print_sentence(&format!(
             "restoring the state as of {} (backup {})",
             format_timestamp(chosen.created),
             chosen.id
-        )))
+        ))
     }
 
     /// Takes step 4. `nodes` are those of the named machines, and the first gets the volumes.
     pub(super) async fn finish(&self, client: &Client, nodes: &[Node], wait_timeout: Duration) -> Result<()> {
         let context = &client.context;
-        print_line(&format!("to make the restored cluster your default, run: wharf context use {context}"))?;
+        print_line(&format!(
+            "to make the restored cluster your default, run: {}",
+            CommandLine::wharf(["context", "use", context])
+        ))?;
         if let Some(node) = nodes.first() {
             restore_volumes(client, node).await?;
         }
@@ -194,7 +199,8 @@ impl<'a> Restore<'a> {
         }
         print_line(&if lacks_proxy(client).await? {
             format!(
-                "the cluster is restored, but its sites are down: no node runs a proxy; to see why: wharf proxy show --context {context}"
+                "the cluster is restored, but its sites are down: no node runs a proxy; to see why: {}",
+                CommandLine::wharf(["proxy", "show"]).format(Some(&client.context))
             )
         } else {
             "the cluster is restored, and its services run".to_owned()
@@ -228,9 +234,14 @@ async fn remove_lost_nodes(client: &Client, address: &str) -> Result<()> {
         nodes.retain(|node| node.state() != Some(NodeState::Ready));
     }
     for node in nodes {
-        let request = RemoveNodeRequest { request_id: request_id(), node: node.id, force: true };
+        let request = RemoveNodeRequest {
+            request_id: request_id(),
+            node: node.id,
+            force: true,
+            accepted_losses: Vec::new(),
+        };
         client.write(request, async |mut api, request| api.remove_node(request).await).await?;
-        print_line(&sanitize(&format!("removed node {} from the restored cluster", node.name)))?;
+        print_sentence(&format!("removed node {} from the restored cluster", node.name))?;
     }
     Ok(())
 }
@@ -281,28 +292,29 @@ async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
         }
         let name = &volume.name;
         match restore_volume(client, name, node).await {
-            Ok(()) => print_line(&sanitize(&format!("restored volume {name} on {}", node.name)))?,
+            Ok(()) => print_sentence(&format!("restored volume {name} on {}", node.name))?,
             Err(failure) if volume.homes.is_empty() => {
-                let cause = explain_failure(&volume, &failure.message);
-                eprintln!("{}", sanitize(&format!("leaving out {name}, which had no data: {cause}")));
+                let cause = explain_failure(&volume, &failure);
+                eprintln!("leaving out {name}, which had no data: {cause}");
             }
-            Err(failure) => failures.push(sanitize(&format!(
-                "volume {name} was not restored, and its services wait: {}; to start with an empty one: wharf volume use \
-                 {name} --node {} --context {}",
-                explain_failure(&volume, &failure.message), node.name, client.context
+            Err(failure) => failures.push(clean_message_line(&format!(
+                "volume {name} was not restored, and its services wait: {}; to start with an empty one: {}",
+                explain_failure(&volume, &failure),
+                CommandLine::wharf(["volume", "use", name, "--node", &node.name])
+                    .format(Some(&client.context))
             ))),
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("\nerror: "))) }
 }
 
-/// Returns why a volume was not restored. Its repository is only created by its first backup. restic asks the
-/// same question if it cannot read a repository, and that must not look like a missing backup.
-fn explain_failure<'a>(volume: &Volume, message: &'a str) -> &'a str {
-    let is_missing = message.split_once(source::NO_REPOSITORY).is_some_and(|(cause, _)| {
-        cause.contains("does not exist") || cause.contains("no such file or directory")
-    });
-    if is_missing && volume.last_backup.is_none() { "it has no backup" } else { message }
+/// Returns why a volume was not restored. Its repository is only created by its first backup.
+fn explain_failure<'a>(volume: &Volume, failure: &'a Failure) -> &'a str {
+    if failure.cause.lacks_repository && volume.last_backup.is_none() {
+        "it has no backup"
+    } else {
+        &failure.message
+    }
 }
 
 async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> {
@@ -324,11 +336,11 @@ mod tests {
 
     #[test]
     fn only_a_repository_that_never_existed_means_no_backup() {
-        let fail = |cause: &str| format!("unable to open config file: {cause} Is there a repository at");
-        let (missing, denied) = (fail("file does not exist"), fail("permission denied"));
+        let (mut missing, denied) = (Failure::failed("no repository"), Failure::failed("permission denied"));
+        missing.cause.lacks_repository = true;
         assert_eq!(explain_failure(&Volume::default(), &missing), "it has no backup");
-        assert_eq!(explain_failure(&Volume::default(), &denied), denied);
+        assert_eq!(explain_failure(&Volume::default(), &denied), denied.message);
         let saved = Volume { last_backup: Some(BackupResult::default()), ..Volume::default() };
-        assert_eq!(explain_failure(&saved, &missing), missing);
+        assert_eq!(explain_failure(&saved, &missing), missing.message);
     }
 }

@@ -14,14 +14,14 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use std::{fs, path::Path};
-use wharf_cluster::backup::{REGISTRY_TAG, Repository, STATE_FILE, STATE_TAG, Section};
+use wharf_cluster::backup::{
+    REGISTRY_TAG, Repository, STATE_FILE, STATE_TAG, Section, reports_missing_repository,
+};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
 
 /// Purposes of the secrets, in the order in which `with_repository` of `restore.sh` takes them.
 const PURPOSES: [&str; 4] = ["access_key", "secret_key", "ssh_key", "known_hosts"];
-/// Part of the error with which all versions of restic say that they find no repository.
-pub(super) const NO_REPOSITORY: &str = "Is there a repository";
 
 /// Repository, and all that opens it.
 pub(super) struct Source {
@@ -84,8 +84,11 @@ impl Source {
         state: &SavedCopy,
     ) -> Result<Option<SavedCopy>> {
         let backups = match self.list(shell, Section::Registry, REGISTRY_TAG).await {
-            Err(failure) if failure.message.contains(NO_REPOSITORY) => return Ok(None),
-            listed => listed?,
+            Ok(backups) => backups,
+            Err(failure) => {
+                let errors = self.call(shell, Section::Registry, &["print_restic_errors"]).await?;
+                return if reports_missing_repository(&errors) { Ok(None) } else { Err(failure) };
+            }
         };
         let Some(chosen) = choose_images(&backups, state) else { return Ok(None) };
         eprintln!("{}: restoring the images of the registry", shell.name);

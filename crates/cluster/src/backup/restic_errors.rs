@@ -1,0 +1,38 @@
+//! Classifies the errors of restic, which before version 0.17 exist only as text.
+
+/// Ends of the errors with which a directory, SFTP and S3 say that something does not exist.
+const MISSING_ENDINGS: [&str; 4] = [
+    "no such file or directory",
+    "file does not exist",
+    "specified key does not exist",
+    "specified bucket does not exist",
+];
+
+/// Returns whether restic's error says that the storage has answered, and has no repository. restic asks the
+/// same question if it cannot read a repository, and that must not look like a missing one.
+#[must_use]
+pub fn reports_missing_repository(errors: &str) -> bool {
+    // restic ends the error with "Is there a repository at the following location?" and the location. That
+    // part is cut off, because the location could contain any words.
+    let cause = errors.split("Is there a repository").next().unwrap_or_default().trim_end();
+    let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
+    cause.contains("unable to open config file") && is_absent
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_that_cannot_be_read_is_not_missing() {
+        let judge = |cause: &str| {
+            reports_missing_repository(&format!(
+                "Fatal: unable to open config file: {cause}\nIs there a repository at the following \
+                 location?\n/mnt/file does not exist\n"
+            ))
+        };
+        assert!(judge("stat /mnt/config: no such file or directory"));
+        assert!(judge("Stat: The specified key does not exist."));
+        assert!(!judge("stat /mnt/config: permission denied"));
+    }
+}
