@@ -11,11 +11,11 @@
 //!   that are about to start
 //! * `job_runs`: runs of jobs with parameters
 //! * `nodes`: changes of nodes; `node_down`: nodes that are lost; `drain_plan`: preview of a drain
+//! * `removals`: what the removal of a node, a stack or volumes would lose, and the removal of nodes
 //! * `members`: controllers; `time_reset`: the cluster's time; `tokens`: join tokens
 //! * `access`: accounts, groups, permits and quotas; `visibility`: what a client may read;
 //!   `run_owner`: the stack of its containers
 //! * `node_api`: the requests that agents may send for the users of their nodes
-//! * `legacy_clients`: what only clients of older versions need
 //! * `service_or_task`: finds what a user names in a request
 //!
 //! Calls that belong to a feature, such as backups or rebalancing, are passed to its module.
@@ -27,7 +27,6 @@ mod drain_plan;
 mod get;
 mod interact;
 mod job_runs;
-mod legacy_clients;
 mod logs;
 mod members;
 mod networks;
@@ -38,6 +37,7 @@ mod nodes;
 mod plan;
 mod registries;
 mod registry_refill;
+mod removals;
 mod restart;
 mod run_owner;
 mod selection;
@@ -157,7 +157,8 @@ implement_calls! {
         rebalance(RebalanceRequest) -> v1::RebalanceResponse = balance::continue_plan;
         set_balance(SetBalanceRequest) -> v1::BalanceSettings = balance::set;
         set_node_labels(SetNodeLabelsRequest) -> WriteResponse = nodes::set_node_labels;
-        remove_node(RemoveNodeRequest) -> WriteResponse = nodes::remove_node;
+        remove_node(RemoveNodeRequest) -> WriteResponse = removals::remove_node;
+        plan_removal(PlanRemovalRequest) -> v1::RemovalPlan = removals::plan_removal;
         replace_node(ReplaceNodeRequest) -> WriteResponse = nodes::replace_node;
         declare_nodes_down(DeclareNodesDownRequest) -> WriteResponse = node_down::declare_down;
         remove_controller(RemoveControllerRequest) -> WriteResponse = members::remove;

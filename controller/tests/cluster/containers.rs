@@ -388,7 +388,12 @@ async fn a_removed_node_loses_its_connections() {
     let mut node = NodeApiClient::new(channel);
     let mut watch = node.watch(request_kind(Kind::Network)).await.unwrap().into_inner();
 
-    let remove = RemoveNodeRequest { request_id: new_request_id(), node: "one".to_owned(), force: true };
+    let remove = RemoveNodeRequest {
+        request_id: new_request_id(),
+        node: "one".to_owned(),
+        force: true,
+        accepted_losses: Vec::new(),
+    };
     admin.remove_node(remove).await.unwrap();
     let ended = async {
         while responses.message().await.is_ok_and(|data| data.is_some()) {}

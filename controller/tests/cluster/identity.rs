@@ -183,7 +183,12 @@ async fn a_removed_node_gets_no_session_and_no_new_certificate() {
 
     let mut client = cluster.client(0).await;
     // A connected node is removed only with `force`.
-    let remove = |force| RemoveNodeRequest { request_id: new_request_id(), node: "one".to_owned(), force };
+    let remove = |force| RemoveNodeRequest {
+        request_id: new_request_id(),
+        node: "one".to_owned(),
+        force,
+        accepted_losses: Vec::new(),
+    };
     assert_eq!(client.remove_node(remove(false)).await.unwrap_err().code(), Code::FailedPrecondition);
     client.remove_node(remove(true)).await.unwrap();
     agent
@@ -200,7 +205,12 @@ async fn a_retried_removal_of_a_node_gets_the_first_response() {
     let cluster = Cluster::start(1).await;
     let _agent = Agent::start(&cluster, "one").await;
     let mut client = cluster.client(0).await;
-    let request = RemoveNodeRequest { request_id: new_request_id(), node: "one".to_owned(), force: true };
+    let request = RemoveNodeRequest {
+        request_id: new_request_id(),
+        node: "one".to_owned(),
+        force: true,
+        accepted_losses: Vec::new(),
+    };
     client.remove_node(request.clone()).await.unwrap();
     client.remove_node(request.clone()).await.unwrap();
     let missing = client.remove_node(RemoveNodeRequest { request_id: new_request_id(), ..request }).await;

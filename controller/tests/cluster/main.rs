@@ -24,6 +24,7 @@ mod membership;
 mod processes;
 mod reads;
 mod registries;
+mod removals;
 mod revocation;
 mod sessions;
 mod several_controllers;

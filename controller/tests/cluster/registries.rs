@@ -62,7 +62,12 @@ async fn a_registry_learns_which_machines_are_members_and_what_they_push() {
     building.abort();
     wait_for("the permission ends", || async { list_pushes().await.is_empty().then_some(()) }).await;
 
-    let remove = RemoveNodeRequest { request_id: new_request_id(), node: "one".to_owned(), force: true };
+    let remove = RemoveNodeRequest {
+        request_id: new_request_id(),
+        node: "one".to_owned(),
+        force: true,
+        accepted_losses: Vec::new(),
+    };
     admin.remove_node(remove).await.unwrap();
     let members = registry.get_members(GetMembersRequest {}).await.unwrap().into_inner();
     assert_eq!(members.nodes, []);

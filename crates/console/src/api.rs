@@ -51,6 +51,19 @@ impl Visitor {
         Client::over(self.transport.clone())
     }
 
+    /// Returns what a removal would lose, as a sentence after a space, or nothing.
+    pub(crate) async fn describe_losses(
+        &self,
+        name: &str,
+        target: v1::plan_removal_request::Target,
+    ) -> String {
+        let losses = wharf_client::removals::list_losses(&self.client(), target).await;
+        let losses = losses.unwrap_or_else(|error| vec![v1::Loss::unknown(name, &error.message)]);
+        let now = wharf_cluster::ids::Timestamp(read_clock());
+        let lines = wharf_proto::removals::describe_losses(&losses, now, /* context */ None);
+        if lines.is_empty() { String::new() } else { format!(" Note that {}.", lines.join("; ")) }
+    }
+
     /// Refuses a page or a request unless a role allows the action in some stack.
     pub(crate) fn require(&self, action: Action) -> Result<()> {
         self.rights.check_anywhere(action).map_err(|refusal| Status::permission_denied(refusal.0))

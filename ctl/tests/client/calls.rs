@@ -79,6 +79,13 @@ fn commands_that_need_confirmation_fail_without_a_terminal() {
 }
 
 #[test]
+fn a_failed_plan_of_a_removal_does_not_mean_that_nothing_is_lost() {
+    let cluster = Cluster::start(1);
+    let warning = "it is unknown what is lost with unplannable: the planning has failed";
+    cluster.run(&["node", "rm", "unplannable"]).expect_failure(2, &[warning, "--yes"]);
+}
+
+#[test]
 fn a_write_is_retried_with_the_same_request_id() {
     let cluster = Cluster::start(1);
     for _ in 0..2 {

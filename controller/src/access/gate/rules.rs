@@ -42,6 +42,9 @@ const STACK_METHODS: &[&str] = &[
     "MoveTask",
     "MoveVolume",
     "NodeImages",
+    "PlanRemoval",
+    "PlanStack",
+    "PlanUndo",
     "PromoteRollout",
     "RemoveFile",
     "RemoveNetwork",
@@ -149,7 +152,7 @@ pub fn find_access_rule(path: &str) -> AccessRule {
             AccessRule { callers: Callers::Certificates(&[Role::Registry]), handler: Handler::Leader }
         }
         // Any controller handles reads. If it needs data from the leader, it requests them itself.
-        ("wharf.v1.ControlApi", "Get" | "Watch" | "PlanStack" | "PlanUndo" | "ListAccess" | "GetRights")
+        ("wharf.v1.ControlApi", "Get" | "Watch" | "ListAccess" | "GetRights")
         | ("wharf.v1.ProblemApi", "ListProblems")
         | ("wharf.v1.ConsoleApi", "Tunnel") => {
             AccessRule { callers: Callers::Users, handler: Handler::ThisController }

@@ -1,4 +1,4 @@
-//! Changes of nodes: availability, labels, replacement and removal.
+//! Changes of nodes: availability, labels and replacement.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,10 +17,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     convert::parse_availability,
-    v1::{
-        RemoveNodeRequest, ReplaceNodeRequest, SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService,
-        WriteResponse,
-    },
+    v1::{ReplaceNodeRequest, SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, WriteResponse},
 };
 
 /// Largest number of labels that one request changes.
@@ -98,16 +95,6 @@ pub(super) async fn replace_node(call: &Call, request: ReplaceNodeRequest) -> Re
     match look_up(call, &request_id, |state| Ok((find_node_in(state, &node)?, find_node_in(state, &by)?)))? {
         Lookup::Found((node, by)) => {
             write(call, &request_id, Command::ReplaceNode { node, by, volumes }).await
-        }
-        Lookup::AlreadyExecuted(response) => Ok(response),
-    }
-}
-
-pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {
-    // A retry does not find the node, because the first attempt has removed it.
-    match look_up(call, &request.request_id, |state| find_node_in(state, &request.node))? {
-        Lookup::Found(node) => {
-            write(call, &request.request_id, Command::RemoveNode { node, force: request.force }).await
         }
         Lookup::AlreadyExecuted(response) => Ok(response),
     }

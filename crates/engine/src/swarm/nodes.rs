@@ -232,7 +232,13 @@ async fn remove(engine: &Arc<Engine>, name: &str, force: bool) -> Reply {
         )));
     }
     if let Some(agent) = &node.agent {
-        let request = RemoveNodeRequest { request_id: ids::request_id(), node: agent.id.clone(), force };
+        // Docker's clients cannot show what is lost, so the leader refuses a node with data unless it is forced.
+        let request = RemoveNodeRequest {
+            request_id: ids::request_id(),
+            node: agent.id.clone(),
+            force,
+            accepted_losses: Vec::new(),
+        };
         engine.api().remove_node(request).await?;
     }
     if let Some(controller) = &node.controller {

@@ -1,12 +1,12 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
 use super::{dns_withdrawal::Withdrawal, drain::Drain, registry_identity::warn_if_registry_stays};
-use crate::commands::{confirm, queries::get};
+use crate::commands::{confirm, losses, queries::get};
 use crate::{
     cli::NodeCommand,
-    client::{Client, into_nodes, into_volumes, list_request, request_id},
+    client::{Client, into_nodes, list_request, request_id},
     failure::{Failure, Result},
-    output::{print_line, sanitize, time::format_age},
+    output::{advise_wharf, print_line},
     watch::{Update, Watch},
 };
 use futures::StreamExt;
@@ -16,15 +16,13 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
-use wharf_client::problems::list_problems;
 use wharf_cluster::{
-    model::{CopyRole, NodeState, RUN_STACK},
+    model::RUN_STACK,
     trust::{TRUST_LABEL, is_labelled_trusted},
 };
-use wharf_problems::{Kind as ProblemKind, TypedProblem, find_unshared_warning};
 use wharf_proto::v1::{
     DeclareNodesDownRequest, GetRequest, Kind, Node, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
-    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, Volume, object,
+    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, object,
 };
 
 /// Runs a subcommand of `wharf node`.
@@ -37,13 +35,15 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         NodeCommand::Cordon { node } => {
             set_availability(client, &node, "cordoned").await?;
             print_line(&format!(
-                "{node} is cordoned: it gets no new tasks; to change that: wharf node activate {node}"
+                "{node} is cordoned: it gets no new tasks; to change that: {}",
+                advise_wharf(["node", "activate", &node])
             ))
         }
         NodeCommand::Activate { node } => {
             set_availability(client, &node, "active").await?;
             print_line(&format!(
-                "{node} is active: it gets new tasks; to spread running tasks again: wharf rebalance"
+                "{node} is active: it gets new tasks; to spread running tasks again: {}",
+                advise_wharf(["rebalance"])
             ))
         }
         NodeCommand::Drain { node, detach, live, volumes, dry_run, yes } => {
@@ -65,6 +65,9 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         NodeCommand::CheckLoss { switch } => super::node_loss::set_check(client, switch).await,
         NodeCommand::Label { node, labels } => set_labels(client, &node, &labels).await,
         NodeCommand::Replace { node, new_node, volumes, yes } => {
+            if !volumes {
+                losses::report_node(client, &node).await?;
+            }
             confirm(&format!("Remove node {node}, and rename {new_node} to {node}?"), yes).await?;
             let request = ReplaceNodeRequest {
                 request_id: request_id(),
@@ -76,11 +79,11 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
             print_line(&format!("node {new_node} has replaced {node}, and has its name"))
         }
         NodeCommand::Rm { node, force, yes } => {
-            report_volumes(client, &node).await?;
+            let accepted_losses = losses::report_node(client, &node).await?;
             warn_if_last_trusted(client, &node).await?;
             warn_if_registry_stays(client, &node).await;
             confirm(&format!("Remove node {node}?"), yes).await?;
-            remove(client, &node, force).await
+            remove(client, &node, force, accepted_losses).await
         }
     }
 }
@@ -89,8 +92,8 @@ async fn warn_if_last_trusted(client: &Client, node: &str) -> Result<()> {
     let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
     if is_last_trusted(&nodes, node) {
         eprintln!(
-            "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: \
-             wharf node label NODE {TRUST_LABEL}=true"
+            "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: {}",
+            advise_wharf(["node", "label", "NODE", &format!("{TRUST_LABEL}=true")])
         );
     }
     Ok(())
@@ -111,11 +114,15 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Du
     let effect = summarize_impact(&stranded);
     if detach {
         return print_line(&format!(
-            "draining {node}{effect}; to follow it: wharf get tasks --node {node} -w"
+            "draining {node}{effect}; to follow it: {}",
+            advise_wharf(["get", "tasks", "--node", node, "-w"])
         ));
     }
     let purpose = if stranded.is_empty() { "let it run new tasks" } else { "start these tasks" };
-    print_line(&format!("{node} is drained{effect}; to {purpose} again: wharf node activate {node}"))
+    print_line(&format!(
+        "{node} is drained{effect}; to {purpose} again: {}",
+        advise_wharf(["node", "activate", node])
+    ))
 }
 
 /// Marks a node as drained, and returns the services that lose tasks. With a timeout, also waits for the end
@@ -166,140 +173,6 @@ fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
         && others.iter().any(|node| !node.labels.contains_key(TRUST_LABEL))
 }
 
-/// Lists the volumes and bind mounts with data on a node that will be removed, because the cluster cannot
-/// access this data afterwards.
-///
-/// # Errors
-/// If the request fails.
-pub(crate) async fn report_volumes(client: &Client, node: &str) -> Result<()> {
-    let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Volume) };
-    let mut only_copies = Vec::new();
-    let mut other_copies = Vec::new();
-    // The data of a CSI volume is not on its node.
-    for volume in into_volumes(client.get(&request).await?).into_iter().filter(|volume| volume.csi.is_none())
-    {
-        if let Some(standby) = find_other_standby(&volume, node) {
-            // `report_standby_copies` names the data of a former writer.
-            if volume.homes.iter().any(|home| home.node == node || home.node_id == node) {
-                let name = &volume.name;
-                eprintln!(
-                    "node {node} is the writer of volume {name}, which has a copy on its standby {standby}"
-                );
-            }
-        } else if has_data_elsewhere(&volume, node) {
-            other_copies.push(volume.name);
-        } else {
-            only_copies.push(volume);
-        }
-    }
-    if !only_copies.is_empty() {
-        let names = Vec::from_iter(only_copies.iter().map(|volume| volume.name.as_str()));
-        eprintln!("node {node} has the only copy of these volumes: {}", names.join(", "));
-        eprintln!("{}", advise_on_only_copies(&only_copies));
-    }
-    if !other_copies.is_empty() {
-        eprintln!(
-            "node {node} has a copy of these volumes, which are also on other nodes: {}",
-            other_copies.join(", ")
-        );
-    }
-    if !only_copies.is_empty() || !other_copies.is_empty() {
-        eprintln!(
-            "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
-        );
-    }
-    report_standby_copies(client, node).await?;
-    for loss in list_later_data(client, node).await {
-        eprintln!("warning: {}", sanitize(&loss));
-    }
-    report_directories(client, node).await;
-    Ok(())
-}
-
-/// Lists the copies that `node`, a name or an ID, keeps as a standby or from an earlier role. A request for
-/// the volumes of a node leaves these out.
-async fn report_standby_copies(client: &Client, node: &str) -> Result<()> {
-    for volume in into_volumes(client.get(&list_request(Kind::Volume)).await?) {
-        let has_copy = |role: CopyRole| {
-            let mut copies = volume.all_copies.iter().filter(|copy| copy.role == role.as_str());
-            copies.any(|copy| copy.node == node || copy.node_id == node)
-        };
-        let name = &volume.name;
-        if has_copy(CopyRole::Standby) {
-            eprintln!(
-                "node {node} is the standby of volume {name}, which cannot fail over until it has another"
-            );
-        }
-        if has_copy(CopyRole::Former) {
-            eprintln!(
-                "node {node} has a former copy of volume {name}, perhaps with writes that no other copy has"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Describes the volumes that wait for a choice because `node`, a name or an ID, has later data than their
-/// own node. Only the problems tell that, because the list of copies does not show an older disk.
-pub(crate) async fn list_later_data(client: &Client, node: &str) -> Vec<String> {
-    // Errors are ignored, because the removal follows, and reports a missing node or connection itself.
-    let nodes = into_nodes(client.get(&list_request(Kind::Node)).await.unwrap_or_default());
-    let name = nodes.iter().find(|found| found.id == node).map_or(node, |found| found.name.as_str());
-    let problems = list_problems(client, "").await.unwrap_or_default().problems;
-    let ending = format!(" has later data on {name}");
-    let waiting = problems.iter().filter(|problem| problem.kind() == Some(ProblemKind::FailoverWaiting));
-    let volumes = waiting.filter_map(|problem| problem.title.strip_prefix("Volume ")?.strip_suffix(&ending));
-    Vec::from_iter(volumes.map(|volume| {
-        format!(
-            "node {name} has the latest data of volume {volume}, whose own node has older data; to choose \
-             the data first: wharf status"
-        )
-    }))
-}
-
-/// Returns the name of a volume's standby, the node to which it is continuously replicated, if that has a
-/// usable copy and is not `node`. `node` is a name or an ID.
-fn find_other_standby<'a>(volume: &'a Volume, node: &str) -> Option<&'a str> {
-    let standby = volume.standby.as_ref()?;
-    let has_copy = matches!(standby.state.as_str(), "ready" | "behind" | "ahead" | "taking over");
-    let is_other = standby.node != node && standby.node_id != node;
-    (has_copy && is_other).then_some(standby.node.as_str())
-}
-
-/// Returns whether a node of the cluster other than `node` has data of a volume. `node` is a name or an ID.
-fn has_data_elsewhere(volume: &Volume, node: &str) -> bool {
-    // `homes` are the nodes that the volume is assigned to, and `copies` are other nodes with data under its
-    // name.
-    let mut locations = volume.homes.iter().chain(&volume.copies);
-    // A location is "gone" if its node has left the cluster.
-    let mut former = volume.all_copies.iter().filter(|copy| copy.role == CopyRole::Former.as_str());
-    locations.any(|location| location.node != node && location.node_id != node && location.state != "gone")
-        || (volume.homes.iter().all(|home| home.state() != Some(NodeState::Ready))
-            && former.any(|copy| copy.node != node && copy.node_id != node))
-}
-
-/// Says how to keep the data of volumes whose only node will be removed. While that node is ready, they can
-/// be moved. Otherwise only their backups help.
-fn advise_on_only_copies(volumes: &[Volume]) -> String {
-    let mut locations = volumes.iter().flat_map(|volume| volume.homes.iter().chain(&volume.copies));
-    if locations.any(|location| location.state() == Some(NodeState::Ready)) {
-        return "To keep them, first use: wharf volume move NAME --to NODE".to_owned();
-    }
-    let advise = |Volume { name, last_backup, .. }: &Volume| match last_backup {
-        Some(backup) if find_unshared_warning(&backup.message).is_some() => format!(
-            "Other nodes did not find the last backup of {name}, so it may be lost with this machine. \
-             Copy its repository from the machine's disk, or look for an older backup: \
-             wharf volume backups {name} --node NODE"
-        ),
-        Some(backup) => format!(
-            "The last backup of {name} is {} old. To restore it afterwards: wharf volume restore {name} --backup latest --node NODE",
-            format_age(backup.at)
-        ),
-        None => format!("{name} has no backup. Its data returns only if the machine joins again"),
-    };
-    Vec::from_iter(volumes.iter().map(advise)).join("\n")
-}
-
 /// Names the tasks of jobs on a node that is being drained, because their work is interrupted.
 async fn report_jobs(client: &Client, node: &str) {
     // Errors are ignored, because the request for the drain follows, and reports a missing node or connection
@@ -319,29 +192,18 @@ async fn report_jobs(client: &Client, node: &str) {
     }
 }
 
-/// Lists the directories with the data of bind mounts on a node that will be removed.
-async fn report_directories(client: &Client, node: &str) {
-    let request = GetRequest { names: vec![node.to_owned()], ..list_request(Kind::Node) };
-    // An error is ignored, because the removal follows, and reports an unknown node itself.
-    let found = client.get(&request).await.unwrap_or_default();
-    let directories = into_nodes(found).into_iter().flat_map(|node| node.directories);
-    let directories: Vec<String> =
-        directories.map(|directory| format!("{} of {}", directory.path, directory.slot)).collect();
-    if !directories.is_empty() {
-        eprintln!(
-            "node {node} has the data of these bind mounts: {}\nTheir tasks wait until you have copied the directories to \
-             another node, and run: wharf volume use TASK --node NODE",
-            directories.join(", ")
-        );
-    }
-}
-
-/// Removes a node from the cluster.
+/// Removes a node from the cluster. `accepted_losses` names the losses that the user has seen.
 ///
 /// # Errors
 /// If the cluster rejects the request.
-pub(crate) async fn remove(client: &Client, node: &str, force: bool) -> Result<()> {
-    let request = RemoveNodeRequest { request_id: request_id(), node: node.to_owned(), force };
+pub(crate) async fn remove(
+    client: &Client,
+    node: &str,
+    force: bool,
+    accepted_losses: Vec<String>,
+) -> Result<()> {
+    let request =
+        RemoveNodeRequest { request_id: request_id(), node: node.to_owned(), force, accepted_losses };
     client.write(request, async |mut api, request| api.remove_node(request).await).await?;
     print_line(&format!("node {node} removed"))
 }
@@ -434,7 +296,8 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
             count => format!("{count} tasks are"),
         };
         Err(Failure::failed(format!(
-            "{left} still on {node}; to list them, use: wharf get tasks --node {node}"
+            "{left} still on {node}; to list them, use: {}",
+            advise_wharf(["get", "tasks", "--node", node])
         )))
     })?;
     if !tasks.staying.is_empty() {
@@ -507,18 +370,6 @@ mod tests {
         for values in [[None, None], [Some("true"), Some("true")], [Some("true"), Some("false")]] {
             assert!(!judge(values), "{values:?}");
         }
-    }
-
-    #[test]
-    fn a_backup_that_only_the_lost_node_has_is_not_offered() {
-        let advise = |message: String| {
-            let last_backup = Some(wharf_proto::v1::BackupResult { message, ..Default::default() });
-            advise_on_only_copies(&[Volume { last_backup, ..Volume::default() }])
-        };
-        assert!(advise(String::new()).contains("--backup latest"));
-        let advice =
-            advise(wharf_problems::describe_unshared_repository("/backups", "a1", &["a2".to_owned()]));
-        assert!(advice.contains("may be lost") && !advice.contains("--backup latest"), "{advice}");
     }
 
     #[test]

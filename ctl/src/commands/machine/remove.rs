@@ -28,22 +28,24 @@ use super::{
 };
 use crate::{
     cli::RemoveMachine,
-    client::{Client, into_nodes, into_tasks, into_volumes, list_request, request_id},
+    client::{Client, into_tasks, into_volumes, list_request, request_id},
     commands::{
         cluster::{drain::Drain, node, registry_identity::revoke_registry},
         confirm,
     },
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, find_advice_context, print_line, print_sentence, time::now_millis},
     registries::{Registries, check_registry},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use wharf_client::rollout::is_final;
-use wharf_cluster::model::NodeState;
+use wharf_client::{removals::list_losses, rollout::is_final};
+use wharf_cluster::{ids::Timestamp, model::NodeState};
 use wharf_proto::v1::{
-    Controller, GetRequest, Kind, Node, RemoveControllerRequest, Volume, drained_task::Fate,
+    Controller, GetRequest, Kind, Loss, LossKind, Node, NodeRemoval, RemoveControllerRequest, Volume,
+    plan_removal_request::Target,
 };
+use wharf_units::text::clean_message_line;
 
 const LOST_ADVICE: &str = "If ssh has another name for the machine, give that one. If the machine is lost, use wharf node rm and \
                            wharf controller rm --force";
@@ -72,9 +74,9 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     if let Some(node) = node {
         check_containers(client, node).await.map_err(|failure| refuse(failure.message))?;
         let drain = Drain { client, node: &node.name, live: false, volumes: args.volumes };
-        print_line(&sanitize(&format!("node {}: drain and remove", node.name)))?;
+        print_sentence(&format!("node {}: drain and remove", node.name))?;
         drain.print_plan().await?;
-        losses = list_losses(client, node, args.volumes).await?;
+        losses = list_obstacles(client, node, args.volumes, /* prints_spares */ true).await?;
     }
     if let Some(controller) = controller {
         print_controller_plan(controller, &members)?;
@@ -85,9 +87,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         .unwrap_or_default();
     let is_replicated = has_registry && has_other_replica(client, &registry_address).await?;
     if is_replicated {
-        print_line(&sanitize(&format!(
-            "registry at {registry_address}: stop; another machine has all its images"
-        )))?;
+        print_sentence(&format!("registry at {registry_address}: stop; another machine has all its images"))?;
     } else if has_registry {
         losses.push("the registry stops, and nodes can no longer pull its images; start another one first (docs/registry.md)".to_owned());
     }
@@ -123,7 +123,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
         if let Some(node) = node {
             shell.call(&["stop_programs", AGENT]).await?;
             let force = true;
-            node::remove(client, &node.name, force).await?;
+            node::remove(client, &node.name, force, /* accepted_losses */ Vec::new()).await?;
         }
         // Data is only deleted when the others have shown that they work without this machine.
         let remaining_members = Members::fetch(client).await?;
@@ -143,7 +143,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     };
     let advice = format!("To continue, run this command again with the name {}", shell.name);
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
-    kept.lines().try_for_each(|line| print_line(&format!("{}: {}", shell.name, sanitize(line))))?;
+    kept.lines().try_for_each(|line| print_sentence(&format!("{}: {line}", shell.name)))?;
     close_own_ports(shell).await;
     print_line(&format!("{} has left the cluster", shell.name))
 }
@@ -192,10 +192,10 @@ fn print_controller_plan(controller: &Controller, members: &Members) -> Result<(
     } else {
         ""
     };
-    print_line(&sanitize(&format!(
+    print_sentence(&format!(
         "controller {}: remove, and delete its copy of the state{remark}",
         controller.name
-    )))
+    ))
 }
 
 /// Removes a controller from the cluster. The caller has checked that the other controllers are healthy.
@@ -203,7 +203,7 @@ async fn remove_controller(client: &Client, controller: &Controller) -> Result<(
     let request =
         RemoveControllerRequest { request_id: request_id(), controller: controller.id.clone(), force: true };
     client.write(request, |mut api, request| async move { api.remove_controller(request).await }).await?;
-    print_line(&sanitize(&format!("controller {} removed", controller.name)))
+    print_sentence(&format!("controller {} removed", controller.name))
 }
 
 /// Returns whether the images survive without the registry at `address`. The cluster's registry must answer,
@@ -257,11 +257,12 @@ async fn check_containers(client: &Client, node: &Node) -> Result<()> {
     let request = GetRequest { node: node.id.clone(), all: true, ..list_request(Kind::Task) };
     let tasks = into_tasks(client.get(&request).await?);
     if tasks.iter().any(|task| !is_final(task) && task.node_state() != Some(NodeState::Ready)) {
-        return Err(Failure::failed(sanitize(&format!(
+        return Err(Failure::failed(format!(
             "node {0} is not ready, and its tasks may still run; start its agent, or run there: wharf-agent reset --run-dir \
-             /run/wharf, and here: wharf node rm {0}",
-            node.name
-        ))));
+             /run/wharf, and here: {1}",
+            node.name,
+            advise_wharf(["node", "rm", &node.name])
+        )));
     }
     let names: Vec<String> = tasks
         .into_iter()
@@ -272,64 +273,55 @@ async fn check_containers(client: &Client, node: &Node) -> Result<()> {
     if names.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(sanitize(&format!(
+    Err(Failure::failed(format!(
         "node {} has standalone containers, whose files would be deleted: {}; first use wharf move or wharf rm",
         node.name,
         names.join(", ")
-    ))))
+    )))
 }
 
-/// Lists the data that would be left on the node, and the tasks that would stay down.
-async fn list_losses(client: &Client, node: &Node, moves_volumes: bool) -> Result<Vec<String>> {
-    let plan = Drain { client, node: &node.name, live: false, volumes: moves_volumes }
-        .request_plan(moves_volumes)
-        .await?;
-    let is_moved = |name: &String| {
-        plan.moves.iter().any(|planned| !planned.to.is_empty() && planned.volumes.contains(name))
-    };
-    let volumes =
-        into_volumes(client.get(&GetRequest { node: node.id.clone(), ..list_request(Kind::Volume) }).await?);
-    let mut losses = node::list_later_data(client, &node.name).await;
-    // CSI volumes and shared volumes keep their data outside of the node.
-    let is_local = |volume: &Volume| volume.csi.is_none() && !volume.shared;
-    for volume in
-        volumes.iter().filter(|volume| is_local(volume) && !volume.removing && !is_moved(&volume.name))
-    {
-        // A home is a node with the volume's current data. If the volume has homes, the remaining copies
-        // are outdated, and their loss does not matter. If it has none, a copy may be the only data.
-        let places = if volume.homes.is_empty() { &volume.copies } else { &volume.homes };
-        if places.iter().any(|place| place.node_id == node.id) {
-            losses.push(format!(
-                "volume {0} is left behind; move it with --volumes, or: wharf volume move {0} --to NODE",
-                volume.name
-            ));
+/// Describes the data that would be left on the node, and the tasks that would stay down. Copies that no task
+/// needs are only printed, if `prints_spares` is set.
+async fn list_obstacles(
+    client: &Client,
+    node: &Node,
+    moves_volumes: bool,
+    prints_spares: bool,
+) -> Result<Vec<String>> {
+    let removal = NodeRemoval { node: node.id.clone(), drains: true, moves_volumes };
+    let mut obstacles = Vec::new();
+    for loss in list_losses(client, Target::Node(removal)).await? {
+        if loss.needs_consent() || loss.kind() == LossKind::Task {
+            obstacles.push(describe_loss(&loss));
+        } else if prints_spares {
+            print_sentence(&describe_loss(&loss))?;
         }
     }
-    // Fetch the node again for its current `directories`: the bind-mounted directories in which tasks keep
-    // data.
-    let refreshed_node = into_nodes(
-        client.get(&GetRequest { names: vec![node.id.clone()], ..list_request(Kind::Node) }).await?,
-    );
-    for directory in refreshed_node.iter().flat_map(|node| &node.directories) {
-        losses.push(format!(
-            "directory {} of {1} is left behind; copy it, and run: wharf volume use {1} --node NODE",
-            directory.path, directory.slot
-        ));
+    Ok(obstacles)
+}
+
+/// Describes a loss, with the ways out that this command has.
+fn describe_loss(loss: &Loss) -> String {
+    let Loss { name, path, .. } = loss;
+    match loss.kind() {
+        LossKind::Data => format!(
+            "volume {name} is left behind; move it with --volumes, or: {}",
+            advise_wharf(["volume", "move", name, "--to", "NODE"])
+        ),
+        LossKind::Directory => format!(
+            "directory {path} of {name} is left behind; copy it, and run: {}",
+            advise_wharf(["volume", "use", name, "--node", "NODE"])
+        ),
+        _ => loss.describe(Timestamp(now_millis()), find_advice_context()),
     }
-    for task in &plan.tasks {
-        if let Some(Fate::Stranded(reason)) = &task.fate {
-            losses.push(format!("{} stays down: {reason}", task.name));
-        }
-    }
-    Ok(losses)
 }
 
 /// Fails if there are losses. With `force`, it only prints them.
 fn accept_losses(losses: &[String], force: bool) -> Result<()> {
     if force || losses.is_empty() {
-        return losses.iter().try_for_each(|loss| print_line(&sanitize(loss)));
+        return losses.iter().try_for_each(|loss| print_sentence(loss));
     }
-    let lines: Vec<String> = losses.iter().map(|loss| sanitize(loss)).collect();
+    let lines: Vec<String> = losses.iter().map(|loss| clean_message_line(loss)).collect();
     Err(Failure::failed(format!(
         "the cluster still needs this machine; to remove it anyway, use --force:\n  {}",
         lines.join("\n  ")
@@ -348,8 +340,9 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
         if args.force {
             Ok(())
         } else {
+            let (moves_volumes, prints_spares) = (false, false);
             accept_losses(
-                &list_losses(client, node, /* moves_volumes */ false).await?,
+                &list_obstacles(client, node, moves_volumes, prints_spares).await?,
                 /* force */ false,
             )
         }
@@ -362,7 +355,7 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
 /// Drains a node, and waits until it has neither tasks nor CSI volumes.
 async fn empty_node(client: &Client, node: &Node, wait_timeout: Duration, prints_impact: bool) -> Result<()> {
     node::evacuate(client, &node.name, Some(wait_timeout), prints_impact).await?;
-    print_line(&sanitize(&format!("{} is drained", node.name)))?;
+    print_sentence(&format!("{} is drained", node.name))?;
     wait_for_csi_volumes(client, node, wait_timeout).await
 }
 
@@ -375,8 +368,9 @@ async fn wait_for_csi_volumes(client: &Client, node: &Node, wait_timeout: Durati
     while let Some(volume) = into_volumes(client.get(&request).await?).into_iter().find(is_attached) {
         if start.elapsed() > wait_timeout {
             return Err(Failure::failed(format!(
-                "volume {0} is still attached to the node; see: wharf describe volume {0}",
-                volume.name
+                "volume {0} is still attached to the node; see: {1}",
+                volume.name,
+                advise_wharf(["describe", "volume", &volume.name])
             )));
         }
         sleep(POLL_INTERVAL).await;

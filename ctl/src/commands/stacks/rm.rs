@@ -2,19 +2,20 @@
 //! `Description`, which says whether and with which call its objects can be removed.
 
 use super::follow::{self, Scope};
-use crate::commands::{cluster::node, confirm, queries::routes::warn_about_dependent_routes, volume};
+use crate::commands::{cluster::node, confirm, losses, queries::routes::warn_about_dependent_routes, volume};
 use crate::{
-    cli::{Rm, VolumeCommand},
+    cli::Rm,
     client::{self, Client, into_volumes, list_request, request_id},
     failure::{Failure, Result},
     names,
-    output::print_line,
+    output::{advise, advise_wharf, print_line},
 };
 use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
     v1::{GetRequest, Kind, Service},
 };
+use wharf_units::CommandLine;
 
 /// Maximum number of volumes that are named after the removal of a stack.
 const MAX_NAMED_VOLUMES: usize = 5;
@@ -29,8 +30,9 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
     let names_of_kind =
         |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
+    let mut accepted_losses = Vec::new();
     for name in names_of_kind(Kind::Node) {
-        node::report_volumes(client, name).await?;
+        accepted_losses.extend(losses::report_node(client, name).await?);
     }
     let stacks = names_of_kind(Kind::Stack);
     warn_about_dependent_routes(client, &stacks, &names_of_kind(Kind::Service)).await;
@@ -51,6 +53,13 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let mut volumes_to_delete = if args.volumes { volumes_by_target.concat() } else { Vec::new() };
     let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
     let earlier_volumes = list_volumes(client, emptied_stacks).await?;
+    if !volumes_to_delete.is_empty() {
+        losses::report_volumes(client, &volumes_to_delete, /* node */ None).await?;
+    } else if !args.volumes {
+        for stack in &stacks {
+            losses::report_stack(client, stack).await?;
+        }
+    }
     let data = if volumes_to_delete.is_empty() {
         String::new()
     } else {
@@ -58,7 +67,7 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     };
     confirm(&format!("Remove {}{data}?", names.join(", ")), args.yes).await?;
     for target in &targets {
-        target.remove(client, args.force).await?;
+        target.remove(client, args.force, &accepted_losses).await?;
     }
     for (target, volumes) in targets.iter().zip(&volumes_by_target) {
         let Some(scope) = target.removal_scope() else { continue };
@@ -77,15 +86,7 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     if volumes_to_delete.is_empty() {
         return Ok(());
     }
-    let command = VolumeCommand::Rm {
-        names: volumes_to_delete,
-        force: false,
-        node: None,
-        snapshot: None,
-        backup: None,
-        yes: true,
-    };
-    volume::run(client, command, wait_timeout).await
+    volume::delete(client, &volumes_to_delete, /* force */ false, /* node */ None).await
 }
 
 /// Returns the objects that the arguments name, in the order in which they have to be removed.
@@ -113,9 +114,10 @@ async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
     let declared = client::into_stacks(client.get(&request(Kind::Stack)).await?);
     if let Some(containers) = declared.iter().find(|stack| stack.undeclared).map(|stack| &stack.services) {
         return Err(Failure::failed(format!(
-            "stack {stack} consists of single containers; to remove a project of Docker Compose, use: docker compose -p {stack} down; \
-             for only the containers: wharf rm {}",
-            containers.join(" ")
+            "stack {stack} consists of single containers; to remove a project of Docker Compose, use: {}; \
+             for only the containers: {}",
+            CommandLine::new(["docker", "compose", "-p", stack, "down"]),
+            advise(&CommandLine::wharf(["rm"]).args(containers))
         )));
     }
     let is_external = |name: &str| {
@@ -137,13 +139,18 @@ async fn list_volumes(client: &Client, stacks: &[&str]) -> Result<BTreeSet<Strin
 
 /// Names the volumes that remain after the removal of a stack, and the command that deletes them.
 fn describe_kept_volumes(stack: &str, volumes: &[String]) -> String {
+    let delete = || advise(&CommandLine::wharf(["volume", "rm"]).args(volumes));
     match volumes {
         [] => String::new(),
-        [volume] => format!("; kept volume {volume} (delete: wharf volume rm {volume})"),
+        [volume] => format!("; kept volume {volume} (delete: {})", delete()),
         _ if volumes.len() > MAX_NAMED_VOLUMES => {
-            format!("; kept {} volumes (list: wharf volume ls --stack {stack})", volumes.len())
+            format!(
+                "; kept {} volumes (list: {})",
+                volumes.len(),
+                advise_wharf(["volume", "ls", "--stack", stack])
+            )
         }
-        _ => format!("; kept volumes {} (delete: wharf volume rm {})", volumes.join(", "), volumes.join(" ")),
+        _ => format!("; kept volumes {} (delete: {})", volumes.join(", "), delete()),
     }
 }
 
@@ -209,9 +216,9 @@ impl RemovalTarget {
         (self.description.kind == kind).then_some(&self.name)
     }
 
-    async fn remove(&self, client: &Client, force: bool) -> Result<()> {
+    async fn remove(&self, client: &Client, force: bool, accepted_losses: &[String]) -> Result<()> {
         match self.description.kind {
-            Kind::Node => node::remove(client, &self.name, force).await,
+            Kind::Node => node::remove(client, &self.name, force, accepted_losses.to_vec()).await,
             // Nothing is printed here. The caller reports these removals when their tasks have stopped.
             Kind::Stack | Kind::Service => request_removal(client, self.description, &self.name).await,
             _ => remove_object(client, self.description, &self.name).await,

@@ -8,13 +8,14 @@ use super::{copies, is_task};
 use crate::{
     client::{Client, into_volumes, list_request, request_id},
     failure::{Failure, Result},
-    output::{print_line, sanitize, time::format_age},
+    output::{advise_wharf, print_line, print_sentence},
 };
 use std::time::Duration;
 use wharf_cluster::model::{CopyRole, NodeState};
 use wharf_proto::v1::{
     Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
 };
+use wharf_units::text::escape_value;
 
 /// Number of looks for the former copy that a choice leaves, and the time between them.
 const KEPT_COPY_POLLS: u32 = 12;
@@ -92,15 +93,21 @@ pub(super) async fn use_copy(
         {
             let advice = match wait_for_kept_copy(client, before, &home.node).await {
                 Some(kept) => format!(
-                    "to return to it: wharf volume use {name} --node {} --snapshot {kept} --force",
-                    home.node
+                    "to return to it: {}",
+                    advise_wharf([
+                        "volume",
+                        "use",
+                        &name,
+                        "--node",
+                        &home.node,
+                        "--snapshot",
+                        &kept,
+                        "--force"
+                    ])
                 ),
                 None => "to see its name: wharf volume ls -o wide".to_owned(),
             };
-            print_line(&sanitize(&format!(
-                "{} keeps the previous data as a former copy; {advice}",
-                home.node
-            )))?;
+            print_sentence(&format!("{} keeps the previous data as a former copy; {advice}", home.node))?;
         }
     } else {
         client.write(request, async |mut api, request| api.use_volume(request).await).await?;
@@ -145,11 +152,12 @@ fn report_left_data(before: &Volume, node: &str) -> Result<()> {
     };
     if before.standby.is_none() {
         for copy in before.all_copies.iter().filter(is_left) {
-            print_line(&sanitize(&format!(
-                "{0} keeps the previous data of {1} as other data; to return to it: wharf volume use {1} \
-                 --node {0} --force",
-                copy.node, before.name
-            )))?;
+            print_sentence(&format!(
+                "{} keeps the previous data of {} as other data; to return to it: {}",
+                copy.node,
+                before.name,
+                advise_wharf(["volume", "use", &before.name, "--node", &copy.node, "--force"])
+            ))?;
         }
     }
     Ok(())
@@ -166,32 +174,17 @@ async fn warn_of_separation(client: &Client, name: &str) {
         let Some(place) = other.homes.iter().find(|place| place.node_id != home.node_id) else { continue };
         // A move never replaces other data.
         let remedy = if other.copies.iter().any(|copy| copy.node_id == home.node_id) {
-            format!("to use its other data on {node}: wharf volume use {} --node {node} --force", other.name)
+            format!(
+                "to use its other data on {node}: {}",
+                advise_wharf(["volume", "use", &other.name, "--node", node, "--force"])
+            )
         } else {
-            format!("to move it: wharf volume move {} --to {node}", other.name)
+            format!("to move it: {}", advise_wharf(["volume", "move", &other.name, "--to", node]))
         };
         let warning = format!(
             "warning: tasks need {name} together with {}, which is on {}, so they cannot start; {remedy}",
             other.name, place.node
         );
-        eprintln!("{}", sanitize(&warning));
+        eprintln!("{warning}");
     }
-}
-
-/// Returns a sentence for each former copy that the removal of these volumes would delete.
-pub(super) async fn warn_of_former_copies(client: &Client, names: &[String]) -> String {
-    // An error is ignored, because the request for the removal follows, and reports it.
-    let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await.unwrap_or_default());
-    let mut sentences = Vec::new();
-    for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
-        for copy in volume.all_copies.iter().filter(|copy| is_former(copy)) {
-            let age = format_age(copy.time);
-            sentences.push(format!(
-                "{} has a copy of {} that is {age} old. ",
-                sanitize(&copy.node),
-                volume.name
-            ));
-        }
-    }
-    sentences.concat()
 }

@@ -346,6 +346,15 @@ impl ControlApi for FakeControl {
         self.0.write("log out", &request.into_inner().request_id).await
     }
 
+    async fn plan_removal(&self, request: Request<v1::PlanRemovalRequest>) -> Reply<v1::RemovalPlan> {
+        if let Some(v1::plan_removal_request::Target::Node(removal)) = request.into_inner().target
+            && removal.node == "unplannable"
+        {
+            return Err(Status::internal("the planning has failed"));
+        }
+        Err(Status::unimplemented("controllers of feature level 8 do not have this call"))
+    }
+
     async fn plan_drain(&self, _: Request<v1::PlanDrainRequest>) -> Reply<v1::PlanDrainResponse> {
         Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
     }

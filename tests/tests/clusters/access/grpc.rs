@@ -330,6 +330,11 @@ impl Objects {
             }
             "RemoveNetwork" => encode!(RemoveNetworkRequest { request_id: id, name: "shop_new" }),
             "RemoveService" => encode!(RemoveServiceRequest { request_id: id, service: "run/grpc" }),
+            "PlanRemoval" => {
+                encode!(PlanRemovalRequest {
+                    target: v1::plan_removal_request::Target::Stack("shop".to_owned())
+                })
+            }
             "RemoveStack" => encode!(RemoveStackRequest { request_id: id, stack: "shop" }),
             other => other.strip_prefix("Interact/").map_or_else(Vec::new, |kind| {
                 encode!(ClientFrame { frame: v1::client_frame::Frame::Begin(self.create_interaction(kind)) })

@@ -1,0 +1,137 @@
+//! Answers what a removal would lose, and refuses to remove a node with data that nobody has given up.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use tonic::Status;
+
+use crate::{
+    access::{
+        Call, refuse,
+        write_request::{Lookup, find_node_in, look_up, write},
+    },
+    leader::offload::run_preview,
+};
+use wharf_cluster::{
+    command::Command,
+    handlers::check_command,
+    ids::{NodeId, Timestamp},
+    model::BackupResult,
+    removal::{Evacuation, Loss, LossKind, Removal, list_losses},
+    state::State,
+};
+use wharf_problems::find_unshared_warning;
+use wharf_proto::v1::{
+    self, PlanRemovalRequest, RemovalPlan, RemoveNodeRequest, WriteResponse, plan_removal_request::Target,
+};
+
+/// Largest number of losses that a refusal names. It travels in a header, whose size is limited.
+const MAX_NAMED_LOSSES: usize = 5;
+
+pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Result<RemovalPlan, Status> {
+    let state = call.published.state();
+    // Only those who may remove an object learn where its data is.
+    let authorize = |command: Command| check_command(&state, call.rights(), &command).map_err(refuse);
+    let removal = match request.target {
+        Some(Target::Node(target)) => {
+            let node = find_node_in(&state, &target.node)?;
+            authorize(Command::RemoveNode { node, force: false })?;
+            let evacuation = match (target.drains, target.moves_volumes) {
+                (false, _) => Evacuation::Nothing,
+                (true, false) => Evacuation::Tasks,
+                (true, true) => Evacuation::TasksAndVolumes,
+            };
+            Removal::Node(node, evacuation)
+        }
+        Some(Target::Stack(stack)) => {
+            authorize(Command::RemoveStack { stack: stack.clone() })?;
+            Removal::Stack(stack)
+        }
+        Some(Target::Volumes(target)) => {
+            let names = BTreeSet::from_iter(target.names);
+            for name in &names {
+                authorize(Command::RemoveVolume { name: name.clone(), force: false })?;
+            }
+            let node = if target.node.is_empty() { None } else { Some(find_node_in(&state, &target.node)?) };
+            Removal::Volumes(names, node)
+        }
+        None => return Err(Status::invalid_argument("target: name a node, a stack or volumes")),
+    };
+    Ok(RemovalPlan { losses: find_losses(state, removal).await? })
+}
+
+pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {
+    let RemoveNodeRequest { request_id, node: name, force, accepted_losses } = request;
+    // A retry does not find the node, because the first attempt has removed it.
+    let node = match look_up(call, &request_id, |state| find_node_in(state, &name))? {
+        Lookup::Found(node) => node,
+        Lookup::AlreadyExecuted(response) => return Ok(response),
+    };
+    // The guard is not part of the command, because old entries of the log must keep their effect.
+    if !force {
+        let state = call.published.state();
+        let name = state.node_name(node);
+        let accepted = BTreeSet::from_iter(accepted_losses);
+        let mut losses = find_losses(state, Removal::Node(node, Evacuation::Nothing)).await?;
+        losses.retain(|loss| loss.needs_consent() && !accepted.contains(&loss.name));
+        if !losses.is_empty() {
+            return Err(Status::failed_precondition(describe_refusal(&name, &losses, call.proposer.now())));
+        }
+    }
+    write(call, &request_id, Command::RemoveNode { node, force }).await
+}
+
+/// Explains why a node stays. The way on is `--force`, because `docker` and every version of `wharf` have it.
+fn describe_refusal(node: &str, losses: &[v1::Loss], now: Timestamp) -> String {
+    let named = losses.iter().take(MAX_NAMED_LOSSES);
+    let mut reasons = Vec::from_iter(named.map(|loss| loss.describe(now, /* context */ None)));
+    if losses.len() > MAX_NAMED_LOSSES {
+        reasons.push(format!("and {} more", losses.len() - MAX_NAMED_LOSSES));
+    }
+    format!(
+        "the cluster would lose data with node {node}: {}; to give that data up, repeat the command with --force",
+        reasons.join("; ")
+    )
+}
+
+async fn find_losses(state: Arc<State>, removal: Removal) -> Result<Vec<v1::Loss>, Status> {
+    let losses = run_preview(move || {
+        Vec::from_iter(list_losses(&state, &removal).into_iter().map(|loss| convert_loss(&state, loss)))
+    });
+    losses
+        .await
+        .ok_or_else(|| Status::internal("cannot find out what would be lost; the leader's log has the cause"))
+}
+
+fn convert_loss(state: &State, Loss { name, node, kind }: Loss) -> v1::Loss {
+    let find_name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
+    let list_names =
+        |nodes: BTreeSet<NodeId>| Vec::from_iter(nodes.into_iter().map(|id| state.node_name(id)));
+    let plain = v1::Loss::default;
+    let convert_backup = |backup: Option<BackupResult>| v1::Loss {
+        backup_time: backup.as_ref().map(|backup| backup.at.0),
+        is_backup_unshared: backup.is_some_and(|backup| find_unshared_warning(&backup.message).is_some()),
+        ..plain()
+    };
+    let (kind, details) = match kind {
+        LossKind::Data { standby, others, can_move, backup } => {
+            let (standby, nodes) = (find_name(standby), list_names(others));
+            (v1::LossKind::Data, v1::Loss { nodes, standby, can_move, ..convert_backup(backup) })
+        }
+        LossKind::LaterData => (v1::LossKind::LaterData, plain()),
+        LossKind::Standby => (v1::LossKind::Standby, plain()),
+        LossKind::FormerCopy => (v1::LossKind::FormerCopy, plain()),
+        LossKind::SpareCopy => (v1::LossKind::SpareCopy, plain()),
+        LossKind::Directory(path) => (v1::LossKind::Directory, v1::Loss { path, ..plain() }),
+        LossKind::Task(reason) => (v1::LossKind::Task, v1::Loss { reason, ..plain() }),
+        LossKind::DeletedData { nodes, snapshots, backup } => {
+            let (nodes, snapshots) = (list_names(nodes), snapshots as u64);
+            (v1::LossKind::DeletedData, v1::Loss { nodes, snapshots, ..convert_backup(backup) })
+        }
+        LossKind::DeletedCopy(time) => {
+            (v1::LossKind::DeletedCopy, v1::Loss { time: time.map(|time| time.0), ..plain() })
+        }
+        LossKind::Backups => (v1::LossKind::Backups, plain()),
+        LossKind::Unknown(reason) => (v1::LossKind::Unknown, v1::Loss { reason, ..plain() }),
+    };
+    v1::Loss { kind: kind.into(), name, node: find_name(node), ..details }
+}

@@ -1,0 +1,39 @@
+//! Asks the cluster what the removal of a node, a stack or volumes would lose.
+
+mod legacy;
+
+use tonic::Code;
+use wharf_proto::v1::{Loss, PlanRemovalRequest, plan_removal_request::Target};
+
+use crate::{Client, ErrorKind, Result};
+
+/// Returns what a removal would lose. If the cluster cannot tell, the result has a loss of the kind
+/// `Unknown`. So an empty list always means that nothing is lost.
+///
+/// # Errors
+/// If no controller is reachable, or the node does not exist.
+pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
+    let name = match &target {
+        Target::Node(removal) => removal.node.clone(),
+        Target::Stack(stack) => stack.clone(),
+        Target::Volumes(removal) => removal.names.join(", "),
+    };
+    let request = &PlanRemovalRequest { target: Some(target.clone()) };
+    let losses = match client.call(|mut api| async move { api.plan_removal(request.clone()).await }).await {
+        Ok(plan) => Ok(plan.losses),
+        Err(error) => match error.status().map(tonic::Status::code) {
+            // Older controllers deny unknown calls to non-admin users. If the user really lacks the
+            // permission, the removal itself is refused.
+            Some(Code::Unimplemented | Code::PermissionDenied) => {
+                legacy::derive_losses(client, &target).await
+            }
+            _ => Err(error),
+        },
+    };
+    match losses {
+        Err(error) if !matches!(error.kind, ErrorKind::Unreachable | ErrorKind::NotFound) => {
+            Ok(vec![Loss::unknown(&name, &error.message)])
+        }
+        losses => losses,
+    }
+}
