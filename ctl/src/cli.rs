@@ -22,6 +22,8 @@ mod proxy;
 mod query;
 mod registry;
 mod registry_user;
+#[cfg(test)]
+mod remedies;
 mod shortcut;
 mod source;
 mod stack;
@@ -68,7 +70,7 @@ pub use task::{
     Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, PortForward, PortPair,
     Restart, Run, Stats, Top, Wait,
 };
-pub use volume::{CopyArgs, RepositoryArgs, RestoreVolume, VolumeCommand, VolumeSelection};
+pub use volume::{CopyArgs, KeptVersion, RepositoryArgs, RestoreVolume, VolumeCommand, VolumeSelection};
 
 use clap::{Parser, ValueEnum};
 use std::time::Duration;

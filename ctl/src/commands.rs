@@ -9,6 +9,7 @@ mod confirm;
 mod console;
 mod image;
 mod login;
+mod losses;
 mod machine;
 mod move_progress;
 mod network;
@@ -121,7 +122,7 @@ async fn execute<'a>(
             store::run(open_client()?, FileKind::Config, command).await
         }
         Command::Config(args) => stacks::config::print_config(&args),
-        Command::Status(args) => queries::status::print_status(open_client()?, &args, options.context).await,
+        Command::Status(args) => queries::status::print_status(open_client()?, &args).await,
         Command::Get(args) => queries::get::get(open_client()?, args).await,
         Command::Describe(args) => queries::describe::describe(open_client()?, &args).await,
         Command::Scale(args) => services::scale::scale(open_client()?, args, wait_timeout).await,

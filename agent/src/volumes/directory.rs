@@ -18,6 +18,7 @@
 //! Containers can change all of `_data` at any time. So paths are resolved without following symbolic links,
 //! and the record is untrusted input.
 
+mod conflicts;
 mod merge;
 mod remaining_version;
 mod uploaded;

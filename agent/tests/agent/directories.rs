@@ -200,3 +200,34 @@ fn a_write_to_any_file_of_the_largest_mount_is_found() {
     node.write("1234", "b");
     assert!(!node.copy.check_unwritten().unwrap());
 }
+
+#[test]
+fn a_user_resolves_conflicts_and_the_files_keep_their_owners() {
+    for (takes_project, expected) in [
+        (true, [("a", "new"), ("b", "mine"), ("inner/c", "new")].as_slice()),
+        (false, &[("a", "a long text of mine"), ("b", "mine")]),
+    ] {
+        let node = Node::new();
+        node.merge(&collect_files(&[("a", "old"), ("b", "old"), ("inner/c", "old")]), "first");
+        node.write("a", "a long text of mine");
+        node.write("b", "mine");
+        fs::remove_file(node.locate("content/inner/c")).unwrap();
+        let project = collect_files(&[("a", "new"), ("inner/c", "new")]);
+        node.merge(&project, "first");
+        // The owner stays with the inode, which also works without root.
+        let find_inodes =
+            || ["content", "content/a"].map(|path| fs::metadata(node.locate(path)).unwrap().ino());
+        let inodes = find_inodes();
+        if takes_project {
+            let _writer = fs::File::options().append(true).open(node.locate("content/a")).unwrap();
+            let refusal = node.copy.resolve_conflicts(takes_project).unwrap_err().to_string();
+            assert!(refusal.contains("open for writing"), "{refusal}");
+            assert_eq!(node.copy.list_conflicts().len(), 3);
+        }
+        node.copy.resolve_conflicts(takes_project).unwrap();
+        assert_eq!(find_inodes(), inodes);
+        node.merge(&project, "first");
+        assert_eq!(node.read("content", &PATHS), collect_files(expected));
+        assert_eq!(node.copy.list_conflicts(), [""; 0]);
+    }
+}

@@ -26,6 +26,7 @@ mod agent_job;
 pub(crate) mod api;
 mod backups;
 mod capture;
+mod conflicts;
 mod csi;
 mod csi_record;
 mod handover;
@@ -98,6 +99,7 @@ pub(crate) fn describe_job_kind(request: &VolumeJobRequest) -> &'static str {
         Some(What::RestoreSnapshot(_) | What::RestoreBackup(_)) => "restore",
         Some(What::RemoveSnapshot(_) | What::RemoveBackup(_) | What::CancelJob(_)) => "removal",
         Some(What::CheckRepository(_)) => "check",
+        Some(What::ResolveConflicts(_)) => "resolution",
         Some(What::ListSnapshots(_) | What::ListBackups(_) | What::ListJobs(_)) | None => running::LIST,
     }
 }
@@ -114,6 +116,7 @@ pub(crate) async fn run_request(job: Job, volumes: Vec<JobVolume>, request: Volu
         Some(What::RestoreBackup(id)) => restore::restore(&job, &volumes, Origin::Backup(id)).boxed(),
         Some(What::RemoveBackup(id)) => repositories::remove(&job, &volumes, id).boxed(),
         Some(What::CheckRepository(_)) => repositories::check(&job, &volumes).boxed(),
+        Some(What::ResolveConflicts(choice)) => conflicts::resolve(&job, &volumes, *choice).boxed(),
         // `api::start_job` handles these without a job.
         Some(What::ListJobs(_) | What::CancelJob(_)) | None => return,
     };

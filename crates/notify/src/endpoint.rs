@@ -22,7 +22,7 @@ use crate::{
     mail::Mail,
     matrix::Matrix,
     options::{Options, decode, locate_server, read_login},
-    texts::clean,
+    texts::fit_line,
 };
 use wharf_cluster::{level::Level, model::Message};
 
@@ -86,7 +86,7 @@ impl Endpoint {
                  gotify://, pushover:// or generic://"
             ),
         };
-        Ok(Endpoint { prefix: clean(&prefix.unwrap_or_default(), 80), transport })
+        Ok(Endpoint { prefix: fit_line(&prefix.unwrap_or_default(), 80), transport })
     }
 
     /// Parses the URL of a heartbeat target (`--every`), which is requested at intervals and receives no

@@ -64,7 +64,7 @@ impl Failure {
     /// Creates a temporary failure.
     pub fn new(reason: impl std::fmt::Display) -> Self {
         Failure {
-            reason: texts::clean(&reason.to_string(), 500),
+            reason: texts::fit_line(&reason.to_string(), 500),
             retry_after: None,
             kind: FailureKind::Temporary,
         }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::{
     deployments,
-    texts::{Alert, MAX_NAME_BYTES, Resolution, clean, create_alert_message, create_resolution_message},
+    texts::{Alert, MAX_NAME_BYTES, Resolution, create_alert_message, create_resolution_message, fit_line},
 };
 use wharf_cluster::{
     access::{Action, Rights},
@@ -280,7 +280,7 @@ fn create_record(problem: &Problem, previous: Option<&ReportedProblem>, now: Tim
         Some(previous) => previous.returns,
     };
     ReportedProblem {
-        title: clean(&problem.title, MAX_NAME_BYTES),
+        title: fit_line(&problem.title, MAX_NAME_BYTES),
         stack: problem.stack.clone(),
         is_critical: is_critical(problem),
         since,

@@ -1,11 +1,11 @@
 //! Writes the titles and texts of notifications: alerts, resolutions, deployments and tests. A problem, such
-//! as a lost node, has a title, a reason, remedies (advice with a shell command) and details (such as log
+//! as a lost node, has a title, a reason, remedies (advice with a command) and details (such as log
 //! lines).
 //!
 //! Chat services limit the size of a message, so each part has a limit in bytes, and `join_parts` shortens or
 //! omits the parts that do not fit.
 //!
-//! Text that users control passes through `clean`, which removes line breaks. So such text never begins a
+//! Text that users control passes through `fit_line`, which removes line breaks. So such text never begins a
 //! line of its own, and cannot pose as a remedy or as another problem.
 
 use std::time::Duration;
@@ -15,6 +15,7 @@ use wharf_cluster::{
     model::{Message, MessageKind, ReportedProblem},
 };
 use wharf_proto::v1::Problem;
+use wharf_units::{CommandLine, text::clean_output_line};
 
 /// Longest text in bytes. With its title and notes, it is within the limits of all services.
 const MAX_TEXT_BYTES: usize = 3000;
@@ -51,18 +52,13 @@ pub(crate) struct Resolution<'a> {
     pub(crate) ended_at: Timestamp,
 }
 
-/// Returns a text as one line of at most about `limit` bytes, without characters that control its display.
-pub(crate) fn clean(text: &str, limit: usize) -> String {
-    // The two ranges contain Unicode's line separators and its controls of the text direction.
-    let is_control =
-        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let mut line = String::new();
-    for letter in text.trim().chars() {
-        if line.len() + letter.len_utf8() > limit {
-            line.push('…');
-            break;
-        }
-        line.push(if is_control(letter) { ' ' } else { letter });
+/// Returns a text as one line of at most about `limit` bytes.
+pub(crate) fn fit_line(text: &str, limit: usize) -> String {
+    let mut line = clean_output_line(text);
+    if line.len() > limit {
+        let end = (0..=limit).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
+        line.truncate(end);
+        line.push('…');
     }
     line
 }
@@ -154,7 +150,7 @@ pub(crate) fn create_alert_message(
         let description = describe_alert(alert);
         // A single problem needs no heading, because its title is the title of the message.
         let text = if alerts.len() == 1 { description } else { format!("{title}\n{description}") };
-        Part { text, summary: Some(format!("{title} ({})", clean(&alert.problem.id, MAX_NAME_BYTES))) }
+        Part { text, summary: Some(format!("{title} ({})", fit_line(&alert.problem.id, MAX_NAME_BYTES))) }
     });
     let mut text = join_parts(parts, "\n\n", ": wharf status");
     if let Some(url) = console {
@@ -170,19 +166,19 @@ pub(crate) fn create_alert_message(
 fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: &Alert<'_>) -> String {
     let mut lines = Vec::new();
     if !problem.reason.is_empty() {
-        lines.push(format!("Reason: {}", clean(&problem.reason, MAX_REASON_BYTES)));
+        lines.push(format!("Reason: {}", fit_line(&problem.reason, MAX_REASON_BYTES)));
     }
     // Long remedies are omitted instead of truncated, because a truncated shell command could do something
     // else.
-    let remedies = problem.remedies.iter().map(|remedy| format!("{} {}", remedy.text, remedy.command));
-    let remedies = remedies.filter(|line| line.len() <= MAX_LINE_BYTES).take(MAX_REMEDIES);
-    lines.extend(remedies.map(|line| clean(&line, MAX_LINE_BYTES)));
+    // The cluster does not know what its readers call their contexts.
+    let remedies = problem.remedies.iter().map(|remedy| remedy.format_line(/* context */ None));
+    lines.extend(remedies.filter(|line| line.len() <= MAX_LINE_BYTES).take(MAX_REMEDIES));
     if !consequences.is_empty() {
-        lines.push(format!("It causes: {}", clean(&consequences.join(", "), MAX_LINE_BYTES)));
+        lines.push(format!("It causes: {}", fit_line(&consequences.join(", "), MAX_LINE_BYTES)));
     }
     lines.push(format!(
         "Problem {}, since {}",
-        clean(&problem.id, MAX_NAME_BYTES),
+        fit_line(&problem.id, MAX_NAME_BYTES),
         format_time(record.since)
     ));
     if let Some(flap_delay) = flap_delay {
@@ -195,7 +191,7 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
     // inserted before its successor. So if not all fit, the last lines are kept, which matter most in a log.
     let details_start = lines.len();
     let mut bytes: usize = lines.iter().map(|line| line.len() + 1).sum();
-    for line in details.iter().rev().map(|line| format!("> {}", clean(line, MAX_DETAIL_BYTES))) {
+    for line in details.iter().rev().map(|line| format!("> {}", fit_line(line, MAX_DETAIL_BYTES))) {
         bytes += line.len() + 1;
         if bytes <= MAX_DETAILED_BYTES {
             lines.insert(details_start, line);
@@ -208,7 +204,7 @@ fn describe_alert(Alert { problem, record, consequences, details, flap_delay }: 
 pub(crate) fn create_resolution_message(resolutions: &[Resolution<'_>], now: Timestamp) -> Option<Message> {
     let title = format_title("Resolved", &resolutions.first()?.record.title, resolutions.len());
     let parts = resolutions.iter().map(|Resolution { id, record, ended_at: at }| {
-        let id = clean(id, MAX_NAME_BYTES);
+        let id = fit_line(id, MAX_NAME_BYTES);
         let span = format_span(at.duration_since(record.since));
         let details = format!("Problem {id} has ended at {}, after {span}.", format_time(*at));
         let long = if resolutions.len() == 1 { details } else { format!("{}\n{details}", record.title) };
@@ -228,7 +224,7 @@ pub(crate) fn create_deployment_message(
 ) -> Message {
     let time = format!("Changed at {}", format_time(at));
     let parts =
-        std::iter::once(&time).chain(lines).map(|line| Part::without_summary(clean(line, MAX_LINE_BYTES)));
+        std::iter::once(&time).chain(lines).map(|line| Part::without_summary(fit_line(line, MAX_LINE_BYTES)));
     create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now)
 }
 
@@ -242,9 +238,9 @@ pub(crate) fn create_new_images_message(images: &[(String, String)], now: Timest
     // A long command is omitted instead of truncated, because a truncated command could do something else.
     let parts = images.iter().map(|(name, command)| {
         if command.len() <= MAX_LINE_BYTES {
-            Part::without_summary(format!("To install it: {}", clean(command, MAX_LINE_BYTES)))
+            Part::without_summary(format!("To install it: {}", fit_line(command, MAX_LINE_BYTES)))
         } else {
-            Part::without_summary(format!("To see it: wharf describe {name}"))
+            Part::without_summary(format!("To see it: {}", CommandLine::wharf(["describe", name.as_str()])))
         }
     });
     Some(create_message(MessageKind::Deployment, title, join_parts(parts, "\n", "."), now))
@@ -254,7 +250,7 @@ pub(crate) fn create_new_images_message(images: &[(String, String)], now: Timest
 #[must_use]
 pub fn create_test_message(target: &str, user: &str, now: Timestamp) -> Message {
     let text =
-        format!("{} has sent this test to the target {target}. It works.", clean(user, MAX_NAME_BYTES));
+        format!("{} has sent this test to the target {target}. It works.", fit_line(user, MAX_NAME_BYTES));
     // A test is not queued, so the state machine gives it no number. The time serves as a unique number,
     // because receivers drop a message whose number they have seen.
     Message {

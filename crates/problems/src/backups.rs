@@ -1,40 +1,23 @@
-//! Problems of the backups of volumes, and remedies (advice with a shell command) for a volume whose node is
+//! Problems of the backups of volumes, and remedies (advice with a command) for a volume whose node is
 //! missing.
 
 use std::time::Duration;
 
-use wharf_cluster::{access::quote, ids::Timestamp, model, timetable::Timetable};
+use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
 use wharf_proto::{
     display::format_span,
+    remedies::RemedyKind,
     v1::{Problem, Volume},
 };
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    legacy::find_unshared_warning,
+    problem::{advise, advise_on_machine, create_problem, offer, offer_node_removal},
 };
 
 /// Longest time between the scheduled start of a backup and its result.
 const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
-/// Start of the message of a good backup that other nodes do not find. It is stored, so it must not change.
-const UNSHARED: &str = "the directory is not shared: ";
-
-/// Returns the warning for a backup that `writer` has stored in a directory, and that `others` do not find.
-/// It becomes a problem if it is the first part of the backup's message.
-#[must_use]
-pub fn describe_unshared_repository(location: &str, writer: &str, others: &[String]) -> String {
-    format!(
-        "{UNSHARED}the backup is in {location} on {writer}, but not on {}, so it may be lost together with \
-         {writer}. Mount the same file system there on all nodes, or use S3 or SFTP",
-        others.join(", ")
-    )
-}
-
-/// Returns the warning of [`describe_unshared_repository`] in the message of a good backup.
-#[must_use]
-pub fn find_unshared_warning(message: &str) -> Option<&str> {
-    message.split("; ").next().filter(|part| part.starts_with(UNSHARED))
-}
 
 /// Returns the time from which the next scheduled backup of a volume is overdue. Returns `None` if the volume
 /// has no schedule or no data yet.
@@ -77,27 +60,27 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) ->
     };
     if volume.backups_paused {
         let remedies = vec![
-            advise("Get the previous data back:", format!("wharf volume restore {name} --backup latest")),
-            advise("Or go on with the present data:", format!("wharf volume backup {name} --resume")),
+            advise("Get the previous data back:", &["volume", "restore", name, "--backup", "latest"]),
+            advise("Or go on with the present data:", &["volume", "backup", name, "--resume"]),
         ];
         let reason = "Its data was replaced since the last backup. New backups would push out the good ones.";
         create(Kind::BackupFailing, format!("The backups of {name} are paused"), reason, remedies, 0)
     } else if let Some(failure) = &volume.failed_backup {
-        let remedies = vec![advise("Try it again:", format!("wharf volume backup {name}"))];
+        let remedies = vec![advise("Try it again:", &["volume", "backup", name])];
         let title = format!("The backup of {name} has failed");
         create(Kind::BackupFailing, title, &failure.message, remedies, failure.at)
     } else if let Some(check) = volume.repository_check.as_ref().filter(|check| !check.message.is_empty()) {
-        let remedies = vec![advise("After a repair, check it again:", format!("wharf volume check {name}"))];
+        let remedies = vec![advise("After a repair, check it again:", &["volume", "check", name])];
         let title = format!("The repository of {name} has failed its check");
         create(Kind::BackupFailing, title, &check.message, remedies, check.at)
     } else if is_overdue {
-        let remedies = vec![advise("See what runs:", "wharf volume jobs")];
+        let remedies = vec![advise("See what runs:", &["volume", "jobs"])];
         let reason = "It has no result yet. It hangs, is slower than its schedule, or waits for other work on the stack's volumes.";
         create(Kind::BackupOverdue, format!("The backup of {name} is overdue"), reason, remedies, 0)
     } else {
         let reason = find_unshared_warning(&volume.last_backup.as_ref()?.message)?;
-        let command = format!("wharf volume backup {name}");
-        let remedies = vec![advise("Move the repository to shared storage, then:", command)];
+        let remedies =
+            vec![advise("Move the repository to shared storage, then:", &["volume", "backup", name])];
         create(Kind::BackupFailing, format!("Other nodes cannot restore {name}"), reason, remedies, 0)
     }
 }
@@ -137,29 +120,30 @@ pub enum NodeAbsence {
 
 /// Replaces the remedies of a service that finds no node because of a stranded volume. The default advice, to
 /// add a node, would not help, because a new node would not have the volume's data.
-pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
+pub(crate) fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>, now: Timestamp) {
     let StrandedVolume { name, node, absence, last_backup, other_node } = volume;
-    let other = quote(other_node.unwrap_or("NODE"));
+    let other = other_node.unwrap_or("NODE");
     let advise_replacement = |start: &str| match last_backup {
         Some(_) => advise(
             &format!("{start} restore its last backup:"),
-            format!("wharf volume restore {name} --backup latest --node {other}"),
+            &["volume", "restore", name, "--backup", "latest", "--node", other],
         ),
         None => {
-            advise(&format!("{start} give up its data, and start empty:"), format!("wharf volume rm {name}"))
+            let text = format!("{start} give up its data, and start empty:");
+            offer(RemedyKind::GiveUpData, &text, &["volume", "rm", name])
         }
     };
     problem.remedies = match absence {
         NodeAbsence::Drained => vec![
-            advise("Let its node run tasks again:", format!("wharf node activate {}", quote(node))),
-            advise("Or move its data:", format!("wharf volume move {name} --to {other}")),
+            advise("Let its node run tasks again:", &["node", "activate", node]),
+            advise("Or move its data:", &["volume", "move", name, "--to", other]),
         ],
         NodeAbsence::Lost => vec![
-            advise(
+            advise_on_machine(
                 &format!("Its data is on {node}. On that machine, check:"),
-                "systemctl status wharf-agent",
+                &["systemctl", "status", "wharf-agent"],
             ),
-            advise("If the machine is gone:", format!("wharf node rm {}", quote(node))),
+            offer_node_removal(node),
             advise_replacement("Then"),
         ],
         NodeAbsence::Removed => {
@@ -174,11 +158,30 @@ pub fn explain_stranded_volume(problem: &mut Problem, volume: StrandedVolume<'_>
 
 /// Replaces the advice to delete a volume without a backup in a restored cluster. The machine of its former
 /// node may still serve the original, so it must not be asked to join.
-pub fn advise_empty_start(problem: &mut Problem, volume: StrandedVolume<'_>) {
+pub(crate) fn advise_empty_start(problem: &mut Problem, volume: StrandedVolume<'_>) {
     let StrandedVolume { name, other_node, .. } = volume;
-    let deletion = format!("wharf volume rm {name}");
-    if let Some(remedy) = problem.remedies.iter_mut().find(|remedy| remedy.command == deletion) {
-        let command = format!("wharf volume use {name} --node {}", quote(other_node.unwrap_or("NODE")));
-        *remedy = advise("To start with an empty volume:", command);
+    if let Some(remedy) = problem.remedies.iter_mut().find(|remedy| remedy.kind() == RemedyKind::GiveUpData) {
+        let node = other_node.unwrap_or("NODE");
+        *remedy = advise("To start with an empty volume:", &["volume", "use", name, "--node", node]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_cluster_does_not_ask_for_the_machine_of_the_original() {
+        let mut problem = Problem::default();
+        let absence = NodeAbsence::Removed;
+        let volume =
+            StrandedVolume { name: "data", node: "a1", absence, last_backup: None, other_node: Some("a2") };
+        explain_stranded_volume(&mut problem, volume, Timestamp(0));
+        advise_empty_start(&mut problem, volume);
+        let [remedy] = &problem.remedies[..] else { panic!("{problem:?}") };
+        assert_eq!(
+            remedy.format_line(None),
+            "To start with an empty volume: wharf volume use data --node a2"
+        );
     }
 }

@@ -13,11 +13,11 @@ use crate::{
 pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> {
     let Some((severity, title)) = judge_certificate(certificate) else { return Vec::new() };
     let name = &certificate.name;
-    let add = || advise("Add a new one:", format!("wharf certificate add '{name}' --cert FILE --key FILE"));
+    let add = || advise("Add a new one:", &["certificate", "add", name, "--cert", "FILE", "--key", "FILE"]);
     let is_added_by_admin = certificate.issuer == "user";
     let has_expired = severity == Severity::Critical;
     let (reason, remedies) = if is_added_by_admin && has_expired {
-        let remove = advise("Or accept that:", format!("wharf certificate rm '{name}'"));
+        let remove = advise("Or accept that:", &["certificate", "rm", name]);
         (
             "An admin has added it. Visitors now get a certificate that their browsers may not trust.",
             vec![add(), remove],
@@ -25,7 +25,7 @@ pub fn find_certificate_problems(certificate: &SiteCertificate) -> Vec<Problem> 
     } else if is_added_by_admin {
         ("An admin has added it, so the cluster does not renew it.", vec![add()])
     } else {
-        let remedy = advise("After a repair, request it again:", format!("wharf certificate renew '{name}'"));
+        let remedy = advise("After a repair, request it again:", &["certificate", "renew", name]);
         (
             if certificate.problem.is_empty() { "Its renewal is overdue." } else { &certificate.problem },
             vec![remedy],

@@ -11,7 +11,7 @@ use wharf_proto::{display::format_span, v1::Problem};
 use crate::{
     Kind, Severity,
     machines::CLUSTER,
-    problem::{advise, create_problem},
+    problem::{advise, advise_on_machine, create_problem},
 };
 
 /// Largest difference between a node's clock and the clocks of the controllers that is not reported.
@@ -43,7 +43,10 @@ pub fn find_timing_problems(timing: Timing, now: Timestamp) -> Vec<Problem> {
         let title = format!("The cluster had no leader for {}", format_span(timing.outage));
         let reason = "Most controllers were down or could not reach each other. Meanwhile, nothing was changed or \
                   reported. The cluster works again.";
-        let remedies = vec![advise("On each controller, read:", "journalctl -u wharf-controller -n 50")];
+        let remedies = vec![advise_on_machine(
+            "On each controller, read:",
+            &["journalctl", "-u", "wharf-controller", "-n", "50"],
+        )];
         problems.push(create_problem(Kind::QuorumLost, CLUSTER, Severity::Warning, title, reason, remedies));
     }
     if let Some(clocks) = timing.clocks
@@ -56,14 +59,14 @@ pub fn find_timing_problems(timing: Timing, now: Timestamp) -> Vec<Problem> {
 
 fn describe_cluster_time(clocks: Timestamp, now: Timestamp) -> Problem {
     let span = format_span(clocks.abs_diff(now));
-    let mut remedies = vec![advise("On each controller, check:", "timedatectl")];
+    let mut remedies = vec![advise_on_machine("On each controller, check:", &["timedatectl"])];
     let (severity, title, reason) = if clocks > now {
         let reason = format!(
             "They are {span} ahead of the cluster's time. Unless they are corrected within minutes, the cluster follows them."
         );
         (Severity::Critical, "The controllers' clocks have jumped ahead", reason)
     } else {
-        remedies.push(advise("If the clocks are right, set it back:", "wharf controller reset-time"));
+        remedies.push(advise("If the clocks are right, set it back:", &["controller", "reset-time"]));
         let reason = format!(
             "It is {span} ahead of the controllers' clocks, so schedules are early. It catches up by a tenth of the time \
              that passes."
@@ -83,7 +86,7 @@ pub fn find_clock_problem(node: &str, offset: i64) -> Option<Problem> {
             "It is {} {relation} the controllers'. Its containers, logs and checks of certificates have the wrong time.",
             format_span(Duration::from_millis(offset.unsigned_abs()))
         );
-        let remedies = vec![advise("On its machine, synchronize it:", "timedatectl set-ntp true")];
+        let remedies = vec![advise_on_machine("On its machine, synchronize it:", &["timedatectl", "set-ntp", "true"])];
         let title = format!("The clock of node {node} is wrong");
         let problem = create_problem(Kind::NodeClockWrong, node, Severity::Warning, title, &reason, remedies);
         Problem { node: node.to_owned(), ..problem }

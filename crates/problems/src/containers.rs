@@ -2,12 +2,13 @@
 
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{ContainerHealth, ContainerPhase};
-use wharf_proto::v1::{ContainerState, Problem, Service, Task};
+use wharf_proto::v1::{ContainerState, Problem, Remedy, Service, Task};
+use wharf_units::CommandLine;
 
 use crate::{
     Kind, Severity,
     crash_loops::REPEATED_RESTARTS,
-    problem::{advise, create_problem, offer_log},
+    problem::{create_problem, offer_log},
     services::SETTLING_TIME,
 };
 
@@ -37,7 +38,8 @@ pub(crate) fn find_container_problem(service: &Service, task: &Task, now: Timest
         // `docker run`, but expect a project to keep running.
         ContainerPhase::Exited | ContainerPhase::Created => {
             let project = find_project(service)?;
-            remedies.push(advise("Start it again:", format!("docker compose -p {project} start")));
+            let start = CommandLine::new(["docker", "compose", "-p", project, "start"]);
+            remedies.push(Remedy::new("Start it again:", &start));
             (Severity::Warning, "has failed, and is not started again", describe_failure(task, container)?)
         }
         ContainerPhase::Running | ContainerPhase::Restarting => return None,
@@ -53,10 +55,7 @@ fn find_project(service: &Service) -> Option<&str> {
     if labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "True") {
         return None;
     }
-    let project = labels.get("com.docker.compose.project")?;
-    // The name becomes part of a remedy, which people copy into a shell.
-    let is_shell_safe = project.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    is_shell_safe.then_some(project.as_str())
+    labels.get("com.docker.compose.project").map(String::as_str)
 }
 
 /// Returns why a stopped container has failed, or `None` if it has ended as intended.

@@ -11,12 +11,14 @@ use wharf_cluster::{
         Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, SourceStack,
         TaskState,
     },
+    sources::DeploymentMessage,
     state::State,
 };
 use wharf_proto::v1::{Problem, Remedy};
 
 use crate::{
     Kind, Severity,
+    legacy::is_repetition,
     problem::{advise, create_problem, offer_all_logs, offer_log},
 };
 
@@ -29,7 +31,7 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3600);
 pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     let name = &*source.name;
     let repository_problem = source.error.as_ref().map(|error| {
-        let remedies = vec![advise("See its address and its key:", format!("wharf source show {name}"))];
+        let remedies = vec![advise("See its address and its key:", &["source", "show", name])];
         let title = format!("The repository of {name} cannot be read");
         let problem =
             create_problem(Kind::SourceFailing, name, Severity::Warning, title, &error.message, remedies);
@@ -42,11 +44,6 @@ pub fn find_source_problems(state: &State, source: &Source) -> Vec<Problem> {
     repository_problem.into_iter().chain(stack_problems).collect()
 }
 
-/// Message of a deployment that waits, because it would only repeat the one that is on trial.
-pub const REPEATS_TRIAL: &str = "the same commit is still being deployed, and gives the same stack";
-/// Beginning of the message of a deployment that was refused, because it would only repeat a failed one.
-pub const REPEATS_FAILURE: &str = "nothing was deployed, because the commit has failed before";
-
 /// Returns the earlier deployment that `deployment` would only have repeated. Each change of a source's
 /// settings begins a deployment. If that does nothing, the earlier state and reason still hold.
 #[must_use]
@@ -54,7 +51,7 @@ pub fn find_repeated_deployment<'a>(
     stack: &'a SourceStack,
     deployment: &Deployment,
 ) -> Option<&'a Deployment> {
-    if deployment.message != REPEATS_TRIAL && !deployment.message.starts_with(REPEATS_FAILURE) {
+    if !is_repetition(deployment) {
         return None;
     }
     let mut all = stack.deployments.iter().map(|earlier| &**earlier);
@@ -76,8 +73,8 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
     let commit = Commit::shorten(&deployment.commit.id);
     // Only the first line is used, because further lines can quote files that not every reader of the stack
     // may see.
-    let message = deployment.message.lines().next().unwrap_or_default();
-    let retry = || advise("Push a correction. For details:", format!("wharf source show {source}"));
+    let message = DeploymentMessage::decode(&deployment.message).summary;
+    let retry = || advise("Push a correction. For details:", &["source", "show", source]);
     let (kind, title, reason, remedy) = match deployment.state {
         DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),
         DeploymentState::RolledBack => (Kind::CommitFailed, "was rolled back", message, retry()),
@@ -86,10 +83,10 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
             Kind::CommitDelayed,
             "cannot be deployed yet",
             message,
-            advise("For details:", "wharf get sources"),
+            advise("For details:", &["get", "sources"]),
         ),
         DeploymentState::Waiting => {
-            let approve = advise("See its plan, and approve it:", format!("wharf source approve {stack}"));
+            let approve = advise("See its plan, and approve it:", &["source", "approve", stack]);
             (Kind::CommitDelayed, "waits for approval", &*deployment.commit.subject, approve)
         }
         _ => return None,
@@ -135,7 +132,7 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
         }
         _ => return None,
     };
-    let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
+    let remedies = vec![advise("For details:", &["describe", &name])];
     let parts = [&*update.image, &*update.message, &*update.remedy];
     let reason = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
     let problem =
@@ -160,7 +157,7 @@ pub fn find_target_problem(target: &NotifyTarget) -> Option<Problem> {
         return None;
     }
     let since = target.failing_since?;
-    let remedies = vec![advise("After a repair, test it:", format!("wharf notify test {name}"))];
+    let remedies = vec![advise("After a repair, test it:", &["notify", "test", name])];
     let title = format!("Messages do not reach {name}");
     Some(Problem {
         since: since.0,

@@ -10,7 +10,6 @@
 //! it run on different nodes.
 
 use wharf_cluster::{
-    access::quote,
     feasibility::SplitPath,
     model::{ImageMount, ServiceName},
 };
@@ -20,8 +19,8 @@ use wharf_proto::{
 };
 
 use crate::{
-    Kind, Severity, Work,
-    problem::{advise, create_problem},
+    Kind, Severity,
+    problem::{advise, create_problem, offer_apply},
 };
 
 /// Returns the problem of a project's path to which containers have written on several nodes.
@@ -46,12 +45,9 @@ pub fn find_split_problem(volume: &Volume) -> Option<Problem> {
     let remedies = vec![
         advise(
             "To choose a node's data, which restarts the tasks there:",
-            format!("wharf volume use {name} --node NODE --force"),
+            &["volume", "use", name, "--node", "NODE", "--force"],
         ),
-        advise(
-            "Delete the data that is not used:",
-            format!("wharf volume rm {name} --node {}", quote(second_node)),
-        ),
+        advise("Delete the data that is not used:", &["volume", "rm", name, "--node", second_node]),
     ];
     let title = format!("{path} of {} has different data on several nodes", volume.stack);
     let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
@@ -70,9 +66,9 @@ pub fn describe_superseded_data(name: &str, node: &str, used: &str, mount: &Imag
     let remedies = vec![
         advise(
             "To keep them as a volume that containers can mount:",
-            format!("wharf volume use {name} --node {}", quote(node)),
+            &["volume", "use", name, "--node", node],
         ),
-        advise("If they are of no use, delete them:", format!("wharf volume rm {name}")),
+        advise("If they are of no use, delete them:", &["volume", "rm", name]),
     ];
     let title = format!("{service} runs without earlier data of {path}");
     let problem = create_problem(Kind::DataSplit, name, Severity::Warning, title, &reason, remedies);
@@ -93,14 +89,11 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
         "Both the project and a container or an upload have changed {files}. The containers keep their version, and that of the project is in \
          the directory {CONFLICTS_NAME} of volume {name}. A file that the project has removed stays until you delete it."
     );
-    let run = format!("wharf run --rm -v {name}:/v -w /v busybox");
     let remedies = vec![
-        advise("Keep the container's version:", format!("{run} rm -r {CONFLICTS_NAME}")),
+        advise("Keep the container's version:", &["volume", "resolve", name, "--keep", "container"]),
         advise(
             "Or replace it by the project's, and restart the services:",
-            format!(
-                "{run} sh -c 'cp -a {CONFLICTS_NAME}/{CONTENT_NAME} . && rm -r {CONFLICTS_NAME}/{CONTENT_NAME}'"
-            ),
+            &["volume", "resolve", name, "--keep", "project"],
         ),
     ];
     let title = format!("Changes of {path} have not arrived in {}", volume.stack);
@@ -129,10 +122,10 @@ pub fn describe_split_path(split: &SplitPath<'_>, node: &str) -> Problem {
     let remedy = if *is_writer {
         advise(
             &format!("To use the data on {}, stop {service}, copy what you need, and run:", other.node_name),
-            format!("wharf volume use {slot} --node {}", quote(&other.node_name)),
+            &["volume", "use", &slot, "--node", &other.node_name],
         )
     } else {
-        advise("To start it where the data is:", format!("wharf restart {service}"))
+        advise("To start it where the data is:", &["restart", &service])
     };
     let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
     Problem { stack: key.service.stack.to_string(), service, ..problem }
@@ -148,29 +141,7 @@ pub fn describe_hidden_volume(restored: &ServiceName, reader: &ServiceName, volu
         "Since the rollback of {service}, it has only the project's files at that path. What containers have written there \
          stays in the volume."
     );
-    let remedy =
-        advise("To mount the volume, apply the files of the version that should run:", "wharf apply");
+    let remedy = offer_apply("To mount the volume, apply the files of the version that should run:");
     let problem = create_problem(Kind::PathSplit, &service, Severity::Warning, title, &reason, vec![remedy]);
     Problem { stack: restored.stack.to_string(), service, ..problem }
-}
-
-/// Marks the problem of a waiting service as planned work, for which no alert is sent. The service waits
-/// because one of its volumes is being moved, backed up or restored.
-pub fn explain_busy_volume(problem: &mut Problem) {
-    Work::VolumeCopy.name().clone_into(&mut problem.planned);
-    problem.remedies = vec![advise("It starts when the data is copied. To follow that:", "wharf volume ls")];
-}
-
-/// Replaces the advice for a service that finds no node, because its volumes are on different nodes. `homes`
-/// contains pairs of volume and node. The advice is to move all volumes to the node of the first.
-pub fn explain_parted_volumes(problem: &mut Problem, homes: &[(&str, &str)]) {
-    let Some((_, target)) = homes.first() else { return };
-    let moves = homes.iter().filter(|(_, node)| node != target).map(|(name, node)| {
-        let text = format!("It needs all its volumes on one node. To move {name} from {node}:");
-        advise(&text, format!("wharf volume move {name} --to {}", quote(target)))
-    });
-    let moves = Vec::from_iter(moves);
-    if !moves.is_empty() {
-        problem.remedies = moves;
-    }
 }

@@ -3,7 +3,6 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use wharf_cluster::access::quote;
 use wharf_proto::{
     display::format_bytes,
     v1::{Problem, Remedy},
@@ -87,10 +86,10 @@ fn judge_disk(Disk { path, size, available, hourly_growth }: Disk<'_>) -> Option
 /// itself unless that is turned off.
 pub(crate) fn list_disk_remedies(node: &str) -> Vec<Remedy> {
     vec![
-        advise("Find large volumes, to delete some of their data or to move them:", "wharf volume ls"),
+        advise("Find large volumes, to delete some of their data or to move them:", &["volume", "ls"]),
         advise(
             "Remove unused images and the caches of builds:",
-            format!("wharf image prune --all --node {}", quote(node)),
+            &["image", "prune", "--all", "--node", node],
         ),
     ]
 }

@@ -25,14 +25,14 @@ pub fn find_record_problem(host: &ManagedHost, status: &RecordStatus) -> Option<
         RecordStatus::Kept | RecordStatus::Alias(_) | RecordStatus::NoServingNode => return None,
         RecordStatus::Foreign | RecordStatus::OtherCluster => advise(
             &format!("If stack {stack} should get the visitors of this name, replace its records:"),
-            format!("wharf proxy set --dns-take-over '{name}'"),
+            &["proxy", "set", "--dns-take-over", name],
         ),
         RecordStatus::NoPublicAddress => advise(
             "Name the address at which visitors reach each node:",
-            format!("wharf node label NODE {PUBLIC_ADDRESS_LABEL}=ADDRESS"),
+            &["node", "label", "NODE", &format!("{PUBLIC_ADDRESS_LABEL}=ADDRESS")],
         ),
         RecordStatus::Failed(_) => {
-            advise("The leader keeps trying. Check the provider and the domains in:", "wharf proxy show")
+            advise("The leader keeps trying. Check the provider and the domains in:", &["proxy", "show"])
         }
     };
     let title = format!("The DNS records of {name} do not follow the nodes");
@@ -55,7 +55,7 @@ pub fn find_excess_names(hosts: &[ManagedHost]) -> Vec<Problem> {
              {MAX_USER_NAMES}, including those of recent routes"
         );
         let remedy =
-            advise("Use fewer names, or a wildcard. An admin sees all names in:", "wharf proxy show");
+            advise("Use fewer names, or a wildcard. An admin sees all names in:", &["proxy", "show"]);
         let problem = create_problem(Kind::DnsFailing, name, Severity::Warning, title, &reason, vec![remedy]);
         problems.push(Problem { stack, ..problem });
     }

@@ -21,8 +21,8 @@ use wharf_proto::v1::{JobRun, Problem, Remedy, Service, Task, service_spec::Mode
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, offer_log, offer_restart},
-    services::{APPLY, SETTLING_TIME},
+    problem::{advise, create_problem, offer_apply, offer_log, offer_restart},
+    services::SETTLING_TIME,
 };
 
 /// Number of blocked or replaced runs at which a job is reported.
@@ -62,10 +62,10 @@ pub(crate) fn find_failed_run(job: &Service) -> Option<Problem> {
     let log = offer_run_log(run);
     let next_step = match job.parameters() {
         [] if find_running(job).is_some() => {
-            advise("The next run has begun. To follow it:", format!("wharf logs -f {}", job.name))
+            advise("The next run has begun. To follow it:", &["logs", "-f", &job.name])
         }
         [] => offer_restart("Run it again:", &job.name),
-        _ => advise("For the values of the run:", format!("wharf describe job {}", job.name)),
+        _ => advise("For the values of the run:", &["describe", "job", &job.name]),
     };
     let remedies = log.into_iter().chain([next_step]).collect();
     let title = format!("The last run of {} has failed", job.name);
@@ -89,8 +89,10 @@ pub(crate) fn list_interrupted_runs(job: &Service) -> impl Iterator<Item = (&Job
 
 pub(crate) fn find_interrupted_run(job: &Service, now: Timestamp) -> Option<Problem> {
     let (run, _) = list_interrupted_runs(job).find(|(_, until)| now <= *until)?;
-    let describe = format!("wharf describe job {}", job.name);
-    let remedies = vec![advise("Start it again with the same values, which this shows:", describe)];
+    let remedies = vec![advise(
+        "Start it again with the same values, which this shows:",
+        &["describe", "job", &job.name],
+    )];
     let title = format!("Run {} of {} was interrupted", run.number, job.name);
     let problem =
         create_problem(Kind::JobFailed, &job.name, Severity::Critical, title, &run.message, remedies);
@@ -112,7 +114,7 @@ pub(crate) fn find_replaced_runs(job: &Service) -> Option<Problem> {
         return None;
     }
     let mut remedies = Vec::from_iter(offer_run_log(replaced.first()?));
-    remedies.push(advise("If it needs more time, change its schedule or set overlap: skip, and run:", APPLY));
+    remedies.push(offer_apply("If it needs more time, change its schedule or set overlap: skip, and run:"));
     let title = format!("No run of {} completes", job.name);
     let reason =
         format!("Each of its last {MAX_BLOCKED_RUNS} runs was stopped, because the next one was due.");
@@ -161,7 +163,7 @@ pub(crate) fn find_overdue_run(job: &Service, tasks: &[Task], now: Timestamp) ->
     let run = find_running(job)?;
     let mut remedies = Vec::from_iter(offer_run_log(run));
     // Given the name of a job, `wharf kill` selects its first task that still runs.
-    remedies.push(advise("If it hangs, end it:", format!("wharf kill {}", job.name)));
+    remedies.push(advise("If it hangs, end it:", &["kill", &job.name]));
     let title = format!("A run of {} does not end", job.name);
     let reason =
         format!("Run {} takes unusually long, and no later run starts until it has ended.", run.number);

@@ -13,6 +13,8 @@
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent release as a suspect, and what a rollback has left
+//! * `unplaced`: why a task finds no node; `commands`: commands within sentences
+//! * `legacy`: the facts that stored state and agents have only as text
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
@@ -22,6 +24,7 @@ mod backups;
 mod causes;
 mod certificates;
 mod clocks;
+mod commands;
 mod containers;
 mod crash_loops;
 mod delivery;
@@ -31,6 +34,7 @@ mod dns_records;
 mod health_checks;
 mod jobs;
 mod kind;
+mod legacy;
 mod machines;
 mod past;
 mod problem;
@@ -47,27 +51,27 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod unplaced;
 mod updates;
 mod volume_copies;
 
-pub use backups::{
-    NodeAbsence, StrandedVolume, advise_empty_start, describe_unshared_repository, explain_stranded_volume,
-    find_backup_problem, find_overdue_time, find_unshared_warning,
-};
+pub use backups::{NodeAbsence, StrandedVolume, find_backup_problem, find_overdue_time};
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
+pub use commands::list_named_commands;
 pub use crash_loops::is_settled;
-pub use delivery::{
-    REPEATS_FAILURE, REPEATS_TRIAL, find_image_problem, find_repeated_deployment, find_source_problems,
-    find_target_problem,
-};
+pub use delivery::{find_image_problem, find_repeated_deployment, find_source_problems, find_target_problem};
 pub use directories::{
-    describe_hidden_volume, describe_split_path, describe_superseded_data, explain_busy_volume,
-    explain_parted_volumes, find_conflict_problem, find_split_problem,
+    describe_hidden_volume, describe_split_path, describe_superseded_data, find_conflict_problem,
+    find_split_problem,
 };
 pub use disks::{Disk, find_disk_problem};
 pub use dns_records::{find_excess_names, find_record_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
+pub use legacy::{
+    REPEATS_FAILURE, REPEATS_TRIAL, describe_failed_registry_backup, describe_unshared_repository,
+    find_unshared_warning, lacks_earlier_version,
+};
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_node_problem, warn_about_volume_data,
@@ -87,11 +91,11 @@ pub use routes::{
 pub use services::{find_ended_server, find_next_deadline, find_service_problem, select_suspects};
 pub use silent_cluster::describe_silent_cluster;
 pub use splits::{describe_split_network, describe_split_ports};
-pub use standbys::{announce_failovers, explain_takeover, find_standby_problems};
-pub use state_backups::{describe_failed_registry_backup, find_state_backup_problem};
+pub use standbys::{announce_failovers, find_standby_problems};
+pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
+pub use unplaced::{UnplacedReason, explain_unplaced};
 pub use updates::{
     drop_failed_versions, explain_rollback, find_removed_service, offer_way_back, suspect_update,
 };
-pub use volume_copies::advise_spare_copy;

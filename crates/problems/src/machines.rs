@@ -1,22 +1,23 @@
-//! Problems of controllers and nodes. A problem has remedies, which are lines of advice with a shell command.
+//! Problems of controllers and nodes. A problem has remedies, which are lines of advice with a command.
 //! Its field `planned` names ordinary work that explains it, such as an upgrade, and suppresses its alert.
 
 use std::collections::BTreeSet;
 
 use wharf_cluster::{
-    access::quote,
     ids::NodeId,
     keywords::Keyword,
     model::{Availability, NodeState, TroubleCause},
     state::State,
 };
 use wharf_proto::adoption::{REVIVED_TOPIC, STALLED_TOPIC};
+use wharf_proto::remedies::RemedyKind;
 use wharf_proto::v1::{Controller, Node, NodeDescription, Problem};
 
 use crate::{
     Kind, Severity, Work,
+    commands::name_command,
     disks::list_disk_remedies,
-    problem::{advise, create_problem},
+    problem::{advise, advise_on_machine, create_problem, offer_node_removal},
 };
 
 /// Name in the ids of the problems that concern all controllers.
@@ -32,10 +33,10 @@ pub fn describe_lost_leader() -> Problem {
         "The cluster has no leader".to_owned(),
         "Most controllers are down or cannot reach each other. Containers keep running, but nothing can be changed.",
         vec![
-            advise("On each controller, check:", "systemctl status wharf-controller"),
-            advise(
+            advise_on_machine("On each controller, check:", &["systemctl", "status", "wharf-controller"]),
+            advise_on_machine(
                 "If most of them are lost for good, follow docs/disaster.md. It continues with a stopped survivor:",
-                "wharf-controller --recover --data-dir /var/lib/wharf/controller",
+                &["wharf-controller", "--recover", "--data-dir", "/var/lib/wharf/controller"],
             ),
         ],
     )
@@ -57,12 +58,19 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
         if message.is_empty() {
             return None;
         }
-        let (title, command) = match (controller.has_full_disk, controller.has_wrong_clock) {
-            (true, false) => (format!("The disk of controller {name} is nearly full"), "df -h"),
-            (false, true) => (format!("The clock of controller {name} is wrong"), "timedatectl"),
-            _ => (format!("Controller {name} has a problem"), "df -h; timedatectl"),
+        let check = |words: &[&str]| advise_on_machine("On its machine, check:", words);
+        let (title, remedies) = match (controller.has_full_disk, controller.has_wrong_clock) {
+            (true, false) => {
+                (format!("The disk of controller {name} is nearly full"), vec![check(&["df", "-h"])])
+            }
+            (false, true) => {
+                (format!("The clock of controller {name} is wrong"), vec![check(&["timedatectl"])])
+            }
+            _ => (
+                format!("Controller {name} has a problem"),
+                vec![check(&["df", "-h"]), check(&["timedatectl"])],
+            ),
         };
-        let remedies = vec![advise("On its machine, check:", command)];
         return Some(create_problem(
             Kind::ControllerTroubled,
             name,
@@ -73,8 +81,8 @@ fn find_controller_problem(controller: &Controller, is_upgrade: bool) -> Option<
         ));
     }
     let remedies = vec![
-        advise("On its machine, check:", "systemctl status wharf-controller"),
-        advise("If the machine is gone:", format!("wharf controller rm {} --force", quote(name))),
+        advise_on_machine("On its machine, check:", &["systemctl", "status", "wharf-controller"]),
+        advise("If the machine is gone:", &["controller", "rm", name, "--force"]),
     ];
     let detail = if message.is_empty() { String::new() } else { format!(": {message}") };
     let reason = format!(
@@ -107,7 +115,7 @@ pub fn find_node_problem(node: &Node) -> Option<Problem> {
 /// Adds to the advice to remove a node that it has the data of volumes. They are only counted, because users
 /// of all stacks see the problem.
 pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId) {
-    let removal = problem.remedies.iter_mut().find(|remedy| remedy.command.starts_with("wharf node rm "));
+    let removal = problem.remedies.iter().position(|remedy| remedy.kind() == RemedyKind::RemoveNode);
     let Some(removal) = removal else { return };
     let local = state.volumes().filter(|volume| !volume.is_shared() && !volume.removing);
     let held = local.filter(|volume| volume.nodes.contains_key(&node) && !volume.unused_on.contains(&node));
@@ -120,21 +128,19 @@ pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId
             1 => "1 volume".to_owned(),
             _ => format!("{count} volumes"),
         };
-        removal.text = format!("It holds the {data} of {volumes} (see wharf volume ls). {}", removal.text);
+        let list = name_command(problem, &["volume", "ls"]);
+        problem.remedies[removal]
+            .text
+            .insert_str(0, &format!("It holds the {data} of {volumes} (see {list}). "));
     }
 }
 
 fn describe_loss(node: &Node, state: NodeState) -> Problem {
     let name = &node.name;
     let (severity, title, remedy) = if state == NodeState::Down {
-        (
-            Severity::Critical,
-            "is down",
-            advise("If the machine is gone:", format!("wharf node rm {}", quote(name))),
-        )
+        (Severity::Critical, "is down", offer_node_removal(name))
     } else {
-        let replace =
-            advise("If it is off, replace its tasks now:", format!("wharf node down {}", quote(name)));
+        let replace = advise("If it is off, replace its tasks now:", &["node", "down", name]);
         // The node's tasks are not replaced until it is declared down, so it is critical if it has any.
         (if node.tasks > 0 { Severity::Critical } else { Severity::Warning }, "does not answer", replace)
     };
@@ -144,7 +150,8 @@ fn describe_loss(node: &Node, state: NodeState) -> Problem {
         1 => format!("1 task is affected: {message}"),
         tasks => format!("{tasks} tasks are affected: {message}"),
     };
-    let remedies = vec![advise("On its machine, check:", "systemctl status wharf-agent"), remedy];
+    let remedies =
+        vec![advise_on_machine("On its machine, check:", &["systemctl", "status", "wharf-agent"]), remedy];
     let title = format!("Node {name} {title}");
     Problem { since: node.since, ..create_problem(Kind::NodeLost, name, severity, title, &reason, remedies) }
 }
@@ -162,16 +169,17 @@ fn find_trouble(node: &Node) -> Option<Problem> {
         return Some(problem);
     }
     let (kind, title, reason, remedy) = if !description.taken_ports.is_empty() {
-        let search = advise("Publish another port, or find the program on its machine:", "ss -lntup");
+        let search =
+            advise_on_machine("Publish another port, or find the program on its machine:", &["ss", "-lntup"]);
         (Kind::PortTaken, "cannot publish a port", &node.message, search)
     } else if !node.message.is_empty() && !description.unreached_nodes.is_empty() {
-        let test = advise("Then test again:", "wharf doctor");
+        let test = advise("Then test again:", &["doctor"]);
         (Kind::NodesUnreached, "does not reach other nodes", &node.message, test)
     } else if !description.limitations.is_empty() {
         let reason = Vec::from_iter(description.limitations.values().map(String::as_str)).join(". Also, ");
         let accept = advise(
             "To accept it for now:",
-            format!("wharf notify silence node-limited:{} --for 30d", quote(name)),
+            &["notify", "silence", &Kind::NodeLimited.create_id(name), "--for", "30d"],
         );
         let title = format!("Node {name} has a limitation");
         return Some(create_problem(
@@ -189,36 +197,49 @@ fn find_trouble(node: &Node) -> Option<Problem> {
 }
 
 fn find_adoption_problem(name: &str, description: &NodeDescription) -> Option<Problem> {
-    let command = format!("wharf adopt --node {}", quote(name));
-    let undo = advise("To give the projects back to Docker:", "wharf adopt --undo");
-    let (kind, title, reason, remedy) = if let Some(reason) = description.limitations.get(REVIVED_TOPIC) {
+    let (kind, title, reason, mut remedies) = if let Some(reason) = description.limitations.get(REVIVED_TOPIC)
+    {
         let title = format!("Docker has started adopted containers on node {name}");
-        let search =
-            advise("On its machine, look for what starts them:", "systemctl list-timers; crontab -l");
-        (Kind::DockerRevived, title, reason, search)
+        let searches = vec![
+            advise_on_machine("On its machine, look for what starts them:", &["systemctl", "list-timers"]),
+            advise_on_machine("And among the jobs of cron:", &["crontab", "-l"]),
+        ];
+        (Kind::DockerRevived, title, reason, searches)
     } else {
         let reason = description.limitations.get(STALLED_TOPIC)?;
         let title = format!("A takeover from Docker stands still on node {name}");
-        (Kind::AdoptionStalled, title, reason, advise("To continue it:", command))
+        (Kind::AdoptionStalled, title, reason, vec![advise("To continue it:", &["adopt", "--node", name])])
     };
-    Some(create_problem(kind, name, Severity::Critical, title, reason, vec![remedy, undo]))
+    remedies.push(advise("To give the projects back to Docker:", &["adopt", "--undo"]));
+    Some(create_problem(kind, name, Severity::Critical, title, reason, remedies))
 }
 
 fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
-    let read_log = || advise("On its machine, read:", "journalctl -u wharf-agent -n 50");
+    let read_log =
+        || advise_on_machine("On its machine, read:", &["journalctl", "-u", "wharf-agent", "-n", "50"]);
     let cause = TroubleCause::from_keyword(&description.trouble_cause);
     let remedies = match cause {
         Some(TroubleCause::Disk) => list_disk_remedies(name),
         Some(TroubleCause::Database) => {
-            vec![advise("On its machine, check the disk:", "df -h; dmesg | tail"), read_log()]
-        }
-        Some(TroubleCause::Network) => {
             vec![
-                advise("On its machine, look for what blocks its network:", "wharf doctor --local"),
+                advise_on_machine("On its machine, check the disk:", &["df", "-h"]),
+                advise_on_machine(
+                    "And the errors of its kernel:",
+                    &["journalctl", "-k", "-p", "err", "-n", "20"],
+                ),
                 read_log(),
             ]
         }
-        None if description.shutting_down => vec![advise("See when it is back:", "wharf get nodes -w")],
+        Some(TroubleCause::Network) => {
+            vec![
+                advise_on_machine(
+                    "On its machine, look for what blocks its network:",
+                    &["wharf", "doctor", "--local"],
+                ),
+                read_log(),
+            ]
+        }
+        None if description.shutting_down => vec![advise("See when it is back:", &["get", "nodes", "-w"])],
         // An older agent names no cause.
         None => vec![read_log()],
     };
@@ -235,8 +256,8 @@ fn describe_trouble(name: &str, description: &NodeDescription) -> Problem {
 #[must_use]
 pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
     let remedies = vec![
-        advise("See the proxies of all nodes:", "wharf proxy show"),
-        advise("To run them only on some nodes:", "wharf proxy set --node-label KEY"),
+        advise("See the proxies of all nodes:", &["proxy", "show"]),
+        advise("To run them only on some nodes:", &["proxy", "set", "--node-label", "KEY"]),
     ];
     let title = format!("The proxy of node {node} does not serve all routes");
     Problem {
@@ -251,7 +272,7 @@ pub fn describe_proxy_failure(node: &str, reason: &str) -> Problem {
 pub fn describe_loss_risk(node: &str, tasks: usize) -> Problem {
     let title = format!("The cluster would not survive the loss of {node}");
     let reason = format!("{tasks} of its tasks would find no other place.");
-    let remedies = vec![advise("See which, and why:", format!("wharf plan --without-node {}", quote(node)))];
+    let remedies = vec![advise("See which, and why:", &["plan", "--without-node", node])];
     Problem {
         node: node.to_owned(),
         ..create_problem(Kind::NodeNeeded, node, Severity::Warning, title, &reason, remedies)

@@ -1,12 +1,16 @@
 //! Helpers that create problems and their remedies, and the selection of the problems that a user may read.
 //!
-//! A remedy is a line of advice with a shell command. The `offer_*` functions create remedies for common
-//! commands.
+//! A remedy is a line of advice with a command. The `offer_*` functions create the remedies that have a kind
+//! of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::access::{Action, Rights};
-use wharf_proto::v1::{Problem, Remedy};
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Remedy},
+};
+use wharf_units::{CommandLine, text::clean_output};
 
 use crate::{Kind, Severity, TypedProblem};
 
@@ -56,37 +60,63 @@ pub(crate) fn create_problem(
         kind: kind.name().to_owned(),
         severity: severity.name().to_owned(),
         title,
-        reason: reason.chars().take(MAX_REASON_CHARS).collect(),
+        // Cutting first could leave half of an escape sequence.
+        reason: clean_output(reason).chars().take(MAX_REASON_CHARS).collect(),
         remedies,
         ..Problem::default()
     }
 }
 
-pub(crate) fn advise(text: &str, command: impl Into<String>) -> Remedy {
-    Remedy { text: text.to_owned(), command: command.into(), ..Remedy::default() }
+/// Advises to run `wharf` with these arguments.
+pub(crate) fn advise(text: &str, arguments: &[&str]) -> Remedy {
+    offer(RemedyKind::Command, text, arguments)
+}
+
+/// Advises to run a program on the machine that has the problem.
+pub(crate) fn advise_on_machine(text: &str, words: &[&str]) -> Remedy {
+    Remedy::of_kind(RemedyKind::OnMachine, text, &CommandLine::new(words.iter().copied()))
+}
+
+/// Advises a command that the cluster's refusals name, too. It is a constant, whose words have no spaces.
+pub(crate) fn advise_constant(text: &str, command: &'static str) -> Remedy {
+    Remedy::new(text, &CommandLine::new(command.split(' ')))
+}
+
+pub(crate) fn offer(kind: RemedyKind, text: &str, arguments: &[&str]) -> Remedy {
+    Remedy::of_kind(kind, text, &CommandLine::wharf(arguments.iter().copied()))
+}
+
+/// Offers to deploy a changed Compose file.
+pub(crate) fn offer_apply(text: &str) -> Remedy {
+    offer(RemedyKind::Apply, text, &["apply"])
 }
 
 /// Offers the log of a task. It takes the task's id, because its name would refer to the task that has
 /// replaced it.
 pub(crate) fn offer_log(task: &str) -> Remedy {
-    let advice = advise("Read its last log:", format!("wharf logs --tail 50 {task}"));
-    Remedy { action: "logs".to_owned(), task: task.to_owned(), ..advice }
+    let advice = offer(RemedyKind::TaskLog, "Read its last log:", &["logs", "--tail", "50", task]);
+    Remedy { task: task.to_owned(), ..advice }
 }
 
 /// Offers the logs of a service or a slot, with the logs of its removed tasks.
 pub(crate) fn offer_all_logs(name: &str) -> Remedy {
-    advise("Read its last logs:", format!("wharf logs --all --tail 50 {name}"))
+    advise("Read its last logs:", &["logs", "--all", "--tail", "50", name])
 }
 
 /// Offers the return of a service to a version of its template.
 pub(crate) fn offer_rollback(text: &str, service: &str, version: u64) -> Remedy {
-    let advice = advise(text, format!("wharf rollout undo {service} --to {version}"));
-    Remedy { action: "roll-back".to_owned(), version, ..advice }
+    let number = version.to_string();
+    Remedy { version, ..offer(RemedyKind::RollBack, text, &["rollout", "undo", service, "--to", &number]) }
 }
 
 /// Offers the restart of the service with this full name.
 pub(crate) fn offer_restart(text: &str, service: &str) -> Remedy {
-    Remedy { action: "restart".to_owned(), ..advise(text, format!("wharf restart {service}")) }
+    offer(RemedyKind::Restart, text, &["restart", service])
+}
+
+/// Offers to remove a node that does not answer.
+pub(crate) fn offer_node_removal(node: &str) -> Remedy {
+    offer(RemedyKind::RemoveNode, "If the machine is gone:", &["node", "rm", node])
 }
 
 /// Returns the id of the task whose log explains a problem.

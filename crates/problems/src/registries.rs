@@ -4,12 +4,12 @@
 //! is in sync if it has every acknowledged write.
 
 use wharf_cluster::{model::SSH_LABEL, state::State};
-use wharf_proto::v1::Problem;
+use wharf_proto::{remedies::RemedyKind, v1::Problem};
 
 use crate::{
     Kind, Severity, Subject, TypedProblem, Work, find_subject,
-    problem::{advise, create_problem},
-    services::APPLY,
+    legacy::names_image_of,
+    problem::{advise, advise_on_machine, create_problem},
 };
 
 /// Smallest number of controllers that can decide a failover after the loss of a machine.
@@ -24,10 +24,10 @@ pub fn describe_unreachable_registry(host: &str, error: &str, planned: Option<Wo
     let title = format!("The registry {host} is unreachable");
     let reason = format!("Builds and pushes fail, and nodes get its images only from each other: {error}");
     let remedies = vec![
-        advise("On its machine, check:", "systemctl status wharf-registry"),
+        advise_on_machine("On its machine, check:", &["systemctl", "status", "wharf-registry"]),
         advise(
             "If it is lost for good, set up another one on a node, with the images that the nodes have:",
-            format!("wharf registry replace {host} --machine NODE"),
+            &["registry", "replace", host, "--machine", "NODE"],
         ),
     ];
     let problem =
@@ -44,10 +44,13 @@ pub fn describe_waiting_primary(host: &str, primary: &str) -> Problem {
          images. Builds and pushes fail until then"
     );
     let remedies = vec![
-        advise("On the machines of its standbys, check:", "systemctl status wharf-registry"),
+        advise_on_machine(
+            "On the machines of its standbys, check:",
+            &["systemctl", "status", "wharf-registry"],
+        ),
         advise(
             "To go on with the images that the primary has:",
-            format!("wharf registry replace {host} --with {primary}"),
+            &["registry", "replace", host, "--with", primary],
         ),
     ];
     create_problem(Kind::RegistryUnreachable, host, Severity::Critical, title, &reason, remedies)
@@ -65,11 +68,11 @@ pub fn describe_diverged_replicas(host: &str, addresses: &[String]) -> Option<Pr
     let remedies = vec![
         advise(
             "To serve that store instead, stop wharf-registry on the other replicas, and run:",
-            format!("wharf registry replace {host} --with {first}"),
+            &["registry", "replace", host, "--with", first],
         ),
-        advise(
+        advise_on_machine(
             "To make it a standby, move the directory `store` out of its data directory, and run there:",
-            "systemctl restart wharf-registry",
+            &["systemctl", "restart", "wharf-registry"],
         ),
     ];
     Some(create_problem(Kind::RegistryDiverged, host, Severity::Warning, title, &reason, remedies))
@@ -102,29 +105,31 @@ pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     let reason = format!("{cause}. If {primary} is lost, images are lost, and builds and pushes fail");
     let mut remedies = Vec::new();
     if roles.is_replicated {
-        remedies.push(advise("On the machines of its standbys, check:", "journalctl -u wharf-registry"));
+        remedies.push(advise_on_machine(
+            "On the machines of its standbys, check:",
+            &["journalctl", "-u", "wharf-registry"],
+        ));
     }
     remedies.push(advise(
         "To start standbys, name the machines of the controllers:",
-        "wharf machine add MACHINE...",
+        &["machine", "add", "MACHINE..."],
     ));
     Some(create_problem(Kind::RegistryUnreplicated, host, Severity::Warning, title, &reason, remedies))
 }
 
-/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull. This
-/// is recognised by a word `HOST/...` in the task's message, which only messages about the image contain.
+/// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull.
 pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
     let Some(Subject::Registry(host)) = find_subject(outage) else { return false };
     outage.kind() == Some(Kind::RegistryUnreachable)
         && problem.kind().is_some_and(|kind| KINDS_OF_TASKS.contains(&kind))
-        && problem.reason.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
+        && names_image_of(&problem.reason, host)
 }
 
 /// If a task cannot pull because of the registry outage `cause`, puts the remedies of the outage first. The
 /// remedies that offer a task's log or a change of the Compose file are removed, because they would not help.
 pub(crate) fn explain_failed_pull(problem: &mut Problem, cause: &Problem) {
     if is_failed_pull(problem, cause) {
-        problem.remedies.retain(|remedy| remedy.task.is_empty() && remedy.command != APPLY);
+        problem.remedies.retain(|remedy| !matches!(remedy.kind(), RemedyKind::TaskLog | RemedyKind::Apply));
         problem.remedies = [cause.remedies.as_slice(), problem.remedies.as_slice()].concat();
     }
 }

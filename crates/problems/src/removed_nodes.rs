@@ -5,7 +5,7 @@ use wharf_proto::v1::Problem;
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise_on_machine, create_problem},
 };
 
 /// Returns the problem of a removed node that tries to connect. The problem's field `node` stays empty,
@@ -19,8 +19,14 @@ pub fn describe_removed_node(node: &RemovedNode) -> Problem {
         node.address
     );
     let remedies = vec![
-        advise("On its machine, stop the agent:", "systemctl disable --now wharf-agent"),
-        advise("Then remove its containers and its identity. Named volumes stay:", "wharf-agent reset"),
+        advise_on_machine(
+            "On its machine, stop the agent:",
+            &["systemctl", "disable", "--now", "wharf-agent"],
+        ),
+        advise_on_machine(
+            "Then remove its containers and its identity. Named volumes stay:",
+            &["wharf-agent", "reset"],
+        ),
     ];
     create_problem(Kind::NodeRemoved, &node.name, Severity::Warning, title, &reason, remedies)
 }

@@ -15,12 +15,15 @@ use wharf_cluster::ids::Timestamp;
 
 use wharf_proto::{
     history::FAILURE_STREAK,
+    remedies::RemedyKind,
     v1::{Problem, Remedy, Route, RouteOutcomes, RouteRequests},
 };
+use wharf_units::CommandLine;
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, offer_restart},
+    legacy::is_refused,
+    problem::{advise, create_problem, offer_apply, offer_restart},
 };
 
 /// Smallest number of failed requests in a window that is a problem.
@@ -53,7 +56,8 @@ pub struct Traffic<'a> {
 #[must_use]
 pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
     if route.unusable {
-        let remedies = vec![advise("Correct the labels. To see all routes:", "wharf get routes -o wide")];
+        let remedies =
+            vec![advise("Correct the labels. To see all routes:", &["get", "routes", "-o", "wide"])];
         return Some(describe(
             route,
             Kind::RouteUnusable,
@@ -64,7 +68,7 @@ pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
         ));
     }
     (needs_tasks && route.tasks == 0).then(|| {
-        let remedies = vec![advise("See why:", format!("wharf describe {}", route.service))];
+        let remedies = vec![advise("See why:", &["describe", &route.service])];
         describe(
             route,
             Kind::RouteDown,
@@ -82,8 +86,8 @@ pub fn find_route_problem(route: &Route, needs_tasks: bool) -> Option<Problem> {
 pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
     let reason = format!("No proxy serves it: node {node} is down, and no other node that is up runs one.");
     let remedies = vec![
-        advise("See why the other nodes run none:", "wharf proxy show"),
-        advise("If they are not trusted, trust one:", "wharf node label NODE wharf.trusted=true"),
+        advise("See why the other nodes run none:", &["proxy", "show"]),
+        advise("If they are not trusted, trust one:", &["node", "label", "NODE", "wharf.trusted=true"]),
     ];
     let problem =
         describe(route, Kind::RouteDown, Severity::Critical, "cannot be reached", &reason, remedies);
@@ -94,19 +98,20 @@ pub fn describe_lost_proxies(route: &Route, node: &str) -> Problem {
 /// port.
 #[must_use]
 pub fn describe_missing_proxy(route: &Route, port: u16, owner: Option<&str>) -> Problem {
-    let mut remedies = vec![advise("See why each node serves no routes:", "wharf proxy show")];
+    let mut remedies = vec![advise("See why each node serves no routes:", &["proxy", "show"])];
     let reason = match owner {
         Some(owner) => {
-            remedies.push(advise(
-                &format!("Give {owner} another port, or a route (x-wharf-route) instead, in its Compose file. Then:"),
-                "wharf apply",
-            ));
+            remedies.push(offer_apply(&format!(
+                "Give {owner} another port, or a route (x-wharf-route) instead, in its Compose file. Then:"
+            )));
             format!("No proxy serves it: {owner} publishes port {port}, and no node has it left for a proxy.")
         }
         None => "No proxy serves it: no node runs one, or the port of the proxies is turned off.".to_owned(),
     };
-    remedies
-        .push(advise("If its labels are meant for another proxy:", "wharf proxy set --traefik-labels off"));
+    remedies.push(advise(
+        "If its labels are meant for another proxy:",
+        &["proxy", "set", "--traefik-labels", "off"],
+    ));
     describe(route, Kind::RouteDown, Severity::Critical, "cannot be reached", &reason, remedies)
 }
 
@@ -131,18 +136,17 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
         return None;
     };
     let service = &route.service;
-    let mut remedies = vec![advise("Read the log of its tasks:", format!("wharf logs --tail 50 {service}"))];
+    let mut remedies = vec![advise("Read the log of its tasks:", &["logs", "--tail", "50", service])];
     if outcomes.is_unanswered {
         reason += " Visitors give up before they get an answer.";
     } else if !outcomes.cause.is_empty() {
         reason += &format!(" The proxy says: {}", outcomes.cause);
     }
-    // "Connection refused" comes from the kernel, and means that nothing listens on the port. A hanging
-    // program causes timeouts instead.
-    if outcomes.cause.contains("Connection refused") {
+    // A refusal means that nothing listens on the port. A hanging program causes timeouts instead.
+    if is_refused(outcomes) {
         remedies.push(advise(
             "Compare the port at which it listens with that of the route:",
-            "wharf get routes -o wide",
+            &["get", "routes", "-o", "wide"],
         ));
     } else if (outcomes.is_unanswered || !outcomes.cause.is_empty()) && !route.asleep && route.tasks > 0 {
         // Without a healthy task, a restart would only begin the wait for one again.
@@ -153,10 +157,11 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
             reason += " These tasks no longer run, but nobody has visited it since.";
         }
         let visit = |url: &String| {
-            advise("After a repair, a successful request ends this problem:", format!("curl -I '{url}'"))
+            let text = "After a repair, a successful request ends this problem:";
+            Remedy::new(text, &CommandLine::new(["curl", "-I", url.as_str()]))
         };
-        // Users copy the command into a shell, so the URL must contain no quote and no wildcard.
-        remedies.extend(route.urls.iter().find(|url| !url.contains(['\'', '*'])).map(visit));
+        // Nobody can visit a wildcard.
+        remedies.extend(route.urls.iter().find(|url| !url.contains('*')).map(visit));
     }
     let title = if outcomes.is_unanswered { "does not answer" } else { "answers with errors" };
     Some(describe(route, Kind::RouteErrors, severity, title, &reason, remedies))
@@ -166,11 +171,13 @@ pub fn find_route_errors(route: &Route, traffic: Traffic<'_>, now: Timestamp) ->
 /// `finding` continues the sentence about it.
 pub fn blame_dependency(problem: &mut Problem, service: &str, finding: &str) {
     problem.reason += &format!(" {} depends on {service}, which {finding}.", problem.service);
-    // An action applies to the problem's service.
-    problem.remedies.retain(|remedy| remedy.action.is_empty());
+    // These kinds apply to the problem's service, which changes here.
+    problem.remedies.retain(|remedy| {
+        !matches!(remedy.kind(), RemedyKind::TaskLog | RemedyKind::Restart | RemedyKind::RollBack)
+    });
     problem.remedies.insert(
         0,
-        advise(&format!("Read the log of {service}:"), format!("wharf logs --all --tail 50 {service}")),
+        advise(&format!("Read the log of {service}:"), &["logs", "--all", "--tail", "50", service]),
     );
     service.clone_into(&mut problem.service);
 }

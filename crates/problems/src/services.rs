@@ -5,7 +5,7 @@
 //! begin or end merely because time passes, so [`find_next_deadline`] returns when a service must be examined
 //! again.
 //!
-//! A problem has *remedies*: lines of advice with a shell command, which `advise` and the `offer_*` functions
+//! A problem has *remedies*: lines of advice with a command, which `advise` and the `offer_*` functions
 //! create. These fields of the API's `Service` are used throughout:
 //!
 //! * `finished`: the number of slots whose task has completed and is not restarted; `completed`: the
@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use wharf_cluster::ids::Timestamp;
 use wharf_cluster::model::{DesiredState, RUN_STACK, RolloutState, TaskState};
-use wharf_cluster::releases::NO_EARLIER_VERSION;
 use wharf_proto::{
     display::{format_bytes, format_ports},
+    remedies::RemedyKind,
     v1::{Event, Problem, Remedy, Rollout, Service, Task},
 };
 
@@ -36,16 +36,16 @@ use crate::{
         find_failed_run, find_interrupted_run, find_overdue_run, find_replaced_runs, find_run_deadline,
         list_interrupted_runs,
     },
+    legacy::lacks_earlier_version,
     problem::{
-        advise, create_problem, find_logged_task, offer_all_logs, offer_log, offer_restart, offer_rollback,
+        advise, create_problem, find_logged_task, offer, offer_all_logs, offer_apply, offer_log,
+        offer_restart, offer_rollback,
     },
 };
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
 /// task must run before the failures of its predecessors are forgotten.
 pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(60);
-/// Command that deploys a changed Compose file.
-pub(crate) const APPLY: &str = "wharf apply";
 /// Time for which an automatic rollback is shown.
 pub(crate) const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Time after the planned end of a canary phase at which the update is reported as waiting for a decision.
@@ -90,8 +90,8 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: Timestamp) -
 /// not be deployed otherwise.
 fn advise_build(service: &Service, mut problem: Problem) -> Problem {
     if service.spec.as_ref().is_some_and(|spec| spec.built) {
-        for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.command == APPLY) {
-            remedy.command.push_str(" --build");
+        for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::Apply) {
+            *remedy = offer(RemedyKind::Apply, &remedy.text, &["apply", "--build"]);
         }
     }
     problem
@@ -118,7 +118,7 @@ pub fn find_ended_server(service: &Service, tasks: &[Task], has_route: bool) -> 
         "A server has to stay in the foreground. Correct its command, and run:"
     };
     let remedies =
-        vec![offer_log(&task.id), offer_restart("Start it again:", &service.name), advise(change, APPLY)];
+        vec![offer_log(&task.id), offer_restart("Start it again:", &service.name), offer_apply(change)];
     let severity = if service.running == 0 { Severity::Critical } else { Severity::Warning };
     let title = format!("{} has ended, and is not started again", service.name);
     let offer = if has_route { "route" } else { "published port" };
@@ -151,8 +151,8 @@ fn explain_memory(service: &Service, tasks: &[Task], mut problem: Problem) -> Pr
     problem.reason = format!("{reason}. Its memory limit is {}.", format_bytes(limit));
     // A standalone container has no Compose file to change.
     if service.stack != RUN_STACK {
-        problem.remedies.retain(|remedy| remedy.command != APPLY);
-        problem.remedies.push(advise("Raise deploy.resources.limits.memory or mem_limit, and run:", APPLY));
+        problem.remedies.retain(|remedy| remedy.kind() != RemedyKind::Apply);
+        problem.remedies.push(offer_apply("Raise deploy.resources.limits.memory or mem_limit, and run:"));
     }
     problem
 }
@@ -204,7 +204,7 @@ fn find_problem(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pro
 fn explain_rollout(service: &Service, mut problem: Problem) -> Problem {
     let Some(rollout) = &service.rollout else { return problem };
     if matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
-        && !rollout.message.contains(NO_EARLIER_VERSION)
+        && !lacks_earlier_version(rollout)
     {
         problem
             .remedies
@@ -247,7 +247,7 @@ fn find_paused_update(service: &Service, tasks: &[Task]) -> Option<Problem> {
         None => Some(offer_all_logs(&service.name)),
     };
     let mut remedies = Vec::from_iter(log);
-    remedies.push(advise("Or correct the Compose file, and run:", APPLY));
+    remedies.push(offer_apply("Or correct the Compose file, and run:"));
     let title = format!("The update of {} has stopped", service.name);
     Some(Problem {
         since: rollout.since,
@@ -264,7 +264,7 @@ fn find_canary_deadline(service: &Service) -> Option<Timestamp> {
 fn find_waiting_canary(service: &Service, now: Timestamp) -> Option<Problem> {
     let since = find_canary_deadline(service).filter(|deadline| *deadline < now)?;
     let name = &service.name;
-    let remedies = vec![advise("Or let it continue:", format!("wharf rollout promote {name}"))];
+    let remedies = vec![advise("Or let it continue:", &["rollout", "promote", name])];
     let title = format!("The update of {name} waits for a decision");
     let reason = &service.rollout.as_ref()?.message;
     Some(Problem {
@@ -281,18 +281,9 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
         return None;
     }
     let reason = service.unplaced.get(&service.template)?;
-    // The tasks that can write to a path of the project share one node, so a further node would stay empty.
-    let remedies = vec![if reason.contains("mount it with :ro") {
-        advise(
-            "Mount the path with :ro, or lower the service's demands so that one node meets them. Then:",
-            APPLY,
-        )
-    } else {
-        advise(
-            "Add or activate a node, or lower the service's demands. To compare them:",
-            "wharf get nodes -o wide",
-        )
-    }];
+    // The leader replaces this advice if the state shows an `UnplacedReason`.
+    let text = "Add or activate a node, or lower the service's demands. To compare them:";
+    let remedies = vec![advise(text, &["get", "nodes", "-o", "wide"])];
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 
@@ -311,7 +302,7 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: Timestamp) -> Option<P
     let name = &service.name;
     let is_overdue = || find_wait_start(service, tasks).plus(SETTLING_TIME) < now;
     (!service.waiting.is_empty() && is_overdue()).then(|| {
-        let remedies = vec![advise("For details:", format!("wharf describe {name}"))];
+        let remedies = vec![advise("For details:", &["describe", name])];
         let title = format!("{name} is still waiting");
         let dependencies = service.spec.iter().flat_map(|spec| spec.depends_on.keys());
         let possible_causes = Vec::from_iter(dependencies.map(|other| format!("{}/{other}", service.stack)));
@@ -325,7 +316,7 @@ fn find_long_wait(service: &Service, tasks: &[Task], now: Timestamp) -> Option<P
 /// only this task, because restarting the service would also repeat its completed slots.
 fn find_interruption(service: &Service, tasks: &[Task]) -> Option<Problem> {
     let task = tasks.iter().find(|task| service.given_up.contains(&task.id) && !has_ended_by_itself(task))?;
-    let restart = advise("If it may run a second time:", format!("wharf restart {}", task.name));
+    let restart = advise("If it may run a second time:", &["restart", &task.name]);
     let remedies = offer_log_if_started(task).into_iter().chain([restart]).collect();
     let title = format!("{} was interrupted, and is not started again", task.name);
     let problem = create_problem(
@@ -355,7 +346,7 @@ fn find_failures(service: &Service, tasks: &[Task], now: Timestamp) -> Option<Pr
     if has_given_up {
         remedies.push(offer_restart("Start it again:", &service.name));
     }
-    remedies.push(advise("If the Compose file is the cause, correct it, and run:", APPLY));
+    remedies.push(offer_apply("If the Compose file is the cause, correct it, and run:"));
     let title = if has_given_up { "has failed, and has no restarts left" } else { "keeps failing" };
     let title = format!("{} {title}", service.name);
     let problem =
@@ -388,7 +379,7 @@ fn find_slow_start(service: &Service, tasks: &[Task], now: Timestamp) -> Option<
         "" => String::new(),
         message => format!(": {message}"),
     };
-    let details = advise("For details:", format!("wharf describe task {}", task.name));
+    let details = advise("For details:", &["describe", "task", &task.name]);
     let remedies = offer_log_if_started(task).into_iter().chain([details]).collect();
     let title = format!("{} needs over a minute to start", service.name);
     let reason = format!("{} is {} on {}{detail}", task.name, task.state, task.node);
@@ -407,7 +398,7 @@ fn find_automatic_rollback(service: &Service, now: Timestamp) -> Option<Problem>
     let (rollout, _) = find_open_rollback(service).filter(|(_, until)| now < *until)?;
     let Rollout { failed_task, failed_service, message, .. } = rollout;
     let mut remedies = Vec::from_iter((!failed_task.is_empty()).then(|| offer_log(failed_task)));
-    remedies.push(advise("Correct the cause or undo the change, and run:", APPLY));
+    remedies.push(offer_apply("Correct the cause or undo the change, and run:"));
     let title = format!("The update of {} was rolled back", service.name);
     Some(Problem {
         since: rollout.since,

@@ -6,7 +6,7 @@ use wharf_proto::v1::Problem;
 use crate::{
     Kind, Severity,
     machines::CLUSTER,
-    problem::{advise, create_problem},
+    problem::{advise_constant, create_problem},
 };
 
 /// Returns the problem of a cluster that has not been activated since its restore.
@@ -15,6 +15,7 @@ pub fn describe_silent_cluster() -> Problem {
     let title = "The restored cluster is silent".to_owned();
     let reason = "Its original may still run. Services run, but notifications, scheduled jobs, backups, Git sources, \
                   image updates, DNS records, ACME, CSI calls and the floating address wait";
-    let remedies = vec![advise("If the original is gone for good, and this is no drill:", ACTIVATE_COMMAND)];
+    let remedies =
+        vec![advise_constant("If the original is gone for good, and this is no drill:", ACTIVATE_COMMAND)];
     create_problem(Kind::ClusterSilent, CLUSTER, Severity::Warning, title, reason, remedies)
 }

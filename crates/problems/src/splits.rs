@@ -1,11 +1,11 @@
 //! Problems of stacks whose services run on different nodes, although they belong together.
 
-use wharf_cluster::{access::quote, feasibility::SplitPorts, state::SplitNetwork};
+use wharf_cluster::{feasibility::SplitPorts, state::SplitNetwork};
 use wharf_proto::v1::Problem;
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem, offer_restart},
+    problem::{advise, create_problem, offer_apply, offer_restart},
 };
 
 /// Returns the problem of a stack that a bridge network cuts apart. `node` is the name of `split.node`.
@@ -20,8 +20,7 @@ pub fn describe_split_network(split: &SplitNetwork<'_>, node: &str) -> Problem {
          Stacks that use the network as external need the new name, too.",
         split.network.name
     );
-    let remedy =
-        advise(&format!("To connect all nodes, {}, and run:", split.describe_remedy()), "wharf apply");
+    let remedy = offer_apply(&format!("To connect all nodes, {}, and run:", split.describe_remedy()));
     let severity = if split.is_needed() { Severity::Critical } else { Severity::Warning };
     let problem = create_problem(Kind::NetworkSplit, &service, severity, title, &reason, vec![remedy]);
     Problem { stack: other.stack.to_string(), service, ..problem }
@@ -43,16 +42,10 @@ pub fn describe_split_ports(split: &SplitPorts<'_>, node: &str, volumes: &[&str]
         vec![offer_restart(&format!("To start it on {common}:"), &service)]
     } else if volumes.is_empty() {
         let text = format!("Stop {service}, copy the data of its bind mounts to {common}, and run:");
-        vec![advise(
-            &text,
-            format!("wharf volume use {service}.{} --node {}", split.task.slot, quote(common)),
-        )]
+        vec![advise(&text, &["volume", "use", &format!("{service}.{}", split.task.slot), "--node", common])]
     } else {
         let moves = volumes.iter().map(|name| {
-            advise(
-                &format!("To move it with its data in {name}:"),
-                format!("wharf volume move {name} --to {}", quote(common)),
-            )
+            advise(&format!("To move it with its data in {name}:"), &["volume", "move", name, "--to", common])
         });
         moves.collect()
     };

@@ -15,7 +15,6 @@
 use std::time::Duration;
 
 use wharf_cluster::{
-    access::quote,
     ids::{NodeId, Timestamp},
     model::{CopyRole, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
@@ -24,11 +23,15 @@ use wharf_cluster::{
     },
     state::{KnownCopy, State},
 };
-use wharf_proto::{display::format_span, v1::Problem};
+use wharf_proto::{
+    display::format_span,
+    v1::{Problem, Remedy},
+};
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, advise_on_machine, create_problem},
+    volume_copies::create_use_command,
 };
 
 /// Time for which a failover is listed.
@@ -65,15 +68,14 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
 /// Returns a problem if a standby protects less than its user expects.
 fn find_limits(state: &State, volume: &Volume) -> Option<Problem> {
     let name = &volume.name;
-    let writer = quote(&state.node_name(volume.standby.as_ref()?.order.writer));
+    let writer = state.node_name(volume.standby.as_ref()?.order.writer);
     let mut limits = list_limits(state, volume);
     limits.extend(list_uncopied_writes(state, volume));
     if limits.is_empty() {
         return None;
     }
     let title = format!("The standby of {name} is limited");
-    let remedy =
-        advise("See what the loss of its node would mean:", format!("wharf plan --without-node {writer}"));
+    let remedy = advise("See what the loss of its node would mean:", &["plan", "--without-node", &writer]);
     let reason = limits.join(". Also, ");
     Some(create_problem(Kind::StandbyLimited, name, Severity::Warning, title, &reason, vec![remedy]))
 }
@@ -129,13 +131,13 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
         copy.snapshot == snapshot.as_str() || present_name.as_deref() == Some(copy.snapshot)
     };
     let kept = state.list_copies(volume).into_iter().find(is_kept);
-    let show = || vec![advise("See the present copies of the volume:", "wharf volume ls")];
+    let show = || vec![advise("See the present copies of the volume:", &["volume", "ls"])];
     let offer = |copy: &KnownCopy<'_>, text: &str| {
-        let node = quote(&copy.node.name);
-        let remove = format!("wharf volume rm {name} --snapshot {} --node {node}", copy.snapshot);
+        let remove: [&str; 7] =
+            ["volume", "rm", name, "--snapshot", copy.snapshot, "--node", &copy.node.name];
         // The present data has a later epoch than any former copy.
-        let switch = format!("{} --force", copy.format_command(name));
-        vec![advise("If its data is not needed:", remove), advise(text, switch)]
+        let switch = create_use_command(name, copy).arg("--force");
+        vec![advise("If its data is not needed:", &remove), Remedy::new(text, &switch)]
     };
     // The snapshot's name makes the problem's id unique, so that each failover causes its own notification.
     let subject = format!("{name}/{snapshot}");
@@ -155,8 +157,8 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
             };
             reason = format!("{reason} The data that was left last is on {} ({kind}).", last.node.name);
             remedies = vec![
-                advise(text, format!("{} --force", last.format_command(name))),
-                advise("See all copies of the volume:", "wharf volume ls -o wide"),
+                Remedy::new(text, &create_use_command(name, &last).arg("--force")),
+                advise("See all copies of the volume:", &["volume", "ls", "-o", "wide"]),
             ];
         }
         let problem = create_problem(Kind::FailedOver, &subject, Severity::Warning, title, &reason, remedies);
@@ -173,7 +175,7 @@ fn describe_failover(state: &State, volume: &Volume, failover: &Failover) -> Pro
             let mut remedies = offer(&copy, text);
             if has_gone_back(volume, &copy) {
                 remedies.pop();
-                remedies.push(advise("See all copies of the volume:", "wharf volume ls -o wide"));
+                remedies.push(advise("See all copies of the volume:", &["volume", "ls", "-o", "wide"]));
             }
             (format!("{from} has returned, and keeps its data as the snapshot {snapshot}"), remedies)
         }
@@ -201,13 +203,13 @@ pub fn announce_failovers(problem: &mut Problem, state: &State, node: NodeId) {
     if is_down && state.list_standby_units().iter().any(can_fail_over) {
         let text =
             "Its volumes with a standby fail over by themselves, within their max_loss. To follow that:";
-        problem.remedies.insert(0, advise(text, "wharf volume ls"));
+        problem.remedies.insert(0, advise(text, &["volume", "ls"]));
     }
 }
 
 /// Replaces the reason and the remedies of a service that finds no node, if the standby of its volume `name`
 /// is taking over.
-pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
+pub(crate) fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
     let Some(record) = state.volume(name).and_then(|volume| volume.standby.as_ref()) else { return };
     let Some(unit) = state.find_standby_unit(&record.order.unit) else { return };
     if let Ok(standby) = unit.check_promotable(state)
@@ -217,7 +219,7 @@ pub fn explain_takeover(problem: &mut Problem, state: &State, name: &str) {
             "Volume {name} is failing over to {}. The task starts there when the lease of its present node has ended.",
             standby.name
         );
-        problem.remedies = vec![advise("No action is needed. To follow it:", "wharf volume ls")];
+        problem.remedies = vec![advise("No action is needed. To follow it:", &["volume", "ls"])];
     }
 }
 
@@ -229,10 +231,10 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     let wait =
         if state.node(unit.record.order.writer).is_some_and(|node| node.status.state == NodeState::Ready) {
             let text = format!("To lose nothing, repair the disk of {writer}. On its machine, read:");
-            advise(&text, "journalctl -u wharf-agent")
+            advise_on_machine(&text, &["journalctl", "-u", "wharf-agent"])
         } else {
             let text = format!("To lose nothing, bring {writer} back. On its machine, check:");
-            advise(&text, "systemctl status wharf-agent")
+            advise_on_machine(&text, &["systemctl", "status", "wharf-agent"])
         };
     let delay = unit.record.delay.as_ref().filter(|delay| delay.loss.is_some());
     let cause = delay.map_or_else(|| format!("{writer} is lost"), |delay| delay.reason.clone());
@@ -255,8 +257,8 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
                 standby.name,
                 count_lost_seconds(loss)
             );
-            let command = format!("wharf volume use {name} --node {}", quote(&standby.name));
-            (reason, vec![advise("To accept this loss:", command), wait])
+            let accept = advise("To accept this loss:", &["volume", "use", name, "--node", &standby.name]);
+            (reason, vec![accept, wait])
         }
         Err(obstacle) => (format!("{cause}, and {}.", obstacle.0), vec![wait]),
     };
@@ -268,7 +270,7 @@ fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
 fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let name = &volume.name;
     let create = |title, reason: &str| {
-        let remedies = vec![advise("See its nodes and the age of its copy:", "wharf volume ls")];
+        let remedies = vec![advise("See its nodes and the age of its copy:", &["volume", "ls"])];
         create_problem(Kind::StandbyBehind, name, Severity::Warning, title, reason, remedies)
     };
     if let Some(obstacle) = state.explain_missing_standby(volume) {

@@ -5,20 +5,10 @@ use wharf_proto::v1::Problem;
 
 use crate::{
     Kind, Severity,
-    backups::{describe_last_backup, find_deadline, find_unshared_warning},
-    problem::{advise, create_problem},
+    backups::{describe_last_backup, find_deadline},
+    legacy::{find_registry_failure, find_unshared_warning},
+    problem::{advise, advise_constant, create_problem},
 };
-
-/// Start of the part of a good backup's message that says why the registry's backup has failed. It is stored,
-/// so it must not change.
-const NO_IMAGES: &str = "the backup of the registry has failed: ";
-
-/// Returns the warning for a backup that has the state, although the backup of the registry has failed.
-#[must_use]
-pub fn describe_failed_registry_backup(reason: &str) -> String {
-    // A semicolon would end this part of the message.
-    format!("{NO_IMAGES}{}", reason.replace("; ", ", "))
-}
 
 /// Returns the problem if the last backup of the state has failed, lacks the images or is on one node only,
 /// or the next one is overdue.
@@ -26,24 +16,23 @@ pub fn describe_failed_registry_backup(reason: &str) -> String {
 pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp) -> Option<Problem> {
     let history = &repository.history;
     let last_good = history.last_good.as_ref();
-    let registry_failure =
-        last_good.and_then(|backup| backup.message.split("; ").find(|part| part.starts_with(NO_IMAGES)));
+    let registry_failure = last_good.and_then(|backup| find_registry_failure(&backup.message));
     let (verb, cause, remedies) = if let Some(failure) = &history.failure {
         let remedies = vec![
-            advise("Try it again:", "wharf backup --now"),
-            advise("If the repository is lost or has moved:", SET_REPOSITORY_COMMAND),
+            advise("Try it again:", &["backup", "--now"]),
+            advise_constant("If the repository is lost or has moved:", SET_REPOSITORY_COMMAND),
         ];
         ("has failed", failure.message.trim_end_matches('.'), remedies)
     } else if find_deadline(repository.policy.schedule.as_ref()?, history)? <= now {
         let cause = "It has no result yet. It hangs, or is slower than its schedule";
-        ("is overdue", cause, vec![advise("See what runs:", "wharf volume jobs")])
+        ("is overdue", cause, vec![advise("See what runs:", &["volume", "jobs"])])
     } else if let Some(cause) = registry_failure {
-        ("lacks the images", cause.trim_end_matches('.'), vec![advise("Try it again:", "wharf backup --now")])
+        ("lacks the images", cause.trim_end_matches('.'), vec![advise("Try it again:", &["backup", "--now"])])
     } else {
         let cause = find_unshared_warning(&last_good?.message)?;
         let remedies = vec![
-            advise("Move the repository to shared storage, then:", "wharf backup --now"),
-            advise("Or choose another repository:", SET_REPOSITORY_COMMAND),
+            advise("Move the repository to shared storage, then:", &["backup", "--now"]),
+            advise_constant("Or choose another repository:", SET_REPOSITORY_COMMAND),
         ];
         ("is missing on other nodes", cause, remedies)
     };
@@ -57,6 +46,7 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::legacy::describe_failed_registry_backup;
     use wharf_cluster::model::{BackupHistory, BackupPolicy, BackupResult, Schedule};
 
     const HOUR: u64 = 3_600_000;

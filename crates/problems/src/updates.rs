@@ -1,19 +1,23 @@
 //! Connects problems with releases: suggests an undo when a problem begins soon after one, and says what a
 //! rollback has left as it is.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack},
+    model::{Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack, Volume},
+    releases::plan_stack_undo,
     state::State,
 };
-use wharf_proto::v1::Problem;
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Remedy},
+};
 
 use crate::{
     Kind, Severity, TypedProblem,
-    problem::{advise, create_problem, offer_all_logs, offer_rollback},
-    services::{APPLY, ROLLBACK_RETENTION},
+    problem::{advise, create_problem, offer, offer_all_logs, offer_apply, offer_rollback},
+    services::ROLLBACK_RETENTION,
 };
 
 /// Time after its completion for which an update is suspected of causing the service's problems.
@@ -54,23 +58,54 @@ fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service:
     let changes =
         if changed.is_empty() { String::new() } else { format!(", for {}{more}", changed.join(", ")) };
     append_sentence(problem, &format!("The last change of {name} was {subject}{changes}."));
-    problem.remedies.push(advise(&text, format_undo(state, name, earlier.number)));
+    problem.remedies.extend(offer_undo(&text, state, service, earlier.number));
 }
 
-fn format_undo(state: &State, stack: &str, to: u64) -> String {
+/// Offers the return of a service's stack to the release `to`, unless the cluster would refuse that, or would
+/// leave this service as it is. Both happen if an image may have converted its data.
+fn offer_undo(text: &str, state: &State, service: &Service, to: u64) -> Option<Remedy> {
+    let stack = &*service.name.stack;
+    let (_, rollback) = plan_stack_undo(state, stack, Some(to)).ok()?;
+    if rollback.kept.contains_key(&*service.name.service) {
+        return None;
+    }
     // Without the slash, the command would mean a service with the name of the stack.
     let slash = if state.services().any(|other| *other.name.service == *stack) { "/" } else { "" };
-    format!("wharf rollout undo {stack}{slash} --to {to}")
+    let (target, number) = (format!("{stack}{slash}"), to.to_string());
+    let remedy = offer(RemedyKind::UndoRelease, text, &["rollout", "undo", &target, "--to", &number]);
+    Some(Remedy { version: to, ..remedy })
 }
 
 /// Names the last release that worked, if an undo of the service has failed. The cluster does not roll an
-/// undo back.
+/// undo back. If no release can return, the data is the likely cause, so its backups are named instead.
 pub fn offer_way_back(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
-    if let Some(number) = find_way_back(stack, &service.name.service) {
-        let command = format_undo(state, &stack.name, number);
-        problem.remedies.insert(0, advise("Return to the last release that worked:", command));
-    }
+    let Some(number) = find_way_back(stack, &service.name.service) else { return };
+    let remedies = match offer_undo("Return to the last release that worked:", state, service, number) {
+        Some(undo) => vec![undo],
+        None => offer_earlier_data(state, stack, service, number),
+    };
+    problem.remedies.splice(0..0, remedies);
+}
+
+/// Offers the backups of a service's volumes from before the releases after `good`.
+fn offer_earlier_data(state: &State, stack: &Stack, service: &Service, good: u64) -> Vec<Remedy> {
+    let Some(next) = stack.releases.iter().find(|release| release.number > good) else { return Vec::new() };
+    let names = BTreeSet::from_iter(state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)));
+    let offer_backup = |volume: &Volume| {
+        let name = &volume.name;
+        let text = format!("If release {} has converted the data of {name},", next.number);
+        // The latest backup may already have the converted data.
+        Some(if volume.backups.last_good.as_ref()?.at < next.created {
+            advise(
+                &format!("{text} restore its last backup:"),
+                &["volume", "restore", name, "--backup", "latest"],
+            )
+        } else {
+            advise(&format!("{text} restore an earlier backup. To list them:"), &["volume", "backups", name])
+        })
+    };
+    names.iter().filter_map(|name| offer_backup(state.volume(name)?)).collect()
 }
 
 fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
@@ -86,7 +121,8 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {
-        let template = service.templates.get(&remedy.version).filter(|_| remedy.action == "roll-back");
+        let template =
+            service.templates.get(&remedy.version).filter(|_| remedy.kind() == RemedyKind::RollBack);
         template.is_none_or(|template| !has_version_failed(stack, &service.name.service, template.created))
     });
 }
@@ -123,7 +159,7 @@ pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
     let reason = format!("Release {} was taken back: {}", failed.number, failed.reason);
     // The spec is gone, so it is unknown whether the project builds the image.
     let text = "Correct the cause or undo the change, and run, with --build if you have changed its source:";
-    let remedies = vec![offer_all_logs(&service), advise(text, APPLY)];
+    let remedies = vec![offer_all_logs(&service), offer_apply(text)];
     let problem =
         create_problem(Kind::UpdateRolledBack, &service, Severity::Warning, title, &reason, remedies);
     Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
@@ -167,7 +203,7 @@ fn suspect_rollout(problem: &mut Problem, state: &State, service: &Service, now:
                 "If it began with commit {}, revert that. For its changes:",
                 Commit::shorten(&deployment.commit.id)
             ),
-            format!("wharf source show {stack}"),
+            &["source", "show", stack],
         ),
         None => offer_rollback("If it began with the last update:", &service.name.to_string(), update.from),
     });

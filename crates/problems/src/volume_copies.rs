@@ -1,16 +1,19 @@
 //! Problems of volumes that wait until a person chooses one of their copies.
 
 use wharf_cluster::{
-    access::quote,
     ids::Timestamp,
     model::{CopyRole, NodeState, Volume},
     state::{KnownCopy, State},
 };
-use wharf_proto::v1::Problem;
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Remedy},
+};
+use wharf_units::CommandLine;
 
 use crate::{
     Kind, Severity,
-    problem::{advise, create_problem},
+    problem::{advise, advise_on_machine, create_problem, offer_node_removal},
 };
 
 /// Largest number of copies that a problem names.
@@ -47,10 +50,13 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
         if newer.node.status.state != NodeState::Ready {
             let text =
                 format!("For the later data, first bring {} back. On its machine, check:", newer.node.name);
-            remedies.push(advise(&text, "systemctl status wharf-agent"));
+            remedies.push(advise_on_machine(&text, &["systemctl", "status", "wharf-agent"]));
         }
-        remedies.push(advise("To go on with the later data:", newer.format_command(name)));
-        remedies.push(advise("To go on with the older data:", older.format_command(name) + " --force"));
+        remedies.push(Remedy::new("To go on with the later data:", &create_use_command(name, &newer)));
+        remedies.push(Remedy::new(
+            "To go on with the older data:",
+            &create_use_command(name, older).arg("--force"),
+        ));
         return create(format!("Volume {name} has later data on {}", newer.node.name), reason, remedies);
     }
     let copy = find_former_copy(state, volume)?;
@@ -65,10 +71,10 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
     let mut remedies = Vec::new();
     if let Some(home) = home {
         let text = format!("To lose nothing, bring {} back. On its machine, check:", home.name);
-        remedies.push(advise(&text, "systemctl status wharf-agent"));
-        remedies.push(advise("If the machine is gone:", format!("wharf node rm {}", quote(&home.name))));
+        remedies.push(advise_on_machine(&text, &["systemctl", "status", "wharf-agent"]));
+        remedies.push(offer_node_removal(&home.name));
     }
-    remedies.push(advise("Start from the copy:", copy.format_command(name)));
+    remedies.push(Remedy::new("Start from the copy:", &create_use_command(name, &copy)));
     let reason =
         format!("Its node is lost, and no standby can take over. There is a copy on {}.", copy.describe(now));
     create(format!("The failover of {name} waits"), reason, remedies)
@@ -84,19 +90,29 @@ fn find_missing_data(state: &State, volume: &Volume, now: Timestamp) -> Option<P
     let mut named = Vec::from_iter(copies.iter().take(MAX_NAMED_COPIES).map(|copy| copy.describe(now)));
     let text =
         format!("If its disk is only not mounted, the tasks start when it is. On {}, check:", node.name);
-    let mut remedies = vec![advise(&text, "findmnt")];
-    remedies
-        .extend(copies.first().map(|copy| advise("To start from the best copy:", copy.format_command(name))));
+    let mut remedies = vec![advise_on_machine(&text, &["findmnt"])];
+    remedies.extend(
+        copies
+            .first()
+            .map(|copy| Remedy::new("To start from the best copy:", &create_use_command(name, copy))),
+    );
     if volume.backups.last_good.is_some() {
         named.push("a backup".to_owned());
-        remedies
-            .push(advise("To restore its backup:", format!("wharf volume restore {name} --backup latest")));
+        remedies.push(advise("To restore its backup:", &["volume", "restore", name, "--backup", "latest"]));
     }
-    remedies.push(advise("To start with an empty volume:", state.format_empty_start(volume, node.id)));
+    let empty_start = CommandLine::wharf(["volume", "use", &name[..], "--node", &node.name[..]]);
+    let force = state.needs_forced_empty_start(volume).then_some("--force");
+    remedies.push(Remedy::new("To start with an empty volume:", &empty_start.args(force)));
     let known = if named.is_empty() { "none".to_owned() } else { named.join(", ") };
     let reason = format!("Its directory has vanished, so no task starts with it. Known copies: {known}.");
     let title = format!("The data of volume {name} is missing on {}", node.name);
     Some(create_problem(Kind::FailoverWaiting, name, Severity::Critical, title, &reason, remedies))
+}
+
+/// Returns the command that starts the volume `name` from a copy.
+pub(crate) fn create_use_command(name: &str, copy: &KnownCopy<'_>) -> CommandLine {
+    let command = CommandLine::wharf(["volume", "use", name, "--node", copy.node.name.as_str()]);
+    if copy.snapshot.is_empty() { command } else { command.args(["--snapshot", copy.snapshot]) }
 }
 
 /// Returns the best copy of a volume apart from its nodes, unless that is the copy of a standby.
@@ -106,10 +122,9 @@ fn find_former_copy<'a>(state: &'a State, volume: &'a Volume) -> Option<KnownCop
 
 /// Names a copy of the volume `name` in the problem of a service that has lost the volume's node. It replaces
 /// the advice to start empty.
-pub fn advise_spare_copy(problem: &mut Problem, state: &State, name: &str, now: Timestamp) {
+pub(crate) fn advise_spare_copy(problem: &mut Problem, state: &State, name: &str, now: Timestamp) {
     let Some(copy) = state.volume(name).and_then(|volume| state.find_spare_copy(volume)) else { return };
-    let start_empty = format!("wharf volume rm {name}");
-    problem.remedies.retain(|remedy| remedy.command != start_empty);
+    problem.remedies.retain(|remedy| remedy.kind() != RemedyKind::GiveUpData);
     let text = format!("To start from the copy on {}:", copy.describe(now));
-    problem.remedies.push(advise(&text, copy.format_command(name)));
+    problem.remedies.push(Remedy::new(text, &create_use_command(name, &copy)));
 }

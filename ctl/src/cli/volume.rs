@@ -1,7 +1,14 @@
 //! Arguments of `wharf volume`.
 
 use super::{Format, store::parse_key_value};
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+/// Side of a conflict whose files stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum KeptVersion {
+    Container,
+    Project,
+}
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -119,6 +126,19 @@ Examples:
         volumes: VolumeSelection,
         #[command(flatten)]
         repository: RepositoryArgs,
+    },
+    /// Choose the version of files that both a container and the project have changed
+    ///
+    /// The other version is deleted. A file keeps its owner, and one that the project has removed stays.
+    #[command(after_help = "\
+Example:
+  wharf volume resolve shop_dir.config --keep project")]
+    Resolve {
+        /// Volume that wharf status names
+        name: String,
+        /// Whose version to keep
+        #[arg(long, value_name = "SIDE")]
+        keep: KeptVersion,
     },
     /// List the snapshots, backups, restores, checks and moves that are running
     Jobs {

@@ -5,6 +5,7 @@
 //! and `rm` also accept the name of a task, and then change or release that tie.
 
 mod choice;
+mod conflicts;
 mod copies;
 mod csi;
 mod jobs;
@@ -15,7 +16,7 @@ pub(super) use copies::follow_job;
 pub(super) use moves::move_together;
 pub(super) use sizes::add_sizes;
 
-use super::{confirm, queries::get};
+use super::{confirm, losses, queries::get};
 use crate::{
     cli::{Format, VolumeCommand},
     client::{Client, into_volumes, list_request, request_id},
@@ -78,6 +79,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             copies::create_backup(client, copy, repository, flags).await
         }
         VolumeCommand::Check { volumes, repository } => copies::check(client, volumes, repository).await,
+        VolumeCommand::Resolve { name, keep } => conflicts::resolve(client, name, keep).await,
         VolumeCommand::Jobs { output } => jobs::list(client, output).await,
         VolumeCommand::Cancel { id } => jobs::cancel(client, id).await,
         VolumeCommand::Backups { volumes, of, node, repository, output } => {
@@ -95,17 +97,11 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
             let question = if names.iter().all(|name| is_task(name)) {
                 format!("Start {} without the data of its bind mounts?", names.join(", "))
             } else {
-                let copies = if node.is_none() && !yes {
-                    choice::warn_of_former_copies(client, &names).await
-                } else {
-                    String::new()
-                };
-                format!("{copies}Delete the data of {}{location}?", names.join(", "))
+                losses::report_volumes(client, &names, node.as_deref()).await?;
+                format!("Delete the data of {}{location}?", names.join(", "))
             };
             confirm(&question, yes).await?;
-            remove_all(client, &names, force, node.as_deref()).await?;
-            copies::report_backup_trouble(client, &names).await;
-            Ok(())
+            delete(client, &names, force, node.as_deref()).await
         }
         VolumeCommand::Prune { yes } => prune(client, yes).await,
     }
@@ -128,6 +124,16 @@ async fn list(client: &Client, request: &GetRequest, format: Format) -> Result<(
             jobs::print_hints(client, &names).await;
         }
     }
+    Ok(())
+}
+
+/// Removes volumes without a question, and reports what that means for their backups.
+///
+/// # Errors
+/// If the cluster rejects a removal.
+pub(super) async fn delete(client: &Client, names: &[String], force: bool, node: Option<&str>) -> Result<()> {
+    remove_all(client, names, force, node).await?;
+    copies::report_backup_trouble(client, names).await;
     Ok(())
 }
 
@@ -181,6 +187,7 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
     if unused.is_empty() {
         return print_line("there are no unused volumes");
     }
+    losses::report_volumes(client, &unused, /* node */ None).await?;
     confirm(&format!("Delete the data of {}?", unused.join(", ")), yes).await?;
     remove_all(client, &unused, /* force */ false, /* node */ None).await
 }

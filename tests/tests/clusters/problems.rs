@@ -3,6 +3,7 @@
 //! happen meanwhile.
 
 mod observer;
+mod proofs;
 mod remedies;
 
 use std::{
@@ -459,9 +460,15 @@ fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
     );
     let operator = &observer.operator;
     operator.repair(cluster, "data-split:split_dir.files", "wharf volume rm");
-    // Docker Hub is out of reach.
-    let id = "file-conflict:split_dir.files";
-    expect_end(cluster, id, &operator.find_command(cluster, id, "wharf run").replace("busybox", image));
+    cluster.run_line("exec split/one.1 -- chown -R 991:991 /files");
+    operator.repair(
+        cluster,
+        "file-conflict:split_dir.files",
+        "wharf volume resolve split_dir.files --keep project",
+    );
+    assert_eq!(cluster.run_line("exec split/one.1 -- cat /files/page"), "page");
+    assert_eq!(cluster.run_line("exec split/one.1 -- stat -c %u /files /files/page"), "991\n991\n");
+    cluster.expect_refusal("volume resolve split_dir.files --keep container", "has no file that");
     let command = operator.find_command(cluster, "path-split:split/two", "wharf volume use");
     cluster.run_line("scale split/two=0");
     expect_end(cluster, "path-split:split/two", &command);

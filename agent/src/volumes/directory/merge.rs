@@ -515,7 +515,7 @@ impl Merge<'_> {
 }
 
 /// Returns whether any process has a regular file open for writing. The kernel refuses a read lease then.
-fn is_open_for_writing(file: &FileHandle) -> bool {
+pub(super) fn is_open_for_writing(file: &FileHandle) -> bool {
     /// From `asm-generic/fcntl.h`.
     const F_SETSIG: libc::c_int = 10;
     // Without the flag, the call would wait if a container has a lease of its own.

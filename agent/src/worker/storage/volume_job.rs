@@ -31,9 +31,10 @@ use super::named_volumes::is_volume_name;
 use super::paused_writers::PausedWriters;
 use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
+use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::mirror::extras::{self, Extras};
 use crate::volumes::progress::Progress;
-use crate::volumes::restic::{Restic, find_backup_file, registry};
+use crate::volumes::restic::{Restic, classify_failure, find_backup_file, registry};
 use crate::worker::Worker;
 use files::{JobFiles, NodePath, Purpose};
 
@@ -114,7 +115,12 @@ impl Job {
     /// Takes the queued steps, and replies to each of them except `Updates`.
     async fn run(&mut self, mut steps: mpsc::Receiver<VolumeStep>) -> Result<()> {
         // The first reply tells the leader that the job is open.
-        let opened = VolumeReply { reports_progress: true, keeps_restores: true, ..VolumeReply::default() };
+        let opened = VolumeReply {
+            reports_progress: true,
+            keeps_restores: true,
+            names_failures: true,
+            ..VolumeReply::default()
+        };
         self.send_reply(opened).await;
         loop {
             // Containers must not stay paused for a leader that hangs.
@@ -131,11 +137,16 @@ impl Job {
             }
             let progress = self.progress.clone();
             let sender = self.sender.clone();
-            let reply = tokio::select! {
-                result = Box::pin(self.take_step(step)) => result?,
+            let result = tokio::select! {
+                result = Box::pin(self.take_step(step)) => result,
                 () = report_progress(&progress, &sender) => return Ok(()),
             };
-            self.send_reply(reply).await;
+            if let Some(failure) = result.as_ref().err().and_then(classify_failure) {
+                let notice = VolumeReply { failure: failure.into(), ..VolumeReply::default() };
+                // If the leader has disconnected, nobody needs the cause.
+                let _ = sender.send(stream_data(Data::VolumeReply(notice))).await;
+            }
+            self.send_reply(result?).await;
         }
     }
 
@@ -190,6 +201,10 @@ impl Job {
             Step::RemoveSnapshot(name) => {
                 self.use_files(move |files| files.remove_snapshot(&name)).await?;
                 self.worker.delete_removed_volumes();
+            }
+            Step::ResolveConflicts(choice) => {
+                let copy = DirectoryCopy::new(self.worker.volumes_dir(), &self.name);
+                self.use_files(move |_| copy.resolve_conflicts(choice.takes_project)).await?;
             }
             Step::LoadSnapshot(name) => self.use_files(move |files| files.load_snapshot(&name)).await?,
             Step::OpenRepository(request) => {

@@ -92,6 +92,9 @@ pub(crate) fn describe_volume_job(state: &State, request: &VolumeJobRequest) -> 
         What::RestoreBackup(id) => ("volume.restore-backup", id.as_str()),
         What::RemoveBackup(id) => ("volume.remove-backup", id.as_str()),
         What::CheckRepository(_) => ("volume.check", ""),
+        What::ResolveConflicts(choice) => {
+            ("volume.resolve", if choice.takes_project { "project" } else { "container" })
+        }
         What::CancelJob(id) => ("volume.cancel", id.as_str()),
         What::ListSnapshots(_) | What::ListBackups(_) | What::ListJobs(_) => return None,
     };

@@ -13,6 +13,7 @@ use wharf_cluster::{
 };
 use wharf_problems::{Kind, ProblemList, TypedProblem, find_logged_task};
 use wharf_proto::v1::{LogsRequest, Problem, TaskLogs, open_stream::What, stream_data::Data};
+use wharf_units::text::clean_output;
 
 /// Only this many problems get log lines. The list begins with the worst problems.
 const MAX_PROBLEMS: usize = 100;
@@ -141,7 +142,8 @@ async fn read_lines(sessions: Arc<Sessions>, state: Arc<State>, task: TaskId, no
         if let Data::Log(entry) = data
             && matches!(&*entry.stream, "stdout" | "stderr")
         {
-            let line = String::from_utf8_lossy(&entry.line);
+            // Cutting first could leave half of an escape sequence.
+            let line = clean_output(&String::from_utf8_lossy(&entry.line));
             lines.push(line.trim_end().chars().take(MAX_LINE_CHARS).collect::<String>());
         }
     };

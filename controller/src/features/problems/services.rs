@@ -16,10 +16,9 @@ use wharf_cluster::{
     state::{Candidate, State, check_placement_rules},
 };
 use wharf_problems::{
-    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, Work, explain_busy_volume,
-    explain_parted_volumes, explain_rollback, explain_stranded_volume, explain_takeover, find_ended_server,
-    find_image_problem, find_logged_task, find_next_deadline, find_service_problem, is_settled,
-    offer_way_back, suspect_update,
+    Kind, NodeAbsence, Severity, StrandedVolume, TypedProblem, UnplacedReason, Work, explain_rollback,
+    explain_unplaced, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
+    find_service_problem, is_settled, offer_way_back, suspect_update,
 };
 use wharf_proto::v1::Problem;
 
@@ -98,25 +97,12 @@ pub(super) fn examine_service(
     let mut mentions_backup_age = false;
     match &mut problem {
         Some(problem) if problem.kind() == Some(Kind::NoNode) => {
-            let unplaced =
-                || slots.iter().filter_map(|tasks| tasks.last()).filter(|task| task.node.is_none());
-            // Volumes can keep a task from being placed in three ways: a volume is on an unavailable node, a
-            // volume is in use by a move, backup or restore, or the task's volumes are on different nodes.
-            if let Some(volume) = unplaced().find_map(|task| find_stranded_volume(state, task)) {
-                explain_stranded_volume(problem, volume, now);
-                // If a standby copy on another node is taking over, this replaces the advice.
-                if volume.absence != NodeAbsence::Drained {
-                    wharf_problems::advise_spare_copy(problem, state, volume.name, now);
-                    explain_takeover(problem, state, volume.name);
-                }
-                if volume.absence == NodeAbsence::Removed && state.is_silent() {
-                    wharf_problems::advise_empty_start(problem, volume);
-                }
-                mentions_backup_age = true;
-            } else if unplaced().any(|task| has_busy_volume(state, task)) {
-                explain_busy_volume(problem);
-            } else if let Some(task) = unplaced().next() {
-                explain_parted_volumes(problem, &list_volume_homes(state, task));
+            let last_tasks = slots.iter().filter_map(|tasks| tasks.last());
+            let unplaced: Vec<&Task> =
+                last_tasks.filter(|task| task.node.is_none()).map(|task| &***task).collect();
+            if let Some(reason) = find_unplaced_reason(state, &unplaced, view.unplaceable) {
+                explain_unplaced(problem, state, &reason, now);
+                mentions_backup_age = matches!(reason, UnplacedReason::StrandedVolume(_));
             }
         }
         Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {
@@ -147,6 +133,27 @@ pub(super) fn examine_service(
         deadline: deadlines.into_iter().flatten().min(),
         tasks: task_count,
     }
+}
+
+/// Returns what keeps the `tasks` of a service from every node, if a further node would not help.
+/// `is_unplaceable` says that no node meets the service's own placement rules.
+fn find_unplaced_reason<'a>(
+    state: &'a State,
+    tasks: &[&Task],
+    is_unplaceable: bool,
+) -> Option<UnplacedReason<'a>> {
+    if let Some(volume) = tasks.iter().find_map(|task| find_stranded_volume(state, task)) {
+        return Some(UnplacedReason::StrandedVolume(volume));
+    }
+    if tasks.iter().any(|task| has_busy_volume(state, task)) {
+        return Some(UnplacedReason::BusyVolume);
+    }
+    let task = tasks.first()?;
+    let homes = list_volume_homes(state, task);
+    if homes.windows(2).any(|pair| pair[0].1 != pair[1].1) {
+        return Some(UnplacedReason::PartedVolumes(homes));
+    }
+    (!is_unplaceable && state.follows_other_writers(task)).then_some(UnplacedReason::WritersTogether)
 }
 
 /// Returns whether a volume of the task is being moved, or is reserved (`hold`) for an operation such as a

@@ -255,6 +255,7 @@ fn check_operation(
             check_snapshot_name(name)?;
         }
         What::ListSnapshots(_) | What::ListJobs(_) | What::CancelJob(_) => {}
+        What::ResolveConflicts(_) => super::conflicts::check(state, volumes)?,
         What::CreateBackup(_)
         | What::ListBackups(_)
         | What::RestoreBackup(_)
@@ -327,7 +328,7 @@ async fn cancel_job(call: &Call, id: &str) -> Result<(), Status> {
     let decision = if job.is_allowed(call.rights(), Action::Deploy) {
         Ok(())
     } else {
-        Err(refuse(Refusal(format!("to cancel job {id}, you need the role deploy in its stacks"))))
+        Err(refuse(Refusal::new(format!("to cancel job {id}, you need the role deploy in its stacks"))))
     };
     let request = VolumeJobRequest {
         names: job.volumes.clone(),
@@ -370,7 +371,7 @@ fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
         let stack = Subject::Volume(name).find_owner(&state).or_else(guess_stack).unwrap_or(RUN_STACK);
         rights
             .check(action, stack)
-            .map_err(|refusal| refuse(Refusal(format!("volume {name}: {refusal}"))))?;
+            .map_err(|refusal| refuse(Refusal::new(format!("volume {name}: {refusal}"))))?;
         if action == Action::Deploy
             && let Some(volume) = state.volume(name)
         {

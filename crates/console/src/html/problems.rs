@@ -8,6 +8,7 @@ use wharf_cluster::access::{Action, Rights};
 pub(crate) use wharf_problems::find_tone;
 use wharf_problems::{Kind, Subject, TypedProblem, find_subject, split_consequences};
 use wharf_proto::v1::Problem;
+use wharf_units::text::clean_output;
 
 use super::{
     buttons,
@@ -23,7 +24,13 @@ const MAX_CONSEQUENCES: usize = 10;
 /// Root cause (a problem that no other problem has caused), and its consequences.
 type Root<'a> = (&'a Problem, Vec<&'a Problem>);
 
+/// Renders problems on a page to which no remedy leads.
 pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
+    render_problems_on(/* page */ "", problems, rights)
+}
+
+/// Renders problems on the page with the address `page`.
+pub(crate) fn render_problems_on(page: &str, problems: &[Problem], rights: &Rights) -> Markup {
     let roots = split_consequences(problems);
     let mut groups: Vec<Vec<&Root>> = Vec::new();
     for root in roots.iter().take(MAX_PROBLEMS) {
@@ -39,9 +46,9 @@ pub(crate) fn render_problems(problems: &[Problem], rights: &Rights) -> Markup {
             section #problems aria-label="Problems" {
                 @for group in &groups {
                     @if let [root] = group[..] {
-                        (render_single(root, rights))
+                        (render_single(root, rights, page))
                     } @else {
-                        (render_group(group, rights))
+                        (render_group(group, rights, page))
                     }
                 }
                 @if roots.len() > MAX_PROBLEMS {
@@ -59,15 +66,15 @@ fn format_group_key(problem: &Problem) -> String {
     format!("{} {}", problem.kind, problem.severity)
 }
 
-fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
+fn render_single((problem, consequences): &Root, rights: &Rights, page: &str) -> Markup {
     html! {
         article class={ "card problem " (find_tone(problem).name()) } data-key=(problem.id) {
             h2 { (link_subject(problem)) }
-            p .reason { (problem.reason) }
+            p .reason { (clean_output(&problem.reason)) }
             (render_details(problem))
             (render_consequences(consequences))
             div .actions {
-                @for remedy in &problem.remedies { (choose_control(problem, remedy, rights).render()) }
+                @for remedy in &problem.remedies { (choose_control(problem, remedy, rights, page).render()) }
             }
             (render_circumstances(problem, rights))
         }
@@ -76,7 +83,7 @@ fn render_single((problem, consequences): &Root, rights: &Rights) -> Markup {
 
 /// Renders one card with a row for each problem. Advice that applies to all of them is shown once, below the
 /// rows.
-fn render_group(group: &[&Root], rights: &Rights) -> Markup {
+fn render_group(group: &[&Root], rights: &Rights, page: &str) -> Markup {
     let first = group[0].0;
     let is_common = |remedy| group.iter().all(|(problem, _)| problem.remedies.contains(remedy));
     html! {
@@ -85,16 +92,16 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
             @for (problem, consequences) in group {
                 div .member data-key=(problem.id) {
                     div {
-                        p { strong { (link_subject(problem)) } " " span .reason { (problem.reason) } }
+                        p { strong { (link_subject(problem)) } " " span .reason { (clean_output(&problem.reason)) } }
                         (render_consequences(consequences))
                         @if let Some(last) = problem.details.last() {
-                            details { summary { code { (last) } } (render_details(problem)) }
+                            details { summary { code { (clean_output(last)) } } (render_details(problem)) }
                         }
                         (render_circumstances(problem, rights))
                     }
                     div .actions {
                         @for remedy in &problem.remedies {
-                            @match choose_control(problem, remedy, rights) {
+                            @match choose_control(problem, remedy, rights, page) {
                                 // A row has no space for the explanation, so it becomes a tooltip.
                                 RemedyControl::Explained(text, button) => div
                                     title=(text.trim_end_matches(':')) {
@@ -108,7 +115,7 @@ fn render_group(group: &[&Root], rights: &Rights) -> Markup {
                 }
             }
             @for remedy in first.remedies.iter().filter(|remedy| is_common(remedy)) {
-                @if let RemedyControl::Advice(advice) = choose_control(first, remedy, rights) {
+                @if let RemedyControl::Advice(advice) = choose_control(first, remedy, rights, page) {
                     p .muted .more { (advice) }
                 }
             }
@@ -158,7 +165,7 @@ pub(crate) fn link_subject(problem: &Problem) -> Markup {
 }
 
 fn render_details(problem: &Problem) -> Markup {
-    html! { @if !problem.details.is_empty() { code .excerpt { (problem.details.join("\n")) } } }
+    html! { @if !problem.details.is_empty() { code .excerpt { (clean_output(&problem.details.join("\n"))) } } }
 }
 
 fn render_consequences(consequences: &[&Problem]) -> Markup {
@@ -168,7 +175,7 @@ fn render_consequences(consequences: &[&Problem]) -> Markup {
                 @for problem in consequences.iter().take(MAX_CONSEQUENCES) {
                     li data-key=(problem.id) {
                         span .muted { "Causes: " }
-                        (link_subject(problem)) ": " (problem.reason)
+                        (link_subject(problem)) ": " (clean_output(&problem.reason))
                     }
                 }
                 @if consequences.len() > MAX_CONSEQUENCES {

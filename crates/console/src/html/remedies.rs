@@ -7,7 +7,11 @@ use wharf_cluster::{
     model::RUN_STACK,
 };
 use wharf_problems::{Kind, TypedProblem};
-use wharf_proto::v1::{Problem, Remedy};
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Remedy},
+};
+use wharf_units::CommandLine;
 
 use super::{buttons, render_command};
 use crate::route::link;
@@ -32,9 +36,13 @@ impl RemedyControl {
     }
 }
 
-/// Chooses how a remedy is offered. Three kinds of remedies name their action; the others are recognized by
-/// their command.
-pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights) -> RemedyControl {
+/// Chooses how a remedy is offered on the page with the address `page`.
+pub(super) fn choose_control(
+    problem: &Problem,
+    remedy: &Remedy,
+    rights: &Rights,
+    page: &str,
+) -> RemedyControl {
     let Problem { service, stack, .. } = problem;
     // Offers a button, or names the role that the visitor lacks for it.
     let offer_if_allowed = |action, purpose: &str, role: &str, button| {
@@ -46,68 +54,100 @@ pub(super) fn choose_control(problem: &Problem, remedy: &Remedy, rights: &Rights
             )
         }
     };
-    match remedy.action.as_str() {
-        "logs" => RemedyControl::Button(render_link(&link("logs", "of", &remedy.task), "Read its last log")),
-        "restart" if problem.kind() == Some(Kind::JobFailed) => {
-            offer_if_allowed(Action::Restart, "run it again", "operate", buttons::render_run(service))
+    let advise = || {
+        let command = remedy.format_command(/* context */ None);
+        RemedyControl::Advice(html! { (remedy.text) " " (render_command(&command)) })
+    };
+    // The text was written to precede a command, which the button replaces.
+    let explain = |button| RemedyControl::Explained(remedy.text.replace(", and run:", ":"), button);
+    let replacement = match remedy.kind() {
+        RemedyKind::TaskLog => Some(Replacement::Log(link("logs", "of", &remedy.task), "Read its last log")),
+        RemedyKind::Restart if problem.kind() == Some(Kind::JobFailed) => {
+            return offer_if_allowed(
+                Action::Restart,
+                "run it again",
+                "operate",
+                buttons::render_run(service),
+            );
         }
-        "restart" => {
-            offer_if_allowed(Action::Restart, "restart it", "operate", buttons::render_restart(service))
+        RemedyKind::Restart => {
+            return offer_if_allowed(
+                Action::Restart,
+                "restart it",
+                "operate",
+                buttons::render_restart(service),
+            );
         }
-        "roll-back" => {
+        RemedyKind::RollBack => {
             let purpose = format!("return to version {}", remedy.version);
-            offer_if_allowed(
-                Action::Deploy,
-                &purpose,
-                "deploy",
-                buttons::render_rollback(service, remedy.version),
-            )
+            let button = buttons::render_rollback(service, remedy.version);
+            return offer_if_allowed(Action::Deploy, &purpose, "deploy", button);
         }
-        _ => match replace_command(&remedy.command, problem, rights) {
-            // The text of this remedy would only repeat the label "Read the log".
-            Some(button) if remedy.command.starts_with("wharf logs ") => RemedyControl::Button(button),
-            // The text was written to precede a command, which the button replaces.
-            Some(button) => RemedyControl::Explained(remedy.text.replace(", and run:", ":"), button),
-            None => RemedyControl::Advice(html! { (remedy.text) " " (render_command(&remedy.command)) }),
-        },
+        // `RUN_STACK` collects containers without a Compose file, so there is nothing to edit. The console
+        // cannot build, so it offers nothing for `--build`.
+        RemedyKind::Apply => {
+            let is_plain = remedy.command_line() == Some(CommandLine::wharf(["apply"]));
+            (is_plain && stack != RUN_STACK && rights.allows(Action::Deploy, stack))
+                .then(|| Replacement::Link(link("deploy", "stack", stack), "Edit"))
+        }
+        RemedyKind::UndoRelease => Some(Replacement::Link(link("stack", "name", stack), "Show the releases")),
+        RemedyKind::OnMachine | RemedyKind::RemoveNode => None,
+        RemedyKind::Command | RemedyKind::GiveUpData => {
+            remedy.command_line().and_then(|command| replace_command(&command, problem, rights))
+        }
+    };
+    match replacement {
+        // A link to the present page would do nothing.
+        Some(Replacement::Link(address, _)) if address == page => advise(),
+        Some(Replacement::Link(address, label)) => explain(render_link(&address, label)),
+        Some(Replacement::Log(address, label)) => RemedyControl::Button(render_link(&address, label)),
+        Some(Replacement::Button(button)) => explain(button),
+        None => advise(),
     }
 }
 
-/// Returns the button or link that does what a command does, if the console has one and the visitor may use
-/// it.
-fn replace_command(command: &str, problem: &Problem, rights: &Rights) -> Option<Markup> {
+/// What the console has in place of a command.
+enum Replacement {
+    /// Address of a page, and the label of the link.
+    Link(String, &'static str),
+    /// Like `Link`, for a log. The text of the remedy would only repeat the label.
+    Log(String, &'static str),
+    Button(Markup),
+}
+
+/// Returns the button or link that does what a command of `wharf` does, if the console has one and the
+/// visitor may use it.
+fn replace_command(command: &CommandLine, problem: &Problem, rights: &Rights) -> Option<Replacement> {
+    use Replacement::{Button, Link, Log};
     let stack = problem.stack.as_str();
-    let words =
-        Vec::from_iter(command.strip_prefix("wharf ")?.split(' ').map(|word| word.trim_matches('\'')));
+    let words = Vec::from_iter(command.words().iter().map(String::as_str));
+    let ["wharf", arguments @ ..] = &words[..] else { return None };
     let may_deploy = rights.allows(Action::Deploy, stack);
-    Some(match words[..] {
-        // `RUN_STACK` collects containers without a Compose file, so there is nothing to edit.
-        ["apply"] if may_deploy && stack != RUN_STACK => render_link(&link("deploy", "stack", stack), "Edit"),
-        ["logs", .., service] => render_link(&link("logs", "of", service), "Read the log"),
-        ["volume", "backup", volume] if may_deploy => buttons::render_backup(volume),
-        ["volume", "backup", volume, "--resume"] if may_deploy => buttons::render_resume(volume),
-        ["volume", "restore", volume, ..] if may_deploy => {
-            render_link(&link("volume", "name", volume), "Restore…")
+    Some(match *arguments {
+        ["logs", .., service] => Log(link("logs", "of", service), "Read the log"),
+        ["volume", "backup", volume] if may_deploy => Button(buttons::render_backup(volume)),
+        ["volume", "backup", volume, "--resume"] if may_deploy => Button(buttons::render_resume(volume)),
+        ["volume", "restore" | "backups", volume, ..] if may_deploy => {
+            Link(link("volume", "name", volume), "Restore…")
         }
-        ["volume", "check", volume] if may_deploy => buttons::render_check(volume),
-        ["volume", "rm", volume] if may_deploy => render_link(&link("volume", "name", volume), "Delete…"),
-        ["rollout", "promote", service] if may_deploy => buttons::render_promote(service),
-        ["rollout", "undo", ..] => render_link(&link("stack", "name", stack), "Show the releases"),
-        ["volume", "ls"] => render_link("volumes", "Show the volumes"),
-        ["volume", "jobs"] => render_link("jobs", "Show the backups"),
-        ["certificate", "renew", name] if rights.is_admin() => buttons::render_renew(name),
-        ["notify", "test", target] if rights.is_admin() => buttons::render_test(target),
-        ["node", "activate", node] if rights.is_admin() => buttons::render_activate(node),
+        ["volume", "check", volume] if may_deploy => Button(buttons::render_check(volume)),
+        ["volume", "rm", volume] if may_deploy => Link(link("volume", "name", volume), "Delete…"),
+        ["rollout", "promote", service] if may_deploy => Button(buttons::render_promote(service)),
+        ["volume", "ls"] => Link("volumes".to_owned(), "Show the volumes"),
+        ["volume", "jobs"] => Link("jobs".to_owned(), "Show the backups"),
+        ["certificate", "renew", name] if rights.is_admin() => Button(buttons::render_renew(name)),
+        ["notify", "test", target] if rights.is_admin() => Button(buttons::render_test(target)),
+        ["node", "activate", node] if rights.is_admin() => Button(buttons::render_activate(node)),
         ["source", "show" | "approve", _] | ["get", "sources"] => {
-            render_link(&link("source", "name", stack), "Show the commits")
+            Link(link("source", "name", stack), "Show the commits")
         }
-        ["get", "nodes", ..] => render_link("nodes", "Show the nodes"),
-        ["get", "routes", ..] => render_link("routes", "Show the routes"),
+        ["get", "nodes", ..] => Link("nodes".to_owned(), "Show the nodes"),
+        ["get", "routes", ..] => Link("routes".to_owned(), "Show the routes"),
         ["describe", "task", _] if !problem.service.is_empty() => {
-            render_link(&link("service", "name", &problem.service), "Show the service")
+            Link(link("service", "name", &problem.service), "Show the service")
         }
         ["describe", service] | ["describe", "job", service] => {
-            render_link(&link("service", "name", service), "Show the service")
+            Link(link("service", "name", service), "Show the service")
         }
         _ => return None,
     })
@@ -121,10 +161,15 @@ fn render_link(address: &str, label: &str) -> Markup {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_command_becomes_a_button_for_those_who_may_use_it() {
+    fn render(command: &str, rights: &Rights, page: &str) -> String {
         let problem =
             Problem { stack: "shop".to_owned(), service: "shop/web".to_owned(), ..Problem::default() };
+        let remedy = Remedy::new("Try:", &CommandLine::new(command.split(' ')));
+        choose_control(&problem, &remedy, rights, page).render().into_string()
+    }
+
+    #[test]
+    fn a_command_becomes_a_button_for_those_who_may_use_it() {
         let operator: Rights = ["operate:shop".parse().unwrap()].into_iter().collect();
         for (command, expected, is_for_operators) in [
             ("wharf rollout promote shop/web", r#"action="promote""#, false),
@@ -132,15 +177,19 @@ mod tests {
             ("wharf volume rm shop_data", r#"href="volume?name="#, false),
             ("wharf describe task shop/web.1", r#"href="service?name="#, true),
         ] {
-            let button = replace_command(command, &problem, &Rights::ADMIN).unwrap_or_default().into_string();
+            let button = render(command, &Rights::ADMIN, "");
             assert!(button.contains(expected), "{command}: {button}");
-            assert_eq!(
-                replace_command(command, &problem, &operator).is_some(),
-                is_for_operators,
-                "{command}"
-            );
+            assert_eq!(render(command, &operator, "").contains(expected), is_for_operators, "{command}");
         }
         // The console would delete the data on all nodes.
-        assert!(replace_command("wharf volume rm shop_data --node a2", &problem, &Rights::ADMIN).is_none());
+        assert!(!render("wharf volume rm shop_data --node a2", &Rights::ADMIN, "").contains("href"));
+    }
+
+    #[test]
+    fn no_button_leads_to_its_own_page() {
+        let command = "wharf source show shop";
+        assert!(render(command, &Rights::ADMIN, "").contains("href"));
+        let advice = render(command, &Rights::ADMIN, &link("source", "name", "shop"));
+        assert!(!advice.contains("href") && advice.contains(command), "{advice}");
     }
 }

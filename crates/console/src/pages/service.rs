@@ -11,6 +11,7 @@ use wharf_cluster::{
     model::{Progress, RUN_STACK, ReleaseOutcome, RolloutState, TaskState},
 };
 use wharf_proto::{
+    differences::Disclosure,
     display::{
         compare_versions, describe_origin, describe_routes, find_release_of, format_bytes, format_cpus,
         format_ports, format_running, list_further_settings, service_image, shorten_image_digest,
@@ -30,7 +31,7 @@ use crate::{
         addresses::{Addresses, load_publishers},
         buttons, count,
         objects::{judge_service, render_ended_tasks, render_events, render_tasks},
-        problems::render_problems,
+        problems::render_problems_on,
         render_age, render_bar, render_command, render_facts, render_state,
         table::{
             Column::{Actions, Extra, Main},
@@ -93,7 +94,7 @@ pub(super) async fn load(visitor: &Visitor, query: &Fields) -> Result<View> {
                 (render_actions(&service, rights))
             }
         }
-        (render_problems(&problems, rights))
+        (render_problems_on(&link("service", "name", &service.name), &problems, rights))
         (render_rollout(&service, rights))
         @if service.has_runs() { section #runs { h2 { "Runs" } (jobs::render_runs(&service)) } }
         section #tasks {
@@ -245,7 +246,11 @@ fn render_versions(service: &Service, releases: &[Release], rights: &Rights) -> 
                 None => span .muted { "The oldest version that is kept" },
                 Some(differences) => ul .differences {
                     @for difference in differences {
-                        li { strong { (difference.setting) } " " (difference.change.replace(" -> ", " → ")) }
+                        @let difference = difference.disclose(Disclosure::Harmless);
+                        li {
+                            strong { (difference.setting) } " "
+                            (difference.describe_change().replace(" -> ", " → "))
+                        }
                     }
                 },
             }

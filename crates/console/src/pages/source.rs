@@ -23,7 +23,7 @@ use crate::{
     api::{Result, Visitor, list_request},
     html::{
         Tone, buttons,
-        problems::render_problems,
+        problems::render_problems_on,
         render_age, render_command, render_commands, render_facts, render_loader, render_state,
         table::{
             Column::{Extra, Main},
@@ -100,7 +100,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 }
             }
         }
-        (render_problems(&problems, &visitor.rights))
+        (render_problems_on(&link("source", "name", name), &problems, &visitor.rights))
         // An unreadable repository only becomes a problem after a while. Until then, show the error here.
         @if !source.error.is_empty() && problems.is_empty() {
             div #unreadable .card .problem .warning { p .reason { (source.error) } }
@@ -202,7 +202,8 @@ pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
 
 /// Renders the lines after the first of a deployment's message. They quote a file, or the output of a build.
 fn render_output(deployment: &SourceDeployment) -> Markup {
-    html! { @if let Some((_, output)) = deployment.message.split_once('\n') { (render_lines(output)) } }
+    let details = wharf_cluster::sources::DeploymentMessage::decode(&deployment.message).details;
+    html! { @if !details.is_empty() { (render_lines(details)) } }
 }
 
 fn render_lines(text: &str) -> Markup {

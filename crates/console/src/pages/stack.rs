@@ -20,6 +20,7 @@ use wharf_cluster::{
     model::RUN_STACK,
 };
 use wharf_problems::judge_stack;
+use wharf_proto::v1::plan_removal_request::Target;
 use wharf_proto::v1::{Event, GetRequest, Kind, Node, Problem, Route, Service, Source, Stack, Task, Volume};
 
 use super::{View, releases, select_kinds, source, volume};
@@ -30,7 +31,7 @@ use crate::{
         addresses::{Addresses, load_publishers},
         buttons, count,
         objects::{link_node, render_events, render_services, render_tasks},
-        problems::render_problems,
+        problems::render_problems_on,
         render_age, render_commands, render_list_heading, render_state,
         table::{
             Column::{Actions, Extra, Main},
@@ -160,6 +161,12 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let addresses = Addresses { routes: &routes, nodes: &nodes, tasks: &tasks };
     let (tone, state) = judge_stack(name, services.iter(), &problems);
     let declared = stacks.first().filter(|stack| !stack.undeclared);
+    let releases = declared.map_or(&[][..], |stack| &stack.releases);
+    let builds = releases::load_builds(visitor, releases).await;
+    let mut losses = String::new();
+    if declared.is_some() && visitor.rights.allows(Action::Deploy, name) {
+        losses = visitor.describe_losses(name, Target::Stack(name.to_owned())).await;
+    }
     let is_from_docker_compose = |service: &Service| {
         let container = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.container.as_ref());
         name != RUN_STACK && container.is_some_and(|container| container.labels.contains_key(PROJECT_LABEL))
@@ -182,13 +189,13 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 @if source.is_some() { a .button href=(link("source", "name", name)) { "Commits" } }
                 @if name != RUN_STACK {
                     @if let Some(stack) = stacks.first() {
-                        (render_actions(stack, &services, source.as_ref(), &visitor.rights))
+                        (render_actions(stack, &services, source.as_ref(), &visitor.rights, &losses))
                     }
                 }
             }
         }
-        (render_problems(&problems, &visitor.rights))
-        @if let Some(stack) = declared { (releases::render(name, &stack.releases, source.as_ref(), &visitor.rights)) }
+        (render_problems_on(&link("stack", "name", name), &problems, &visitor.rights))
+        (releases::render(name, releases, &builds, source.as_ref(), &visitor.rights))
         @for service in &services { (super::service::render_rollout(service, &visitor.rights)) }
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }
         section #tasks { h2 { "Tasks" } (render_tasks(&tasks, &visitor.rights)) }
@@ -229,7 +236,13 @@ fn render_volumes(volumes: &[Volume], rights: &Rights) -> Markup {
     })
 }
 
-fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, rights: &Rights) -> Markup {
+fn render_actions(
+    stack: &Stack,
+    services: &[Service],
+    source: Option<&Source>,
+    rights: &Rights,
+    losses: &str,
+) -> Markup {
     let name = stack.name.as_str();
     let is_declared = !stack.undeclared;
     let may_deploy = is_declared && rights.allows(Action::Deploy, name);
@@ -249,7 +262,7 @@ fn render_actions(stack: &Stack, services: &[Service], source: Option<&Source>, 
     }
     let remove_question = format!(
         "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
-         will fail.{KEPT_DATA}{redeploy_note}"
+         will fail.{KEPT_DATA}{losses}{redeploy_note}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }

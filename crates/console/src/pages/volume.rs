@@ -11,6 +11,7 @@ use wharf_cluster::{
     timetable::Timetable,
 };
 use wharf_problems::{Subject, find_subject};
+use wharf_proto::v1::plan_removal_request::Target;
 use wharf_proto::{
     display::format_bytes,
     v1::{
@@ -25,7 +26,7 @@ use crate::{
     html::{
         Tone, buttons,
         objects::{link_node, link_services, render_events},
-        problems::render_problems,
+        problems::render_problems_on,
         render_age, render_bar, render_facts, render_loader, render_state, render_time,
         table::{
             Column::{Actions, Extra, Main},
@@ -54,6 +55,11 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let version = format!("{} {last_job}", volume.last_backup.as_ref().map_or(0, |backup| backup.at));
     let volume_events =
         events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
+    let mut losses = String::new();
+    if may_change(&volume, rights) && volume.used_by.is_empty() {
+        let removal = wharf_proto::v1::VolumeRemoval { names: vec![name.clone()], node: String::new() };
+        losses = visitor.describe_losses(name, Target::Volumes(removal)).await;
+    }
     let content = html! {
         header #heading {
             div {
@@ -63,9 +69,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                     @if volume.removing { " · is being deleted" }
                 }
             }
-            @if may_change(&volume, rights) { div .actions { (render_actions(&volume)) } }
+            @if may_change(&volume, rights) { div .actions { (render_actions(&volume, &losses)) } }
         }
-        (render_problems(&problems, rights))
+        (render_problems_on(&link("volume", "name", name), &problems, rights))
         (render_jobs(&job_list, std::slice::from_ref(&volume), rights))
         dl #facts .card .facts {
             dt { "Node" }
@@ -127,7 +133,7 @@ fn render_backup_policy(policy: &BackupPolicy) -> Markup {
     render_facts(&[("Repository", repository), ("Kept", rules.join(", "))])
 }
 
-fn render_actions(volume: &Volume) -> Markup {
+fn render_actions(volume: &Volume, losses: &str) -> Markup {
     let name = volume.name.as_str();
     html! {
         (render_backup_button(volume))
@@ -144,7 +150,7 @@ fn render_actions(volume: &Volume) -> Markup {
                 "remove-volume",
                 name,
                 "Delete",
-                &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back."),
+                &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back.{losses}"),
             ))
         }
     }

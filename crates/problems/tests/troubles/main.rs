@@ -1,5 +1,6 @@
 //! Troubles that must be problems, ordinary work that must not be one, and the advice for each.
 
+mod commands;
 mod machines;
 mod past;
 mod registries;

@@ -56,7 +56,7 @@ fn a_quiet_site_is_broken_after_five_failures_however_old_they_are() {
     let problem = judge(RouteRequests::default(), &refused, 0, false);
     assert_eq!(problem.title, "shop.test (route web of shop/web) answers with errors");
     assert!(problem.severity == "critical" && problem.reason.ends_with("Connection refused"), "{problem:?}");
-    assert_eq!(list_commands(&problem)[1..], ["wharf get routes -o wide", "curl -I 'https://shop.test'"]);
+    assert_eq!(list_commands(&problem)[1..], ["wharf get routes -o wide", "curl -I https://shop.test"]);
     let repaired = judge(RouteRequests::default(), &refused, NOW, true);
     assert!(repaired.reason.ends_with("nobody has visited it since."), "{repaired:?}");
 }

@@ -1,10 +1,10 @@
 //! Services and jobs.
 
 use crate::{HOUR, MINUTE, NOW, list_commands};
-use wharf_cluster::ids::Timestamp;
+use wharf_cluster::{ids::Timestamp, state::State};
 use wharf_problems::{
-    NodeAbsence, StrandedVolume, advise_empty_start, explain_stranded_volume, find_ended_server,
-    find_next_deadline, find_service_problem, list_at_once,
+    NodeAbsence, StrandedVolume, UnplacedReason, explain_unplaced, find_ended_server, find_next_deadline,
+    find_service_problem, list_at_once,
 };
 use wharf_proto::{
     display::format_running,
@@ -138,24 +138,17 @@ fn a_service_that_waits_for_its_volume_is_told_how_to_get_the_data() {
         let mut problem = Problem::default();
         let volume =
             StrandedVolume { name: "data", node: "a1", absence, last_backup, other_node: Some("a2") };
-        explain_stranded_volume(&mut problem, volume, Timestamp(NOW));
+        explain_unplaced(
+            &mut problem,
+            &State::default(),
+            &UnplacedReason::StrandedVolume(volume),
+            Timestamp(NOW),
+        );
         assert!(
             list_commands(&problem).ends_with(&[command]) && problem.reason.ends_with(reason),
             "{problem:?}"
         );
     }
-}
-
-#[test]
-fn a_restored_cluster_does_not_ask_for_the_machine_of_the_original() {
-    let mut problem = Problem::default();
-    let absence = NodeAbsence::Removed;
-    let volume =
-        StrandedVolume { name: "data", node: "a1", absence, last_backup: None, other_node: Some("a2") };
-    explain_stranded_volume(&mut problem, volume, Timestamp(NOW));
-    advise_empty_start(&mut problem, volume);
-    assert!(list_commands(&problem).ends_with(&["wharf volume use data --node a2"]), "{problem:?}");
-    assert!(problem.remedies.iter().all(|remedy| !remedy.text.contains("join")), "{problem:?}");
 }
 
 #[test]
@@ -304,9 +297,8 @@ fn an_unhealthy_start_is_a_warning_at_once_and_critical_after_a_minute() {
 #[test]
 fn writers_of_one_path_are_not_advised_to_add_a_node() {
     let mut service = create_service();
-    let reason =
-        "the tasks that can write to volume v run together on a1 (to spread them, mount it with :ro)";
-    service.unplaced.insert(service.template, reason.to_owned());
-    let problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+    service.unplaced.insert(service.template, "2 of 2 nodes: not enough memory".to_owned());
+    let mut problem = find_service_problem(&service, &[], Timestamp(NOW)).unwrap();
+    explain_unplaced(&mut problem, &State::default(), &UnplacedReason::WritersTogether, Timestamp(NOW));
     assert!(problem.remedies[0].text.contains(":ro"), "{problem:?}");
 }

@@ -6,11 +6,12 @@ use super::{
     facts::{AGENT, CONTROLLER, Facts, REGISTRY},
     members::Members,
 };
-use crate::output::sanitize;
+use crate::output::{advise_wharf, find_advice_context};
 use std::{collections::BTreeSet, fmt};
 use wharf_cluster::model::NodeState;
 use wharf_problems::{Kind, TypedProblem};
-use wharf_proto::v1::{Problem, Remedy};
+use wharf_proto::v1::Problem;
+use wharf_units::text::clean_message_line;
 
 const MIN_KERNEL: (u32, u32) = (5, 12);
 const MIN_FREE_MIB: u64 = 1024;
@@ -58,7 +59,7 @@ pub(super) struct Finding {
 
 impl Finding {
     pub(super) fn problem(place: &str, text: &str) -> Self {
-        Finding { is_problem: true, text: sanitize(&format!("{place}: {text}")) }
+        Finding { is_problem: true, text: clean_message_line(&format!("{place}: {text}")) }
     }
 
     pub(super) fn warning(place: &str, text: &str) -> Self {
@@ -224,7 +225,8 @@ pub(super) fn check_membership(name: &str, facts: &Facts, members: &Members) -> 
     let is_removed = (facts.find_id(AGENT).is_some() && members.find_node(facts).is_none())
         || (facts.find_id(CONTROLLER).is_some() && members.find_controller(facts).is_none());
     let text = format!(
-        "it has an identity that was removed from the cluster; to clean it up, run: wharf machine rm {name}"
+        "it has an identity that was removed from the cluster; to clean it up, run: {}",
+        advise_wharf(["machine", "rm", name])
     );
     check_cluster_id(name, facts, Some(&members.cluster))
         .or_else(|| is_removed.then(|| Finding::problem(name, &text)))
@@ -286,9 +288,9 @@ pub(super) fn check_controllers(members: &Members, except: Option<&str>) -> Vec<
 /// Converts a problem that the leader reports to a warning, if it is about a wrong clock. Only the leader
 /// measures the clocks of all machines.
 pub(super) fn check_clock(problem: &Problem) -> Option<Finding> {
-    let Remedy { text, command, .. } = problem.remedies.last()?;
+    let remedy = problem.remedies.last()?.format_line(find_advice_context());
     matches!(problem.kind(), Some(Kind::NodeClockWrong | Kind::ClusterTimeWrong))
-        .then(|| Finding::warning(&problem.title, &format!("{} {text} {command}", problem.reason)))
+        .then(|| Finding::warning(&problem.title, &format!("{} {remedy}", problem.reason)))
 }
 
 /// Checks what the controllers know about the cluster's machines.
@@ -307,8 +309,10 @@ pub(super) fn check_cluster(members: &Members) -> Vec<Finding> {
         let trouble = description.map_or("", |description| &description.trouble);
         if node.state() != Some(NodeState::Ready) {
             let text = format!(
-                "it is {} ({}); check its machine: wharf doctor {}",
-                node.state, node.message, node.name
+                "it is {} ({}); check its machine: {}",
+                node.state,
+                node.message,
+                advise_wharf(["doctor", &node.name])
             );
             // Remove the parentheses if the message is empty.
             findings.push(Finding::problem(&place, &text.replace(" ()", "")));

@@ -1,15 +1,13 @@
 //! Tells that a cluster depends on a single machine, and which machines could get further controllers.
 
-use super::{
-    members::{Members, SSH_LABEL},
-    shell::quote,
-};
-use crate::{client::Client, client_addresses::shares_machine, output::sanitize};
+use super::members::{Members, SSH_LABEL};
+use crate::{client::Client, client_addresses::shares_machine, output::advise};
 use wharf_cluster::{
     model::NodeState,
     trust::{is_labelled_trusted, is_trusted},
 };
 use wharf_proto::v1::Node;
+use wharf_units::{CommandLine, text::escape_value};
 
 /// Smallest number of controllers that survives the loss of one.
 pub(super) const DEFAULT_CONTROLLERS: usize = 3;
@@ -30,11 +28,10 @@ pub(super) fn list_candidates(members: &Members) -> Vec<(&Node, &str)> {
 /// Returns the command that brings the cluster to `count` controllers. It has a placeholder for each machine
 /// that the cluster lacks.
 pub(super) fn format_command(members: &Members, count: usize) -> String {
-    let known =
-        list_candidates(members).into_iter().filter_map(|(_, destination)| quote(&[destination]).ok());
-    let machines = known.chain(std::iter::repeat_with(|| "USER@HOST".to_owned()));
-    let machines: Vec<String> = machines.take(count.saturating_sub(members.count_voters())).collect();
-    sanitize(&format!("wharf machine add --controllers {count} {}", machines.join(" ")))
+    let known = list_candidates(members).into_iter().map(|(_, destination)| destination);
+    let machines =
+        known.chain(std::iter::repeat("USER@HOST")).take(count.saturating_sub(members.count_voters()));
+    advise(&CommandLine::wharf(["machine", "add", "--controllers"]).arg(count.to_string()).args(machines))
 }
 
 /// Returns a line for `wharf status` if the loss of one machine would stop the cluster. It is only a hint, so
@@ -49,7 +46,7 @@ fn describe_risk(members: &Members) -> Option<String> {
     (1..DEFAULT_CONTROLLERS).contains(&names.len()).then(|| {
         format!(
             "the loss of {} would stop the cluster; three controllers survive that: {}",
-            sanitize(&names.join(" or ")),
+            escape_value(&names.join(" or ")),
             format_command(members, DEFAULT_CONTROLLERS)
         )
     })

@@ -182,7 +182,12 @@ impl Machine {
                 self.volumes.insert(name);
             }
         }
+        let has_text = |text: &String| data.iter().any(|mount| self.disk.read(&mount.source).contains(text));
+        let has_unreadable_data = container.image.rejects.as_ref().is_some_and(has_text);
         let container = self.containers.get_mut(&task.id)?;
+        if has_unreadable_data {
+            container.image.exit = Some(1);
+        }
         let has_check = state.template_of(task)?.container.healthcheck.is_some();
         container.state = if has_check { TaskState::Starting } else { TaskState::Running };
         container.started = Some(now);

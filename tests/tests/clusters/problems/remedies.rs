@@ -6,39 +6,10 @@ use serde_json::Value;
 use wharf_problems::{Kind, ProblemId};
 use wharf_tests::{Cluster, wait_until};
 
-use super::list_problems;
-
-/// Kinds whose remedies this test does not run, with the reasons.
-const NOT_RUN: &[(Kind, &str)] = &[
-    (Kind::NoLeader, "it needs systemd, and `disaster_recovery` recovers a survivor"),
-    (Kind::QuorumLost, "it is over, and its command reads the journal of systemd"),
-    (Kind::ClusterTimeWrong, "all hosts share one clock; the controller's test `clocks` sets the time back"),
-    (Kind::ControllerTroubled, "no command of Wharf frees the disk of a controller, or sets its clock"),
-    (
-        Kind::NodesUnreached,
-        "only the owner of the network can repair it; `limited_ports` runs `wharf doctor`",
-    ),
-    (Kind::NetworkSplit, "it needs a stack from an older feature level; `compose_placement` runs its remedy"),
-    (Kind::PortsSplit, "`compose_placement` causes it, and runs its remedy"),
-    (Kind::AdoptionStalled, "it needs a dockerd; `adoption` causes it, and goes back"),
-    (Kind::DockerRevived, "it needs a dockerd; `adoption` causes it, and removes the container"),
-    (Kind::NodeClockWrong, "its command would set the clock of this machine"),
-    (Kind::NodeRemoved, "`removed_nodes` causes it, and stops the agent without systemd"),
-    (Kind::RegistryUnreachable, "`lost_registry` causes it, and replaces the registry"),
-    (Kind::RegistryUnreplicated, "`lost_registry` causes it, and `test-machines` runs its remedy"),
-    (Kind::RegistryDiverged, "`lost_registry` causes it, and both remedies need systemd"),
-    (Kind::DnsFailing, "it needs the name server of `site_certificates`, which runs its remedy"),
-    (Kind::ClusterSilent, "it needs a restore; `state_backups` causes it, and runs its remedy"),
-    (Kind::StateBackupFailing, "`state_backups` causes it, and runs its remedy"),
-    (
-        Kind::StandbyBehind,
-        "it needs a volume with a standby, as in `standbys`, and its command only lists volumes",
-    ),
-    (Kind::StandbyLimited, "it needs a volume with a standby; `standbys` causes it, and runs its remedy"),
-    (Kind::FailedOver, "it needs the loss of a writer; `standbys` causes that, and removes the snapshot"),
-    (Kind::FailoverWaiting, "it needs the loss of a writer; `standbys` causes that, and accepts the loss"),
-    (Kind::CertificateFailing, "it needs an authority; `status` runs the remedy for an expired certificate"),
-];
+use super::{
+    list_problems,
+    proofs::{Proof, find_proof},
+};
 
 /// User who follows remedies.
 #[derive(Default)]
@@ -74,13 +45,12 @@ impl Operator {
         expect_end(cluster, id, &self.find_command(cluster, id, start));
     }
 
-    /// Fails for a kind whose remedy was not run, unless it has a reason for that.
+    /// Fails for a kind whose remedy was not run, although its proof says so.
     pub(super) fn check_all_kinds(&self) {
         let helped = self.helped.borrow();
-        let is_excused = |kind: &Kind| NOT_RUN.iter().any(|(other, _)| other == kind);
-        let wrong =
-            Vec::from_iter(Kind::ALL.iter().filter(|kind| helped.contains(*kind) == is_excused(kind)));
-        assert!(wrong.is_empty(), "either run a remedy of {wrong:?}, or give a reason in NOT_RUN");
+        let is_due = |kind: &Kind| matches!(find_proof(*kind), Proof::EndsHere | Proof::ExplainedHere(_));
+        let missing = Vec::from_iter(Kind::ALL.iter().filter(|kind| is_due(kind) && !helped.contains(*kind)));
+        assert!(missing.is_empty(), "run a remedy of {missing:?}, or correct `find_proof`");
     }
 }
 

@@ -15,9 +15,9 @@ use crate::{
         State,
         domain::{change, get_mut},
     },
-    text::quote,
 };
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+use wharf_units::text::quote_word;
 
 /// Largest number of copies that a message names.
 const MAX_NAMED_COPIES: usize = 5;
@@ -58,7 +58,7 @@ impl KnownCopy<'_> {
     /// Returns the command that starts the volume `name` from this copy.
     #[must_use]
     pub fn format_command(&self, name: &str) -> String {
-        let command = format!("wharf volume use {name} --node {}", quote(&self.node.name));
+        let command = format!("wharf volume use {name} --node {}", quote_word(&self.node.name));
         if self.snapshot.is_empty() { command } else { format!("{command} --snapshot {}", self.snapshot) }
     }
 
@@ -227,9 +227,14 @@ impl State {
     /// Returns the command that lets a volume start empty on a node on which its data is missing.
     #[must_use]
     pub fn format_empty_start(&self, volume: &Volume, node: NodeId) -> String {
-        let has_copy = self.list_copies(volume).iter().any(|copy| copy.role != CopyRole::Snapshot);
-        let force = if has_copy { " --force" } else { "" };
+        let force = if self.needs_forced_empty_start(volume) { " --force" } else { "" };
         format!("wharf volume use {} --node {}{force}", volume.name, self.node_name(node))
+    }
+
+    /// Returns whether an empty start of a volume needs `--force`, because it would ignore a known copy.
+    #[must_use]
+    pub fn needs_forced_empty_start(&self, volume: &Volume) -> bool {
+        self.list_copies(volume).iter().any(|copy| copy.role != CopyRole::Snapshot)
     }
 
     /// Checks that a volume of which no node has data may be created empty, without asking anybody.
@@ -278,7 +283,7 @@ impl State {
             "volume {name} would fail over and lose its last writes, although {} is ready; to lose nothing: \
              wharf volume move {name} --to {}; to fail over nevertheless, add --force",
             self.node_name(order.writer),
-            quote(&self.node_name(node))
+            quote_word(&self.node_name(node))
         )))
     }
 

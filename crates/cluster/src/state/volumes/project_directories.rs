@@ -53,6 +53,17 @@ impl State {
         })
     }
 
+    /// Returns whether a task must follow other tasks to their node, because all of them can write to a
+    /// directory volume.
+    #[must_use]
+    pub fn follows_other_writers(&self, task: &Task) -> bool {
+        let Some(template) = self.template_of(task) else { return false };
+        let is_other =
+            |other: &Task| other.is_wanted() && (other.service, other.slot) != (task.service, task.slot);
+        self.list_unwritten_mounts(&template.container, task.slot)
+            .any(|name| self.list_directory_writers(name).any(is_other))
+    }
+
     /// Returns whether one of the recorded tasks of a slot has this node.
     pub(crate) fn has_slot_been_on(&self, service: ServiceId, slot: Slot, node: NodeId) -> bool {
         self.slot_tasks(service, slot).any(|task| task.node == Some(node))

@@ -1,17 +1,18 @@
 //! Describes after a failure what still runs, and the commands that help.
 
-use crate::output::sanitize;
+use crate::output::{advise, advise_wharf};
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_cluster::{
     keywords::Keyword,
     model::{Availability, NodeState, RestartCondition, RolloutState, TaskState},
-    releases::NO_EARLIER_VERSION,
 };
+use wharf_problems::lacks_earlier_version;
 use wharf_proto::{
     display::find_release_of,
     v1::{Node, Release, Rollout, Service, Task},
 };
+use wharf_units::{CommandLine, text::clean_output_line};
 
 /// Maximum number of running services that are listed.
 const MAX_RUNNING: usize = 6;
@@ -36,26 +37,32 @@ pub fn describe_next_steps(
         lines.push(format!("still running: {}{more}", running[..running.len().min(MAX_RUNNING)].join(", ")));
     }
     for service in failed.iter().filter_map(|name| services.get(name)) {
+        let name = service.name.as_str();
         lines.extend(suggest_labels(service, nodes));
         // Suggest a rollback only for an unfinished update. After an automatic rollback, the previous version
         // already runs.
         let is_incomplete = |rollout: &Rollout| {
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
-                && !rollout.message.contains(NO_EARLIER_VERSION)
+                && !lacks_earlier_version(rollout)
                 && !has_version_failed(service, rollout.from, releases)
         };
         // The update waits after its canaries, and its message has their results.
         if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
-            lines.push(sanitize(&rollout.message));
-            lines.push(format!("to continue the update: wharf rollout promote {}", service.name));
+            lines.push(clean_output_line(&rollout.message));
+            lines.push(format!("to continue the update: {}", advise_wharf(["rollout", "promote", name])));
         }
         if service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired {
-            lines.push(format!("to return to the previous version: wharf rollout undo {}", service.name));
+            lines.push(format!(
+                "to return to the previous version: {}",
+                advise_wharf(["rollout", "undo", name])
+            ));
         }
         // The tag still names the build that has failed.
         if service.spec.as_ref().is_some_and(|spec| spec.built) && !service.unplaceable {
-            lines
-                .push(format!("to deploy a correction of the code of {}: wharf apply --build", service.name));
+            lines.push(format!(
+                "to deploy a correction of the code of {name}: {}",
+                advise_wharf(["apply", "--build"])
+            ));
         }
     }
     lines.iter().map(|line| format!("\n  {line}")).collect()
@@ -73,12 +80,14 @@ pub fn describe_retries(services: &BTreeMap<String, Service>, failed_tasks: &[Ta
         .iter()
         .filter_map(|task| services.get(&task.service).filter(|service| is_retried(service, task)));
     let mut lines = Vec::from_iter(retried.map(|Service { name, .. }| {
-        format!(
-            "the cluster keeps retrying {name}, with growing delays; to try at once: wharf restart {name}"
-        )
+        let restart = advise_wharf(["restart", name.as_str()]);
+        format!("the cluster keeps retrying {name}, with growing delays; to try at once: {restart}")
     }));
     if !lines.is_empty() {
-        lines.push("if the Compose file is the cause, correct it, and run: wharf apply".to_owned());
+        lines.push(format!(
+            "if the Compose file is the cause, correct it, and run: {}",
+            advise_wharf(["apply"])
+        ));
     }
     lines.iter().flat_map(|line| ["\n  ", line.as_str()]).collect()
 }
@@ -87,7 +96,7 @@ fn is_retried(service: &Service, task: &Task) -> bool {
     let restart = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
     // Other rollouts have their own advice.
     let has_no_way_back = service.rollout.as_ref().is_none_or(|rollout| {
-        rollout.state() == Some(RolloutState::Completed) || rollout.message.contains(NO_EARLIER_VERSION)
+        rollout.state() == Some(RolloutState::Completed) || lacks_earlier_version(rollout)
     });
     task.state() == Some(TaskState::Failed)
         && task.template == service.template
@@ -132,15 +141,20 @@ fn suggest_labels(service: &Service, nodes: &[Node]) -> Option<String> {
         .filter(|(key, value)| !nodes.iter().any(|node| has_label(node, key, value)))
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    let labels = missing.join(" ");
-    let name = &node.name;
-    (!missing.is_empty())
-        .then(|| format!("to run it on {name}, for example: wharf node label {name} {labels}"))
+    if missing.is_empty() {
+        return None;
+    }
+    let name = node.name.as_str();
+    // A key may look like an option.
+    let separator = missing.iter().any(|label| label.starts_with('-')).then_some("--");
+    let command = CommandLine::wharf(["node", "label", name]).args(separator).args(missing);
+    Some(format!("to run it on {name}, for example: {}", advise(&command)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wharf_cluster::releases::NO_EARLIER_VERSION;
     use wharf_proto::v1::{Placement, ReleaseService, ServiceSpec, TaskTemplate, TemplateVersion};
 
     fn service(name: &str, running: u32, up_to_date: u32) -> Service {
@@ -204,13 +218,18 @@ mod tests {
         let rolled_back = Service { rollout: rollout("rolled back"), ..updated };
         assert!(!describe(vec![rolled_back]).contains("undo"));
 
-        let constraints = ["node.labels.disk==ssd", "node.labels.zone==EU", "node.hostname!=a2"];
+        let constraints = [
+            "node.labels.disk==ssd",
+            "node.labels.zone==EU",
+            "node.labels.rack == a;touch b",
+            "node.hostname!=a2",
+        ];
         let placement =
             Placement { constraints: constraints.map(str::to_owned).into(), ..Placement::default() };
         let template = TaskTemplate { placement: Some(placement), ..TaskTemplate::default() };
         let spec = Some(ServiceSpec { template: Some(template), ..ServiceSpec::default() });
         let unplaceable = Service { unplaceable: true, spec, ..service("shop/web", 0, 0) };
-        let expected = "\n  to run it on a1, for example: wharf node label a1 disk=ssd";
+        let expected = "\n  to run it on a1, for example: wharf node label a1 disk=ssd 'rack=a;touch b'";
         assert_eq!(describe(vec![unplaceable]), expected);
     }
 }

@@ -1,0 +1,127 @@
+//! Reads the facts that stored state and the reports of agents have only as text. The texts in this module
+//! are stored, so they must not change.
+
+use wharf_cluster::{model::Deployment, releases::NO_EARLIER_VERSION};
+use wharf_proto::v1::{Problem, Rollout, RouteOutcomes};
+use wharf_units::CommandLine;
+
+use crate::{Kind, Subject, TypedProblem, find_subject};
+
+/// Message of a deployment that waits, because it would only repeat the one that is on trial.
+pub const REPEATS_TRIAL: &str = "the same commit is still being deployed, and gives the same stack";
+/// Beginning of the message of a deployment that was refused, because it would only repeat a failed one.
+pub const REPEATS_FAILURE: &str = "nothing was deployed, because the commit has failed before";
+/// Start of the message of a good backup that other nodes do not find.
+const UNSHARED: &str = "the directory is not shared: ";
+/// Start of the part of a good backup's message that says why the registry's backup has failed.
+const NO_IMAGES: &str = "the backup of the registry has failed: ";
+
+/// Beginnings of the commands in the stored reasons of the scheduler, of routes and of nodes.
+const STORED_COMMANDS: &[&[&str]] = &[
+    &["adopt"],
+    &["backup", "--repository"],
+    &["get", "certificates"],
+    &["machine", "add"],
+    &["network", "create"],
+    &["network", "ls"],
+    &["node", "rm"],
+    &["permit", "ls"],
+    &["proxy", "set"],
+    &["proxy", "show"],
+    &["restore", "--original-is-gone"],
+    &["rm", "service"],
+    &["status"],
+    &["upgrade"],
+    &["volume"],
+];
+
+/// Returns the warning for a backup that `writer` has stored in a directory, and that `others` do not find.
+/// It becomes a problem if it is the first part of the backup's message.
+#[must_use]
+pub fn describe_unshared_repository(location: &str, writer: &str, others: &[String]) -> String {
+    format!(
+        "{UNSHARED}the backup is in {location} on {writer}, but not on {}, so it may be lost together with \
+         {writer}. Mount the same file system there on all nodes, or use S3 or SFTP",
+        others.join(", ")
+    )
+}
+
+/// Returns the warning of [`describe_unshared_repository`] in the message of a good backup.
+#[must_use]
+pub fn find_unshared_warning(message: &str) -> Option<&str> {
+    message.split("; ").next().filter(|part| part.starts_with(UNSHARED))
+}
+
+/// Returns the warning for a backup that has the state, although the backup of the registry has failed.
+#[must_use]
+pub fn describe_failed_registry_backup(reason: &str) -> String {
+    // A semicolon would end this part of the message.
+    format!("{NO_IMAGES}{}", reason.replace("; ", ", "))
+}
+
+/// Returns the warning of [`describe_failed_registry_backup`] in the message of a good backup.
+pub(crate) fn find_registry_failure(message: &str) -> Option<&str> {
+    message.split("; ").find(|part| part.starts_with(NO_IMAGES))
+}
+
+/// Returns whether a deployment has done nothing, because it would only have repeated an earlier one.
+pub(crate) fn is_repetition(deployment: &Deployment) -> bool {
+    deployment.message == REPEATS_TRIAL || deployment.message.starts_with(REPEATS_FAILURE)
+}
+
+/// Returns whether a failed update was not rolled back, because no earlier version has ever worked.
+#[must_use]
+pub fn lacks_earlier_version(rollout: &Rollout) -> bool {
+    // The leader puts this after the reason of the failure, which can quote a program.
+    rollout.message.ends_with(NO_EARLIER_VERSION)
+}
+
+/// Returns whether the message of a task names an image of the registry `host`. Only the messages about a
+/// pull do that.
+pub(crate) fn names_image_of(message: &str, host: &str) -> bool {
+    message.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
+}
+
+/// Returns whether the kernel has refused the last connection of a proxy to a task.
+pub(crate) fn is_refused(outcomes: &RouteOutcomes) -> bool {
+    outcomes.cause.contains("Connection refused")
+}
+
+/// Returns the beginnings of the commands that the stored text in the reason of a problem can name. If the
+/// reason can quote a program, each has the name of the problem's object, so that the quotation stays.
+pub(crate) fn list_stored_commands(problem: &Problem) -> Vec<CommandLine> {
+    let create = |arguments: &[&str]| CommandLine::wharf(arguments.iter().copied());
+    if !problem.kind().is_none_or(can_quote_program) {
+        return STORED_COMMANDS.iter().map(|arguments| create(arguments)).collect();
+    }
+    let services = format!("{}/", problem.stack);
+    let mut commands = vec![create(&["rollout", "undo", &services]), create(&["update", &services])];
+    match find_subject(problem) {
+        Some(Subject::Volume(name)) => {
+            commands.extend(["backup", "restore", "use"].map(|verb| create(&["volume", verb, name])));
+        }
+        Some(Subject::Source(name)) => {
+            commands.extend(["deploy", "set"].map(|verb| create(&["source", verb, name])));
+        }
+        _ => {}
+    }
+    commands
+}
+
+fn can_quote_program(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::SourceFailing
+            | Kind::CommitFailed
+            | Kind::CommitDelayed
+            | Kind::ImageUpdateFailing
+            | Kind::ServiceFailing
+            | Kind::SlowStart
+            | Kind::UpdateStopped
+            | Kind::UpdateRolledBack
+            | Kind::JobFailed
+            | Kind::ContainerFailing
+            | Kind::BackupFailing
+            | Kind::TargetFailing
+    )
+}

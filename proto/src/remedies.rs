@@ -1,0 +1,123 @@
+//! Advice with a command. The command is a list of words, and becomes text only where it is shown, because
+//! only that place knows which `--context` its reader needs.
+
+use wharf_cluster::keywords::Keyword;
+use wharf_units::{CommandLine, text::escape_value};
+
+use crate::{legacy_remedies, v1::Remedy};
+
+/// What the command of a remedy does. Decisions about a remedy use this, and never its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemedyKind {
+    /// A command for a client that needs no special treatment.
+    Command,
+    /// A command for the machine that has the problem. The reader's context does not exist there.
+    OnMachine,
+    /// Deploys a corrected Compose file.
+    Apply,
+    /// Shows the log of the task `Remedy::task`.
+    TaskLog,
+    /// Restarts the service of the problem.
+    Restart,
+    /// Returns the service of the problem to the template `Remedy::version`.
+    RollBack,
+    /// Returns the stack of the problem to the release `Remedy::version`.
+    UndoRelease,
+    /// Removes the node of the problem from the cluster.
+    RemoveNode,
+    /// Deletes a volume whose node is missing, so that its tasks start without data.
+    GiveUpData,
+}
+
+impl Keyword for RemedyKind {
+    const DEFAULT: Option<Self> = None;
+    const KEYWORDS: &'static [(&'static str, Self)] = &[
+        ("command", RemedyKind::Command),
+        ("on-machine", RemedyKind::OnMachine),
+        ("apply", RemedyKind::Apply),
+        ("task-log", RemedyKind::TaskLog),
+        ("restart", RemedyKind::Restart),
+        ("roll-back", RemedyKind::RollBack),
+        ("undo-release", RemedyKind::UndoRelease),
+        ("remove-node", RemedyKind::RemoveNode),
+        ("give-up-data", RemedyKind::GiveUpData),
+    ];
+}
+
+impl Remedy {
+    /// Creates a remedy of the kind [`RemedyKind::Command`]. `text` ends with a colon.
+    #[must_use]
+    pub fn new(text: impl Into<String>, command: &CommandLine) -> Remedy {
+        Remedy::of_kind(RemedyKind::Command, text, command)
+    }
+
+    /// Creates a remedy, and fills in the fields that released clients read.
+    #[must_use]
+    pub fn of_kind(kind: RemedyKind, text: impl Into<String>, command: &CommandLine) -> Remedy {
+        Remedy {
+            kind: kind.keyword().to_owned(),
+            text: text.into(),
+            words: command.words().to_vec(),
+            command: command.to_string(),
+            action: legacy_remedies::find_action(kind).to_owned(),
+            ..Remedy::default()
+        }
+    }
+
+    /// Returns the kind. One that only a newer version knows is a plain command.
+    #[must_use]
+    pub fn kind(&self) -> RemedyKind {
+        if self.kind.is_empty() {
+            return legacy_remedies::derive_kind(self);
+        }
+        RemedyKind::from_keyword(&self.kind).unwrap_or(RemedyKind::Command)
+    }
+
+    /// Returns the command. It is `None` only for a shell line of a released controller.
+    #[must_use]
+    pub fn command_line(&self) -> Option<CommandLine> {
+        if self.words.is_empty() {
+            return legacy_remedies::parse_command(&self.command);
+        }
+        Some(CommandLine::new(self.words.clone()))
+    }
+
+    /// Returns the command as it is pasted into a shell. With `context`, it cannot change another cluster,
+    /// such as the original of a drill.
+    #[must_use]
+    pub fn format_command(&self, context: Option<&str>) -> String {
+        match self.command_line() {
+            Some(command) if self.kind() == RemedyKind::OnMachine => command.format(None),
+            Some(command) => command.format(context),
+            None => escape_value(&self.command),
+        }
+    }
+
+    /// Returns the text and the command in one line.
+    #[must_use]
+    pub fn format_line(&self, context: Option<&str>) -> String {
+        format!("{} {}", escape_value(&self.text), self.format_command(context))
+    }
+}
+
+/// Adds `--context` to the `commands` that a sentence names. A command may be only the beginning of what the
+/// sentence has. Nothing else changes, so the sentence may quote a program's output.
+#[must_use]
+pub fn format_sentence(sentence: &str, commands: &[CommandLine], context: Option<&str>) -> String {
+    if context.is_none() {
+        return sentence.to_owned();
+    }
+    let forms = Vec::from_iter(commands.iter().map(|command| (command.to_string(), command.format(context))));
+    let mut result = String::new();
+    let mut rest = sentence;
+    // One pass, so that no command is changed twice.
+    loop {
+        let found = forms.iter().filter(|(plain, _)| !plain.is_empty());
+        let first =
+            found.filter_map(|form| Some((rest.find(&form.0)?, form))).min_by_key(|(start, _)| *start);
+        let Some((start, (plain, with_context))) = first else { return result + rest };
+        result.push_str(&rest[..start]);
+        result.push_str(with_context);
+        rest = &rest[start + plain.len()..];
+    }
+}
