@@ -15,7 +15,6 @@ use wharf_cluster::model::{CopyRole, NodeState};
 use wharf_proto::v1::{
     Kind, UseVolumeRequest, Volume, VolumeCopy, VolumeJobRequest, volume_job_request::What,
 };
-use wharf_units::text::escape_value;
 
 /// Number of looks for the former copy that a choice leaves, and the time between them.
 const KEPT_COPY_POLLS: u32 = 12;

@@ -19,9 +19,10 @@ use crate::{
     contexts::Contexts,
     docker_contexts,
     failure::Result,
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use std::time::Duration;
+use wharf_units::text::clean_output_line;
 
 /// Returns whether the cluster has no controller and no node on other machines.
 pub(super) fn is_last(facts: &Facts, members: &Members) -> bool {
@@ -50,7 +51,8 @@ pub(super) async fn end_cluster(
             "{name}: keep the volumes and their snapshots as plain directories, and the registry's images"
         ),
         format!(
-            "{name}: delete the stacks, secrets, keys and passwords of backups; to save them: wharf backup FILE"
+            "{name}: delete the stacks, secrets, keys and passwords of backups; to save them: {}",
+            advise_wharf(["backup", "FILE"])
         ),
         format!("{name}: remove the containers, units, contexts, firewall rules and programs of Wharf"),
         "this computer: remove the contexts of the cluster".to_owned(),
@@ -67,14 +69,21 @@ pub(super) async fn end_cluster(
             // The drain also withdraws the node's DNS records, and detaches its CSI volumes.
             empty_node(client, own_node, wait_timeout, /* prints_impact */ false).await?;
             shell.call(&["stop_programs", AGENT]).await?;
-            node::remove(client, &own_node.name, /* force */ true).await?;
+            node::remove(
+                client,
+                &own_node.name,
+                /* force */ true,
+                /* accepted_losses */ Vec::new(),
+            )
+            .await?;
         }
         shell.call(&["clean_up", &members.cluster]).await
     };
     let advice = format!("To continue, run this command again with the name {name}");
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
-    let print =
-        |text: &str| text.lines().try_for_each(|line| print_line(&format!("{name}: {}", sanitize(line))));
+    let print = |text: &str| {
+        text.lines().try_for_each(|line| print_line(&format!("{name}: {}", clean_output_line(line))))
+    };
     print(&kept)?;
     close_own_ports(shell).await;
     let uninstalled = shell.call(&["uninstall"]).await;
