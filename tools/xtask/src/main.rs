@@ -1,11 +1,13 @@
 //! Chores of developers. `cargo xtask` lists them.
 
 mod dependencies;
+mod facts;
 mod layers;
 mod licences;
 mod links;
 mod prose;
 mod purity;
+mod replay;
 mod sources;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -95,8 +97,9 @@ fn print_licences() -> Result<()> {
     Ok(())
 }
 
-/// Checks the dependencies, the layers, the source files, the links and line widths of the documentation, and
-/// that pure crates use no clock, randomness or I/O. Prints every problem before it fails.
+/// Checks the dependencies, the layers, the source files, the links and line widths of the documentation,
+/// that pure crates use no clock, randomness or I/O, and that no fact is read from a sentence. Prints every
+/// problem before it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();
@@ -104,6 +107,8 @@ fn tidy() -> Result<()> {
     problems.extend(purity::check(&metadata, root)?);
     problems.extend(sources::check(&metadata, root)?);
     problems.extend(layers::check(&metadata)?);
+    problems.extend(facts::check(root)?);
+    problems.extend(replay::check(root)?);
     problems.extend(links::check(root)?);
     problems.extend(prose::check(root)?);
     for problem in &problems {
