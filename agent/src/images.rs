@@ -21,7 +21,7 @@ use wharf_cluster::ids::TaskId;
 use wharf_cluster::model;
 use wharf_image::filesystem::fs_error::FsError;
 use wharf_image::images::ImagesError;
-use wharf_image::registry::{ImageVariant, RegistryError};
+use wharf_image::registry::{ImageVariant, RegistryError, ResolvedTag};
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::rootfs::unpack::UnpackError;
 use wharf_image::storage::{content::ContentError, snapshot::SnapshotError, store::StoreError};
@@ -153,7 +153,7 @@ pub trait ImageSource: Send + Sync + 'static {
     }
 
     /// Asks the registry for the digest of an image name.
-    async fn resolve(&self, name: &str) -> Result<Digest, ImageError>;
+    async fn resolve(&self, name: &str) -> Result<ResolvedTag, ImageError>;
 
     /// Asks the registry for the digest of an image name, without a request that counts as a pull.
     async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError>;
@@ -266,11 +266,11 @@ impl ImageSource for NodeImages {
         self.neighbours.as_ref()
     }
 
-    async fn resolve(&self, name: &str) -> Result<Digest, ImageError> {
+    async fn resolve(&self, name: &str) -> Result<ResolvedTag, ImageError> {
         let image: ImageName =
             name.parse().map_err(|cause| ImageError::Name { name: name.to_owned(), cause })?;
         // `None` means the stored credentials.
-        let resolved = self.images.registry().resolve_digest(&image, /* credentials */ None).await;
+        let resolved = self.images.registry().resolve_tag(&image, /* credentials */ None).await;
         resolved.map_err(|cause| ImageError::Pull { name: image.familiar(), cause: cause.into() })
     }
 

@@ -188,11 +188,13 @@ impl Api {
         }
         let route = match &remote_content {
             None => route,
-            Some(content) => match self.cache.fetch(content).await? {
-                // The request continues as one for the stored copy.
-                Answer::Stored(route_of_copy) => route_of_copy,
-                Answer::Response(response) => return Ok(response),
-            },
+            Some(content) => {
+                match self.cache.fetch(content, cache::Freshness::from_headers(&parts.headers)).await? {
+                    // The request continues as one for the stored copy.
+                    Answer::Stored(route_of_copy) => route_of_copy,
+                    Answer::Response(response) => return Ok(response),
+                }
+            }
         };
         self.execute(client, &sender, route, parts, body).await
     }

@@ -29,6 +29,7 @@ use wharf_image::ImageName;
 use wharf_image::formats::digest::Digest;
 use wharf_image::registry::RegistryError;
 
+pub use manifests::Freshness;
 pub(crate) use name::local_repository;
 pub use records::{find_recently_used, forget_unused};
 
@@ -196,14 +197,15 @@ impl ImageCache {
     }
 
     /// Makes sure that the content is stored, or starts to receive it.
-    pub async fn fetch(&self, content: &RemoteContent) -> Result<Answer, ApiError> {
+    pub async fn fetch(&self, content: &RemoteContent, freshness: Freshness) -> Result<Answer, ApiError> {
         let RemoteContent { image, repository, item } = content;
         // This fetches the cluster's logins again if they are outdated. The returned lock guard is not
         // needed.
         drop(self.upstreams.refresh().await);
         match item {
             Item::Manifest(reference) => {
-                let digest = self.manifests.copy(&RemoteManifest { image, repository, reference }).await?;
+                let manifest = RemoteManifest { image, repository, reference, freshness };
+                let digest = self.manifests.copy(&manifest).await?;
                 Ok(Answer::Stored(Route::Manifest(repository.clone(), digest.to_string())))
             }
             Item::Blob(digest) => {

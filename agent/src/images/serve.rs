@@ -17,11 +17,16 @@ use wharf_proto::v1::{
     NodeImagesPruned, NodeImagesReply, NodeImagesRequest, ProbeImage, StreamData,
 };
 
+use super::details::parse_creation_time;
 use super::garbage_collection::CONTEXT_RETENTION;
 use super::{ImageError, ImageSource, PullProgress};
 
 /// Interval at which the progress of a pull is sent.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Label in which an image names its version.
+const VERSION_LABEL: &str = "org.opencontainers.image.version";
+/// Largest number of characters of that version that are reported.
+const MAX_VERSION_LENGTH: usize = 64;
 
 /// Handles a request and sends the replies.
 pub(crate) async fn serve(
@@ -30,15 +35,17 @@ pub(crate) async fn serve(
     request: NodeImagesRequest,
     sender: &mpsc::Sender<StreamData>,
 ) {
+    let mut unconfirmed = false;
     let result = match request.what {
         Some(What::List(_)) => list(images).await,
         Some(What::Prune(request)) => {
             prune(images, builder, request.all, Duration::from_secs(request.unused_for)).await
         }
         Some(What::Pull(request)) => pull(images, &request.name, sender).await,
-        Some(What::Resolve(request)) => {
-            images.resolve(&request.name).await.map(|digest| Reply::Resolved(digest.to_string()))
-        }
+        Some(What::Resolve(request)) => images.resolve(&request.name).await.map(|tag| {
+            unconfirmed = tag.is_unconfirmed;
+            Reply::Resolved(tag.digest.to_string())
+        }),
         Some(What::Volumes(request)) => list_volumes(images, &request.name).await,
         Some(What::Probe(request)) => probe(images, &request).await,
         Some(What::Copy(request)) => return send(sender, copy(builder, request).await).await,
@@ -52,7 +59,8 @@ pub(crate) async fn serve(
     let denied = result.as_ref().is_err_and(ImageError::is_denied);
     let reply = result.unwrap_or_else(|error| Reply::Error(error.to_string()));
     // The controller adds the name of the node.
-    send(sender, NodeImagesReply { node: String::new(), missing, denied, reply: Some(reply) }).await;
+    send(sender, NodeImagesReply { node: String::new(), missing, denied, unconfirmed, reply: Some(reply) })
+        .await;
 }
 
 async fn send_reply(sender: &mpsc::Sender<StreamData>, reply: Reply) {
@@ -131,6 +139,7 @@ async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {
 
 fn describe(stored: &StoredImage) -> NodeImage {
     let image = &stored.image;
+    let version = image.config.labels.get(VERSION_LABEL);
     NodeImage {
         name: image.name.to_string(),
         digest: image.target.to_string(),
@@ -138,6 +147,10 @@ fn describe(stored: &StoredImage) -> NodeImage {
         size: image.size(),
         in_use: stored.in_use,
         used: stored.used_at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
+        version: version
+            .map(|version| version.chars().take(MAX_VERSION_LENGTH).collect())
+            .unwrap_or_default(),
+        built: u64::try_from(parse_creation_time(image.created.as_deref())).unwrap_or(0),
     }
 }
 

@@ -68,12 +68,23 @@ impl Default for LeaderRegistries {
 }
 
 impl LeaderRegistries {
-    /// Returns the digest of an image for a waiting client, or `None` if a node has to ask.
-    pub(crate) async fn resolve(&self, core: &Core, image: &str, named_by: NamedBy) -> Option<String> {
+    /// Returns the reply with the digest of an image for a waiting client, or `None` if a node has to ask.
+    pub(crate) async fn resolve(
+        &self,
+        core: &Core,
+        image: &str,
+        named_by: NamedBy,
+    ) -> Option<NodeImagesReply> {
         let resolve = async {
             let name = self.prepare(core, image, named_by)?;
             // Without explicit credentials, the client uses those that are stored for the registry.
-            anyhow::Ok(self.0.resolve_digest(&name, /* credentials */ None).await?.to_string())
+            let tag = Box::pin(self.0.resolve_tag(&name, /* credentials */ None)).await?;
+            let reply = Some(Reply::Resolved(tag.digest.to_string()));
+            anyhow::Ok(NodeImagesReply {
+                reply,
+                unconfirmed: tag.is_unconfirmed,
+                ..NodeImagesReply::default()
+            })
         };
         let resolved = limit_time(RESOLVE_TIMEOUT, resolve).await;
         resolved.inspect_err(|error| tracing::debug!(image, "the leader has no digest: {error:#}")).ok()

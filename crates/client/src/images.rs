@@ -45,6 +45,24 @@ pub enum Reason {
     NoNode,
     /// The registry gave no usable answer, so the image may exist.
     Unanswered,
+    /// Only the cluster's cache has answered, from its memory, so the tag may have moved since.
+    Unconfirmed,
+}
+
+/// Digest that a tag refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resolved {
+    /// Digest, such as `sha256:...`.
+    pub digest: String,
+    /// Set if only the cluster's cache has answered, from its memory.
+    pub is_unconfirmed: bool,
+}
+
+impl Resolved {
+    /// Returns a digest that the registry has confirmed.
+    pub fn confirm(digest: impl Into<String>) -> Self {
+        Resolved { digest: digest.into(), is_unconfirmed: false }
+    }
 }
 
 /// Failure to find the digest of an image.
@@ -74,8 +92,13 @@ impl Unresolved {
 /// Way to ask registries. A [`Client`] asks through a node, because only nodes have the cluster's logins.
 #[tonic::async_trait]
 pub trait Resolver: Sync {
-    /// Returns the digest to which a name refers.
-    async fn resolve_digest(&self, image: &str) -> Result<String, Unresolved>;
+    /// Returns the digest to which a name refers, and whether the registry has confirmed it.
+    async fn resolve_tag(&self, image: &str) -> Result<Resolved, Unresolved>;
+
+    /// Returns the digest to which a name refers, also if only the cache remembers it.
+    async fn resolve_digest(&self, image: &str) -> Result<String, Unresolved> {
+        Ok(self.resolve_tag(image).await?.digest)
+    }
 
     /// Returns whether the registry has an image.
     async fn has_image(&self, image: &str) -> Result<bool, Unresolved> {
@@ -89,7 +112,7 @@ pub trait Resolver: Sync {
 
 #[tonic::async_trait]
 impl Resolver for Client {
-    async fn resolve_digest(&self, image: &str) -> Result<String, Unresolved> {
+    async fn resolve_tag(&self, image: &str) -> Result<Resolved, Unresolved> {
         let unanswered = |error: Error| Unresolved::new(Reason::Unanswered, error.message);
         // Without named nodes, the controller selects one that is ready.
         let what = Some(What::Resolve(ResolveImage { name: image.to_owned() }));
@@ -103,7 +126,9 @@ impl Resolver for Client {
                 (false, _) => Reason::Unanswered,
             };
             match reply.reply {
-                Some(Reply::Resolved(digest)) => return Ok(digest),
+                Some(Reply::Resolved(digest)) => {
+                    return Ok(Resolved { digest, is_unconfirmed: reply.unconfirmed });
+                }
                 Some(Reply::Error(message)) => {
                     return Err(Unresolved { reason, message, node: Some(reply.node) });
                 }
@@ -114,9 +139,9 @@ impl Resolver for Client {
     }
 }
 
-async fn limit_time(digest: BoxFuture<'_, Result<String, Unresolved>>) -> Result<String, Unresolved> {
+async fn limit_time<T>(answer: BoxFuture<'_, Result<T, Unresolved>>) -> Result<T, Unresolved> {
     let timed_out = |_| Unresolved::new(Reason::Unanswered, "its registry does not respond in time");
-    timeout(TIMEOUT, digest).await.map_err(timed_out)?
+    timeout(TIMEOUT, answer).await.map_err(timed_out)?
 }
 
 /// Calls `ask` for each image, with up to `PARALLEL_REQUESTS` calls at the same time. Returns the answers by
@@ -335,18 +360,39 @@ fn strip_registry(image: &str) -> &str {
 /// Adds digests to images, and returns the services whose digest was not found. Such a service keeps the
 /// digest that it has in the cluster, or else stays unpinned. An unpinned image is an error if the nodes will
 /// be unable to pull it.
+///
+/// A digest that only the cache remembers is a problem too, with [`Reason::Unconfirmed`]. It may be older
+/// than the service's own digest, so it is only used for a service that has none.
 pub async fn pin_images(
     images: Vec<Image<'_>>,
     current: &CurrentImages,
     resolver: &dyn Resolver,
 ) -> Vec<ImageProblem> {
     let names: BTreeSet<String> = images.iter().map(|image| image.container.image.clone()).collect();
-    let digests = ask_all(&names, |name| limit_time(resolver.resolve_digest(name)).boxed()).await;
+    let digests = ask_all(&names, |name| limit_time(resolver.resolve_tag(name)).boxed()).await;
     let mut problems = Vec::new();
     for Image { service, container } in images {
         let image = container.image.clone();
         match digests.get(image.as_str()) {
-            Some(Ok(digest)) => container.image = format!("{image}@{digest}"),
+            Some(Ok(Resolved { digest, is_unconfirmed: false })) => {
+                container.image = format!("{image}@{digest}")
+            }
+            Some(Ok(Resolved { digest, is_unconfirmed: true })) => {
+                let kept = current.find(service, &image);
+                container.image = kept.cloned().unwrap_or_else(|| format!("{image}@{digest}"));
+                let message = format!(
+                    "the registry {} does not answer, and what the cluster's cache remembers of {image} may be \
+                     outdated; apply again when the registry is back",
+                    image_registry(&image)
+                );
+                problems.push(ImageProblem {
+                    service: service.to_owned(),
+                    image,
+                    cause: Unresolved::new(Reason::Unconfirmed, message),
+                    keeps_current: kept.is_some(),
+                    is_error: false,
+                });
+            }
             Some(Err(cause)) => {
                 let current_pinned_image = current.find(service, &image);
                 container.image.clone_from(current_pinned_image.unwrap_or(&image));

@@ -86,9 +86,10 @@ struct FakeRegistries;
 
 #[tonic::async_trait]
 impl Resolver for FakeRegistries {
-    async fn resolve_digest(&self, image: &str) -> Result<String, Unresolved> {
+    async fn resolve_tag(&self, image: &str) -> Result<images::Resolved, Unresolved> {
         match image {
-            "own.example/mine" | "public" => Ok("sha256:new".to_owned()),
+            "own.example/mine" | "public" => Ok(images::Resolved::confirm("sha256:new")),
+            "cached" => Ok(images::Resolved { digest: "sha256:remembered".to_owned(), is_unconfirmed: true }),
             _ if image.ends_with("silent") => Err(Unresolved::new(Reason::Unanswered, "no answer")),
             _ => Err(Unresolved::new(Reason::Missing, "no such image")),
         }
@@ -126,6 +127,27 @@ fn images_get_a_registry_and_a_digest() {
             names[..4],
             ["own.example/mine@sha256:new", "public@sha256:new", "silent@sha256:old", "silent"]
         );
+    });
+}
+
+#[test]
+fn a_digest_that_only_the_cache_remembers_is_reported_and_replaces_no_other() {
+    let cluster = Cluster::start(1);
+    let mut running = service("shop/a", 1, 1);
+    let Some(object::Object::Service(found)) = &mut running.object else { panic!("it is a service") };
+    let container = Some(ContainerSpec { image: "cached@sha256:own".to_owned(), ..ContainerSpec::default() });
+    let template = Some(TaskTemplate { container, ..TaskTemplate::default() });
+    found.spec = Some(ServiceSpec { template, ..ServiceSpec::default() });
+    cluster.script.set_objects(vec![running]);
+    let Stack { mut spec, .. } = parse("{a: {image: cached}, b: {image: cached}}");
+    run(&cluster, |client| async move {
+        let current = CurrentImages::fetch(&client, "shop").await.unwrap();
+        let problems = images::pin_images(images::list_unpinned(&mut spec), &current, &FakeRegistries).await;
+        let problems: Vec<_> = problems.iter().map(|found| (found.cause.reason, found.is_error)).collect();
+        assert_eq!(problems, [(Reason::Unconfirmed, false); 2]);
+        let pinned = images::list_images(&mut spec);
+        let names: Vec<&str> = pinned.iter().map(|image| image.container.image.as_str()).collect();
+        assert_eq!(names, ["cached@sha256:own", "cached@sha256:remembered"]);
     });
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use http::{HeaderMap, header};
 use wharf_image::formats::digest::Digest;
 use wharf_image::registry::{RegistryClient, RegistryError};
 use wharf_image::{ImageName, KeyedLocks};
@@ -52,6 +53,28 @@ impl From<CopyError> for ApiError {
     }
 }
 
+/// How current the answer about a tag must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// A recent check suffices, and so does an older one while the other registry is unavailable.
+    Remembered,
+    /// The other registry must confirm the tag now.
+    Confirmed,
+}
+
+impl Freshness {
+    /// Returns what a request asks for. `Cache-Control: no-cache` demands a confirmation, as in all of HTTP.
+    pub fn from_headers(headers: &HeaderMap) -> Self {
+        let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
+        let mut directives = values.flat_map(|value| value.split(','));
+        if directives.any(|directive| directive.trim().eq_ignore_ascii_case("no-cache")) {
+            Freshness::Confirmed
+        } else {
+            Freshness::Remembered
+        }
+    }
+}
+
 /// Manifest of another registry.
 pub(super) struct RemoteManifest<'a> {
     /// Name with the tag or digest.
@@ -59,6 +82,7 @@ pub(super) struct RemoteManifest<'a> {
     /// Repository for the copy.
     pub(super) repository: &'a RepoName,
     pub(super) reference: &'a Reference,
+    pub(super) freshness: Freshness,
 }
 
 /// Copy of a manifest in the store.
@@ -101,13 +125,16 @@ impl ManifestCopies {
     /// * For an older copy, the other registry is asked about the tag. If it is unavailable, the copy is
     ///   used.
     /// * Without a copy, the manifest is downloaded.
+    /// * With [`Freshness::Confirmed`], the other registry is always asked about a tag, and must answer.
     pub(super) async fn copy(&self, manifest: &RemoteManifest<'_>) -> Result<Digest, CopyError> {
         let key = (manifest.repository.clone(), manifest.reference.to_string());
         let _lock = self.locks.lock(key).await;
         let now = SystemTime::now();
         let stored_record = records::find(&self.storage, manifest.repository, manifest.reference).await?;
+        let must_ask =
+            manifest.freshness == Freshness::Confirmed && matches!(manifest.reference, Reference::Tag(_));
         let copy = match self.find_copy(manifest, stored_record.clone()).await? {
-            Some(copy) if copy.record.is_current(self.tag_lifetime, now) => copy,
+            Some(copy) if !must_ask && copy.record.is_current(self.tag_lifetime, now) => copy,
             Some(copy) => self.check_tag(manifest, copy, now).await?,
             None => StoredCopy::new(manifest, self.download(manifest).await?).checked_at(now),
         };
@@ -157,6 +184,12 @@ impl ManifestCopies {
             Ok(latest) if latest == existing.digest => Ok(existing.checked_at(now)),
             Ok(latest) => Ok(StoredCopy::new(manifest, latest).checked_at(now)),
             Err(error) if error.denies_image() => Err(error),
+            Err(error) if manifest.freshness == Freshness::Confirmed => {
+                // The client asks for the remembered digest next, and must not wait for the registry again.
+                let record = existing.record.clone().checked_at(now);
+                record.save_use(Some(&existing.record), &self.storage, now).await?;
+                Err(error)
+            }
             Err(error) => {
                 tracing::warn!(image = %manifest.image, %error, "using an older copy of an image");
                 // The failed check is recorded too, so that the next clients do not wait for the unavailable

@@ -2,6 +2,7 @@
 
 mod commands;
 mod members;
+mod moved_tags;
 mod upstream;
 
 use std::sync::Arc;

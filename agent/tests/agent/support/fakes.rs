@@ -20,6 +20,7 @@ use wharf_agent::network::{self, Attachment, Network, NetworkError, PublishedPor
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{Port, PullPolicy};
 use wharf_image::formats::manifest::Descriptor;
+use wharf_image::registry::ResolvedTag;
 use wharf_image::rootfs::mounts::UserNamespace;
 use wharf_image::{Digest, ImageConfig, ImageRecord, Platform, PruneResult, PullError, StoredImage};
 use wharf_proto::v1::NetworkNews;
@@ -354,8 +355,8 @@ impl ImageSource for FakeImages {
         }))
     }
 
-    async fn resolve(&self, _: &str) -> Result<Digest, ImageError> {
-        Ok(Digest::of(b"image"))
+    async fn resolve(&self, _: &str) -> Result<ResolvedTag, ImageError> {
+        Ok(ResolvedTag { digest: Digest::of(b"image"), is_unconfirmed: false })
     }
 
     async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError> {

@@ -63,11 +63,9 @@ pub(super) async fn send_to_nodes(
         if request.nodes.is_empty() {
             // The leader first asks the registry itself. If that gives no digest, a node resolves the tag.
             let named_by = if call.rights().is_admin() { NamedBy::Admin } else { NamedBy::User };
-            if let Some(digest) =
+            if let Some(reply) =
                 sessions.extension::<LeaderRegistries>().resolve(core, &image.name, named_by).await
             {
-                let reply =
-                    NodeImagesReply { reply: Some(Reply::Resolved(digest)), ..NodeImagesReply::default() };
                 return Ok(Box::pin(tokio_stream::once(Ok(reply))));
             }
             // These are the trusted nodes that can reach a registry, the best first.

@@ -50,6 +50,8 @@ fn describe_problem(problem: &ImageProblem) -> Finding {
     let ImageProblem { service, image, cause, .. } = problem;
     if problem.keeps_current {
         Finding::warning(format!("service {service} keeps its current image: {cause}"))
+    } else if cause.reason == images::Reason::Unconfirmed {
+        Finding::warning(format!("service {service}: {cause}"))
     } else if problem.is_error {
         Finding::error(format!("service {service}: {cause}"))
     } else {

@@ -3,7 +3,7 @@
 //!
 //! Most lookups ask the mirrors first (`ask_mirrors_first`), as a pull does. `probe_digest` and `probe_tags`
 //! need current answers without using up a registry's rate limit for pulls, so they ask the registry first
-//! (`ask_registry_first`).
+//! (`ask_registry_first`). `tags` resolves the tags of deployments.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub struct PullSource {
 }
 
 impl RegistryClient {
-    /// Returns the digest that a name refers to now.
-    pub async fn resolve_digest(
+    /// Returns the digest that a name refers to in the first mirror that answers, or else in the registry.
+    pub(super) async fn resolve_with_mirrors(
         &self,
         name: &ImageName,
         credentials: Option<&Credentials>,
@@ -164,6 +164,12 @@ impl RegistryClient {
         }
         let credentials = self.credentials_or_stored(credentials, name).await;
         ask(PullSource { name: name.clone(), credentials }).await
+    }
+
+    /// Returns the name of an image in the cluster's cache, if its tag is requested there.
+    pub(super) fn find_name_in_cache(&self, name: &ImageName) -> Option<ImageName> {
+        let has_mirrors = self.http.settings.read().mirrors.contains_key(name.registry());
+        if has_mirrors || name.digest().is_some() { None } else { self.list_mirrors(name).pop() }
     }
 
     /// Returns the names of an image in its registry's mirrors, or in the cache.

@@ -6,7 +6,7 @@ use crate::{
     client::Client,
     commands::confirm,
     failure::{Failure, Result},
-    output::{self, Table, format_bytes, print_line, sanitize},
+    output::{self, Table, format_bytes, print_line, print_name},
     registries::Registries,
 };
 use serde::Serialize;
@@ -14,12 +14,13 @@ use std::{
     io::{Write, stdout},
     time::Duration,
 };
-use wharf_client::images::{Reason, Resolver, Unresolved};
+use wharf_client::images::{Reason, Resolved, Resolver, Unresolved};
 use wharf_image::ImageName;
 use wharf_proto::v1::{
     ListNodeImages, NodeImagesRequest, PruneNodeImages, PullNodeImage, node_images_reply::Reply,
     node_images_request::What,
 };
+use wharf_units::text::{clean_output_line, escape_value};
 
 /// Image on a node.
 #[derive(Debug, Serialize)]
@@ -49,7 +50,7 @@ async fn for_each_reply(
     while let Some(reply) = replies.message().await? {
         match reply.reply {
             Some(Reply::Error(error)) => {
-                eprintln!("{}: {}", reply.node, sanitize(&error));
+                eprintln!("{}: {error}", reply.node);
                 failed.push(reply.node);
             }
             Some(other) => handle(reply.node, other)?,
@@ -72,9 +73,9 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
         if let Reply::Images(list) = reply {
             found.extend(list.images.into_iter().map(|image| NodeImage {
                 node: node.clone(),
-                name: sanitize(&image.name),
-                digest: sanitize(&image.digest),
-                platform: sanitize(&image.platform),
+                name: image.name.clone(),
+                digest: image.digest.clone(),
+                platform: image.platform.clone(),
                 size: image.size,
                 in_use: image.in_use,
                 used: image.used,
@@ -86,7 +87,7 @@ pub(crate) async fn list(client: &Client, nodes: &[String], format: Format) -> R
     found.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
     match format {
         Format::Json | Format::Yaml => output::print_value(&found, format)?,
-        Format::Name => found.iter().try_for_each(|image| print_line(&image.name))?,
+        Format::Name => found.iter().try_for_each(|image| print_name(&image.name))?,
         Format::Table | Format::Wide => {
             let wide = format == Format::Wide;
             let mut headers = vec!["NODE", "IMAGE", "SIZE", "IN USE"];
@@ -119,11 +120,11 @@ pub(crate) async fn pull(client: &Client, nodes: &[String], name: &str, prints_d
         super::parse_name(&Registries::fetch(client).await?.resolve_image(client, name).await?)?.to_string();
     for_each_reply(client, nodes, What::Pull(PullNodeImage { name }), |node, reply| match reply {
         Reply::Progress(text) => {
-            eprintln!("{node}: {}", sanitize(&text));
+            eprintln!("{node}: {text}");
             Ok(())
         }
         Reply::Pulled(image) if prints_digests => {
-            print_line(&format!("{node}: {} {}", sanitize(&image.name), sanitize(&image.digest)))
+            print_line(&format!("{node}: {} {}", escape_value(&image.name), escape_value(&image.digest)))
         }
         _ => Ok(()),
     })
@@ -136,9 +137,17 @@ pub(crate) async fn resolve_digest(
     client: &Client,
     name: &ImageName,
 ) -> std::result::Result<String, Unresolved> {
-    let digest = client.resolve_digest(&name.to_string()).await.map_err(|cause| {
+    Ok(resolve_tag(client, name).await?.digest)
+}
+
+/// Like [`resolve_digest`], and tells whether the registry has confirmed the digest.
+pub(crate) async fn resolve_tag(
+    client: &Client,
+    name: &ImageName,
+) -> std::result::Result<Resolved, Unresolved> {
+    let resolved = client.resolve_tag(&name.to_string()).await.map_err(|cause| {
         let message = match &cause.node {
-            Some(node) => format!("node {node}: {}", sanitize(&cause.message)),
+            Some(node) => format!("node {node}: {}", clean_output_line(&cause.message)),
             None if cause.reason == Reason::NoNode => {
                 "cannot resolve the image: only nodes can log in to its registry, and no node is ready"
                     .to_owned()
@@ -147,7 +156,7 @@ pub(crate) async fn resolve_digest(
         };
         Unresolved::new(cause.reason, message)
     })?;
-    Ok(sanitize(&digest))
+    Ok(Resolved { digest: escape_value(&resolved.digest), ..resolved })
 }
 
 /// Removes unused images and layers from nodes.
@@ -168,7 +177,7 @@ pub(crate) async fn prune(
     for_each_reply(client, nodes, What::Prune(request), |node, reply| {
         let Reply::Pruned(pruned) = reply else { return Ok(()) };
         for image in &pruned.images {
-            print_line(&format!("{node}: {} deleted", sanitize(image)))?;
+            print_line(&format!("{node}: {} deleted", escape_value(image)))?;
         }
         if pruned.build_bytes > 0 {
             print_line(&format!("{node}: {} of caches of builds deleted", format_bytes(pruned.build_bytes)))?;
