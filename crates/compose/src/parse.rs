@@ -137,7 +137,9 @@ pub(crate) fn parse_project(
     let Declarations { volumes, secrets, configs, networks } = declared;
     let networks = networks::select_used_networks(networks, &services);
     let encrypted = std::mem::take(&mut session.encrypted);
-    let project = Project { name, services, networks, volumes, secrets, configs, encrypted };
+    let variables_with_braces = std::mem::take(&mut session.variables_with_braces);
+    let project =
+        Project { name, services, networks, volumes, secrets, configs, encrypted, variables_with_braces };
     labels::report_warnings(&project, &definitions, &mut session.report);
     ParsedProject { project, completing_services, has_swarm_keys }
 }

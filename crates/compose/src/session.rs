@@ -1,7 +1,9 @@
 //! State while a Compose project is loaded: the source of files, the messages and the remaining budget.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use wharf_cluster::expand::has_placeholder;
 use wharf_sops::EncryptedFile;
 
 use crate::encoding::{DecodeError, decode};
@@ -38,6 +40,8 @@ pub(crate) struct Session<'a> {
     pub(crate) budget: Budget,
     /// Env files that SOPS has encrypted, among those read so far.
     pub(crate) encrypted: EncryptedVariables,
+    /// Variables read so far whose values contain `{{`, with these values.
+    pub(crate) variables_with_braces: BTreeSet<(String, String)>,
 }
 
 /// YAML document of a Compose file.
@@ -55,6 +59,14 @@ impl<'a> Session<'a> {
             report: Report::default(),
             budget: Budget::new(TOTAL_BUDGET),
             encrypted: EncryptedVariables::default(),
+            variables_with_braces: BTreeSet::new(),
+        }
+    }
+
+    /// Remembers a variable if its value may be mistaken for a placeholder.
+    fn note_braces(&mut self, name: &str, value: &str) {
+        if has_placeholder(value) {
+            self.variables_with_braces.insert((name.to_owned(), value.to_owned()));
         }
     }
 
@@ -123,6 +135,9 @@ impl<'a> Session<'a> {
                     self.report.error(pos, "the project is too large after replacing variables");
                     return None;
                 }
+                for variable in &parsed.variables {
+                    self.note_braces(&variable.name, &variable.value);
+                }
                 Some(parsed)
             }
             Err(error) => {
@@ -143,6 +158,9 @@ impl<'a> Session<'a> {
         missing: MissingFile,
         outer: &Variables,
     ) -> Variables {
+        for (name, value) in outer {
+            self.note_braces(name, value);
+        }
         let parsed = files
             .into_iter()
             .filter_map(|(file, pos)| self.read_env_file(&file, pos, missing, Format::Dotenv, outer));

@@ -55,7 +55,14 @@ impl State {
         remove_identity(name, &mut template.container);
         // Placeholders get the values of the service, so that they name the same volumes.
         let context = TaskContext::new(service, slot, node);
+        let original_environment = &service.spec.template.container.environment;
         template.container = expand::expand_container(Cow::Owned(template.container), &context).into_owned();
+        // The run's own task is expanded too. Braces that the service writes literally must survive that.
+        for (name, value) in &mut template.container.environment {
+            if original_environment.get(name).is_some_and(|original| original != value) {
+                *value = value.replace("{{", r#"{{"{{"}}"#);
+            }
+        }
         // A volume that a run creates would not belong to the stack.
         if let Some(missing) = template.container.volume_names().find(|volume| self.volume(volume).is_none())
         {

@@ -41,6 +41,7 @@ fn a_one_off_has_the_settings_of_its_service_but_not_its_identity() {
     let web = modify(replicated("web:1", 1), |spec| {
         let container = &mut spec.template.container;
         container.environment.insert("PLACE".to_owned(), "{{.Service.Name}}.{{.Task.Slot}}".to_owned());
+        container.environment.insert("LITERAL".to_owned(), r#"{{"{{"}}.Node.ID}}"#.to_owned());
         container.labels.insert("traefik.enable".to_owned(), "false".to_owned());
         container.command = Some(vec!["serve".to_owned()]);
         container.user = Some("app".to_owned());
@@ -57,6 +58,8 @@ fn a_one_off_has_the_settings_of_its_service_but_not_its_identity() {
     requested.container.entrypoint = Some(vec!["sh".to_owned()]);
     let container = world.state.create_one_off(&service, requested).unwrap().container;
     assert_eq!(container.environment["PLACE"], "shop_web.1");
+    // The task of the run expands this once more.
+    assert_eq!(container.environment["LITERAL"], r#"{{"{{"}}.Node.ID}}"#);
     assert_eq!((container.user.as_deref(), &container.command), (Some("app"), &None));
     assert_eq!(Vec::from_iter(container.volume_names()), ["shop_data"]);
     assert_eq!(container.mounts.len(), 2);
