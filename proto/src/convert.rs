@@ -15,6 +15,7 @@ mod image_probes;
 mod isolation;
 mod kernel_settings;
 mod keywords;
+mod lines;
 mod namespaces;
 mod network;
 mod node;
@@ -37,6 +38,7 @@ pub use container_state::{check_container_name, check_container_request};
 pub use csi::convert_csi_reply;
 pub use files::{check_content, check_file_name};
 pub use keywords::{parse_availability, parse_desired_state, parse_file_kind, parse_join_role};
+pub use lines::check_line;
 pub use network::{
     check_aliases, check_network_name, check_stored_network_name, convert_network_spec, parse_address,
 };

@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use wharf_cluster::model::ContainerSpec;
+use wharf_proto::convert::check_line;
 use wharf_runtime::logs::{LogDriver, LogOptions};
 
 use super::SpecError;
@@ -53,7 +54,11 @@ pub fn create_log_options(
         ..LogOptions::default()
     };
     match driver {
-        LogDriver::Syslog => log.syslog = options.parse_syslog().map_err(reject)?,
+        LogDriver::Syslog => {
+            // Only here the tag is final: it can contain labels, and syslog may be the node's default driver.
+            check_line("logging.options.tag", &log.tag).map_err(|error| SpecError(error.to_string()))?;
+            log.syslog = options.parse_syslog().map_err(reject)?;
+        }
         LogDriver::Fluentd => {
             log.fluentd = options.parse_fluentd().map_err(reject)?;
             // Without `mode`, the options of fluentd can require a buffer, too.

@@ -4,7 +4,7 @@ mod drivers;
 
 use std::collections::BTreeMap;
 
-use wharf_agent::spec::{LogContext, create_log_options};
+use wharf_agent::spec::{LogContext, SpecError, create_log_options};
 use wharf_agent::tasks::task::TaskAssignment;
 use wharf_cluster::ids::TaskId;
 use wharf_image::ImageConfig;
@@ -21,6 +21,15 @@ fn to_map(pairs: Pairs<'_>) -> BTreeMap<String, String> {
 
 /// Returns the log settings for task 1 of a service with this full name.
 fn create_options(service: &str, labels: Pairs<'_>, driver: &str, options: Pairs<'_>) -> LogOptions {
+    try_create_options(service, labels, driver, options).unwrap()
+}
+
+fn try_create_options(
+    service: &str,
+    labels: Pairs<'_>,
+    driver: &str,
+    options: Pairs<'_>,
+) -> Result<LogOptions, SpecError> {
     let mut task = script_task(1, "true");
     service.clone_into(&mut task.service);
     let container = task.container.as_mut().unwrap();
@@ -42,7 +51,15 @@ fn create_options(service: &str, labels: Pairs<'_>, driver: &str, options: Pairs
         node_id: "1",
         node_name: "a1",
     };
-    create_log_options(&task, task.container.as_ref().unwrap(), &context, LogDriver::Local).unwrap()
+    create_log_options(&task, task.container.as_ref().unwrap(), &context, LogDriver::Local)
+}
+
+#[test]
+fn a_label_cannot_put_a_line_break_into_a_syslog_tag() {
+    let tag = [("tag", "{{index .ContainerLabels \"app\"}}")];
+    assert_eq!(create_options("shop/web", &[("app", "web")], "syslog", &tag).tag, "web");
+    let error = try_create_options("shop/web", &[("app", "web\n<10>sshd")], "syslog", &tag).unwrap_err();
+    assert!(error.0.contains("logging.options.tag"), "{error}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Conversion of container specs between messages and the cluster's model.
 
 use super::keywords::parse_keyword;
-use super::{Invalid, files, namespaces, network, volumes};
+use super::{Invalid, files, lines, namespaces, network, volumes};
 use crate::{
     limits::{self, reject_if},
     project, v1,
@@ -21,6 +21,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     fn try_from(mut message: v1::ContainerSpec) -> Result<Self, Invalid> {
         check_image(&message)?;
         check_text_lengths(&message)?;
+        lines::check_container(&message)?;
         // This removes references such as `service:db` from the modes of the message. The code below parses
         // the keywords that remain.
         let shared_namespaces = namespaces::take_service_references(&mut message)?;
@@ -260,6 +261,8 @@ pub fn convert_extra_hosts(entries: Vec<v1::HostEntry>) -> Result<Vec<(String, S
     for entry in &entries {
         limits::check_text("extra_hosts", &entry.name)?;
         limits::check_text("extra_hosts", &entry.address)?;
+        lines::check_line("extra_hosts", &entry.name)?;
+        lines::check_line("extra_hosts", &entry.address)?;
     }
     Ok(entries.into_iter().map(|entry| (entry.name, entry.address)).collect())
 }

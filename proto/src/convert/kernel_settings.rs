@@ -130,6 +130,7 @@ impl TryFrom<v1::Dns> for Dns {
             if list.iter().any(|keyword| keyword.is_empty() || keyword.contains(char::is_whitespace)) {
                 return Err(Invalid::new(field, "has an entry that is empty or contains white space"));
             }
+            list.iter().try_for_each(|keyword| super::check_line(field, keyword))?;
         }
         Ok(Dns { servers, search, options })
     }

@@ -87,6 +87,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             image_policy: message.image_policy.map(convert_image_policy).transpose()?,
         };
         check_canary_and_scale(&spec)?;
+        super::lines::check_expanded_hostname(&spec)?;
         Ok(spec)
     }
 }

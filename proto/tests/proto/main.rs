@@ -4,9 +4,11 @@
 
 mod containers;
 mod detach_keys;
-mod display;
+
 mod interact;
+mod lines;
 mod neighbours;
 mod network_packing;
+mod plans;
 mod registry;
 mod text_lengths;
