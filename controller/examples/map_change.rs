@@ -93,6 +93,7 @@ impl Leader {
             container: None,
             node_trouble: false,
             unhealthy: false,
+            hindrances: wharf_cluster::model::Hindrances::default(),
             never_started: false,
             exposed_port: None,
             image_volumes: None,

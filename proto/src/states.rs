@@ -4,7 +4,7 @@
 //! A state that only a newer controller knows is `None`. The message keeps its text, so that clients can
 //! still show it.
 
-use crate::v1;
+use crate::{legacy, v1};
 use wharf_cluster::{
     keywords::Keyword,
     model::{
@@ -43,7 +43,13 @@ impl v1::Task {
     pub fn fails_first_checks(&self) -> bool {
         self.unhealthy_start
             || (self.state() == Some(TaskState::Starting)
-                && self.message.contains(wharf_cluster::model::TaskStatus::FAILED_CHECK))
+                && (self.failed_first_check || legacy::has_failed_check_by_old_text(&self.message)))
+    }
+
+    /// Returns whether the task's node fails to connect it to one of its networks.
+    #[must_use]
+    pub fn has_network_problem(&self) -> bool {
+        self.lacks_networks || legacy::lacks_networks_by_old_text(&self.message)
     }
 
     /// Returns whether the controllers want the task to end.

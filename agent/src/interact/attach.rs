@@ -123,7 +123,7 @@ async fn forward(streams: Streams, client: &mut ClientFrames, sender: &FrameSend
     // client owns the container (`AttachOptions::owner`).
     let ends_terminal_input = false;
     let code = forward_stdio(streams, ends_terminal_input, client, sender).await?;
-    Ok(Ended { code, message: String::new() })
+    Ok(Ended { code, ..Ended::default() })
 }
 
 /// Waits until the task has started or ended, and returns its status. Meanwhile, sends the client each new
@@ -161,7 +161,7 @@ fn describe_end(task_handle: &TaskHandle<'_>, status: Status) -> InteractionResu
         return Ok(StartFailure::from(&error).into());
     }
     if let Some(exit) = status.exit {
-        return Ok(Ended { code: exit.code, message: status.message });
+        return Ok(Ended { code: exit.code, message: status.message, ..Ended::default() });
     }
     Err(refusal(
         Code::FailedPrecondition,

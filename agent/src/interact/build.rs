@@ -138,7 +138,8 @@ fn create_graphs(
 }
 
 fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
-    let cause = Cause { line: Some(error.line as u64), ..Cause::default() };
+    let cause =
+        Cause { line: Some(error.line as u64), line_error: Some(error.message.clone()), ..Cause::default() };
     // When the cluster deploys from Git, it does not retry a commit whose build has failed with
     // `InvalidArgument`. So a transient error gets another code.
     let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };

@@ -23,10 +23,10 @@ use crate::error::format_error;
 use crate::tasks::lifecycle::SettingsChange;
 use crate::worker::{RequestError, StartOutcome, StopOptions, StopOutcome};
 
-/// Message of `Ended` that tells the Docker endpoint that the container was already running before a start.
+/// Message of `Ended` that stands for `was_running` at Docker endpoints below feature level 9.
 const RUNNING: &str = "running";
-/// Message of `Ended` that tells the Docker endpoint that the container's process had already exited.
-pub(super) const EXITED: &str = "exited";
+/// Message of `Ended` that stands for `has_exited` at Docker endpoints below feature level 9.
+const EXITED: &str = "exited";
 /// Grace period of a container that is never killed: a hundred years.
 const UNLIMITED: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// Longest wait for the controllers to store a new state.
@@ -61,7 +61,7 @@ pub(super) async fn use_checkpoint(
     }
     let names = worker.list_checkpoints(task);
     let done = match request.action {
-        None => return Ok(Ended { code: 0, message: names.join("\n") }),
+        None => return Ok(Ended { code: 0, message: names.join("\n"), ..Ended::default() }),
         Some(Action::Create(name)) if names.contains(&name) => {
             return Err(refusal(Code::AlreadyExists, format!("checkpoint with name {name} already exists")));
         }
@@ -93,7 +93,9 @@ async fn report_start(
     started: Result<StartOutcome, RequestError>,
 ) -> InteractionResult {
     let ended = match started {
-        Ok(StartOutcome::AlreadyRunning) => Ended { code: 0, message: RUNNING.to_owned() },
+        Ok(StartOutcome::AlreadyRunning) => {
+            Ended { was_running: true, message: RUNNING.to_owned(), ..Ended::default() }
+        }
         Ok(StartOutcome::Started) => Ended::default(),
         Err(RequestError::Start(failure)) => failure.into(),
         Err(error) => return Err(task_handle.request_refusal(&error)),
@@ -113,11 +115,15 @@ pub(super) async fn stop(task_handle: &TaskHandle<'_>, request: StopContainer) -
     let stopped = task_handle.worker.stop_container(task_handle.task, options).await;
     let outcome = stopped.map_err(|error| task_handle.request_refusal(&error))?;
     task_handle.wait_until_reported().await;
-    let message = match outcome {
-        StopOutcome::Stopped => "",
-        StopOutcome::NotRunning => EXITED,
-    };
-    Ok(Ended { code: 0, message: message.to_owned() })
+    Ok(match outcome {
+        StopOutcome::Stopped => Ended::default(),
+        StopOutcome::NotRunning => report_exit(),
+    })
+}
+
+/// Returns the reply that tells the Docker endpoint that the container's process has exited.
+pub(super) fn report_exit() -> Ended {
+    Ended { has_exited: true, message: EXITED.to_owned(), ..Ended::default() }
 }
 
 /// Converts a request to stop. `None` in the result means the container's own stop signal or grace period.
@@ -161,7 +167,7 @@ pub(super) async fn wait(
         }
     };
     task_handle.wait_until_reported().await;
-    Ok(Ended { code, message: String::new() })
+    Ok(Ended { code, ..Ended::default() })
 }
 
 /// Changes settings of the container, for `docker update`.

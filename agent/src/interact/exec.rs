@@ -57,7 +57,7 @@ pub(super) async fn exec(
     let _ = sender.send(Frame::Begun(Begun { pid, ..task_handle.create_begun() })).await;
     let ends_terminal_input = tty;
     let code = forward_stdio(streams, ends_terminal_input, client, sender).await?;
-    Ok(Ended { code, message: String::new() })
+    Ok(Ended { code, ..Ended::default() })
 }
 
 fn choose_stdio(request: &Exec) -> Stdio {
@@ -78,7 +78,7 @@ fn handle_exec_error(task_handle: &TaskHandle<'_>, error: RuntimeError) -> Inter
 
 impl From<StartFailure> for Ended {
     fn from(failure: StartFailure) -> Self {
-        Ended { code: failure.code, message: failure.message }
+        Ended { code: failure.code, message: failure.message, ..Ended::default() }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use wharf_proto::v1::{Ended, Kill};
 
-use super::containers::{EXITED, stop_options};
+use super::containers::{report_exit, stop_options};
 use super::{InteractionResult, TaskHandle};
 
 /// Sends a signal to the task's main process, or stops the container if the request has options for that.
@@ -14,7 +14,7 @@ pub(super) async fn kill(task_handle: &TaskHandle<'_>, request: Kill) -> Interac
         return Ok(Ended::default());
     };
     worker.stop_task(task, stop_options(&stop)).await.map_err(|error| task_handle.to_refusal(error))?;
-    Ok(Ended { code: 0, message: EXITED.to_owned() })
+    Ok(report_exit())
 }
 
 /// Pauses or resumes the task's processes. The worker then reports the new state.

@@ -9,6 +9,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use wharf_cluster::command::ImageVolumeReport;
 use wharf_cluster::ids::{TaskId, Timestamp};
+use wharf_cluster::model::Hindrances;
 use wharf_cluster::model::{
     AllowedSources, CSI_DIR, CSI_SOCKET, ContainerPhase, ContainerSpec, DesiredState, Exit, Lifecycle,
     NetworkMode, PublishedPort, Resources, RestartCondition, RestartPolicy, TaskState,
@@ -322,6 +323,9 @@ pub struct Status {
     /// Set if the task fails its health check: the agent has stopped it, or it is `Starting` and goes on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unhealthy: bool,
+    /// Troubles of a task that goes on.
+    #[serde(default, skip_serializing_if = "is_unhindered")]
+    pub hindrances: Hindrances,
     /// Part of `message` that says why a task that goes on is unhealthy. The next agent process continues
     /// with it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -335,6 +339,11 @@ pub struct Status {
     /// Facts about the paths that only the image declares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_volumes: Option<Arc<ImageVolumeReport>>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields by reference")]
+fn is_unhindered(hindrances: &Hindrances) -> bool {
+    *hindrances == Hindrances::default()
 }
 
 impl Status {
@@ -367,6 +376,8 @@ impl Status {
             container: self.container.as_ref().map(|record| (&record.state).into()),
             node_trouble: self.node_trouble,
             unhealthy: self.unhealthy,
+            failed_first_check: self.hindrances.failed_first_check,
+            lacks_networks: self.hindrances.lacks_networks,
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
             image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),

@@ -234,6 +234,7 @@ async fn the_first_failed_check_is_reported_in_the_start_period() {
     wait_until("the failure to be reported", is_reported).await;
     let status = node.status(1).unwrap();
     assert_eq!((status.state, status.unhealthy), (TaskState::Starting, false));
+    assert!(status.hindrances.failed_first_check);
     *node.runtime.check.lock() = Some(passed_check());
     assert_eq!(node.wait_for_state(1, TaskState::Running).await.message, "");
 }

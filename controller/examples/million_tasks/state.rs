@@ -77,6 +77,7 @@ pub async fn create(member: &Member, size: Size) -> Result<(), Failure> {
             container: None,
             node_trouble: false,
             unhealthy: false,
+            hindrances: wharf_cluster::model::Hindrances::default(),
             never_started: false,
             exposed_port: None,
             image_volumes: None,

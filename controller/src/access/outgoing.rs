@@ -72,7 +72,7 @@ pub(crate) async fn admit(
         found.filter(|address| reach.includes(state, address.ip()) && !is_own_address(*address)).collect();
     if pinned.is_empty() {
         let advice = suggest_connection_permit(rights, stack, &host, port);
-        return Err(OutgoingError::Refused(Refusal(format!(
+        return Err(OutgoingError::Refused(Refusal::new(format!(
             "this server is private or a machine of the cluster, so its permit has to name it without a star; {advice}"
         ))));
     }

@@ -132,7 +132,7 @@ async fn check_user(call: &Admitted<'_>, request: CheckUserRequest) -> Result<Re
     let CheckUserRequest { user, repository } = request;
     let user = user.ok_or_else(|| Status::invalid_argument("user: is missing"))?;
     let rights = find_rights(&call.state, &user, &repository, clock::now());
-    Ok(rights.unwrap_or_else(|Refusal(refusal)| RegistryRights { refusal, ..RegistryRights::default() }))
+    Ok(rights.unwrap_or_else(|refusal| RegistryRights { refusal: refusal.0, ..RegistryRights::default() }))
 }
 
 /// Returns what a user may do in a repository. `Err` means that the user has no access at all. `Ok` with a
@@ -151,7 +151,7 @@ fn find_rights(
         User::Token(text) => find_token_account(state, text, now),
     };
     let (name, account) = found.ok_or_else(|| {
-        Refusal("this user or token was removed, has expired, or belongs to another cluster".to_owned())
+        Refusal::new("this user or token was removed, has expired, or belongs to another cluster".to_owned())
     })?;
     let rights = Rights::of_account(state, account);
     rights.check_anywhere(Action::Read)?;

@@ -192,7 +192,9 @@ pub use standby::{
 };
 pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
-pub use task::{Connections, DesiredState, Exit, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus};
+pub use task::{
+    Connections, DesiredState, Exit, Hindrances, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus,
+};
 pub use template::{Reservation, Resources, RestartCondition, RestartPolicy, TaskTemplate};
 pub use token::{JoinRole, Token};
 pub use trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};

@@ -11,6 +11,7 @@
 mod availability;
 mod cleanup;
 mod legacy;
+mod message;
 mod previews;
 mod references;
 mod remote;
@@ -23,6 +24,7 @@ pub use crate::{
 };
 pub use availability::plan_skip;
 pub use cleanup::{DEFAULT_KEEP_TIME, list_expired_previews, plan_cleanups};
+pub use message::DeploymentMessage;
 pub use previews::{adapt_for_preview, separate_networks};
 pub use references::{Listing, list_poll_arguments, plan_poll};
 pub use remote::{Remote, Scheme};

@@ -1,5 +1,7 @@
 //! Errors of Docker's API: a status code and a message, which clients print.
 
+mod legacy;
+
 use axum::{body::Body, response::Response};
 use http::{StatusCode, header::CONTENT_TYPE};
 use tonic::{Code, Status};
@@ -74,15 +76,9 @@ impl From<Status> for ApiError {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let exit_code =
-            Cause::read(&status).exit_code.or_else(|| find_exit_code_by_old_text(status.message()));
+            Cause::read(&status).exit_code.or_else(|| legacy::find_exit_code_by_old_text(status.message()));
         ApiError { exit_code, ..ApiError::new(code, status.message()) }
     }
-}
-
-/// Reads the exit code from the end of a message such as `… failed with exit code 2`. Nodes and controllers
-/// from before feature level 6 send only the text, without the structured `Cause`.
-fn find_exit_code_by_old_text(message: &str) -> Option<i32> {
-    message.rsplit_once("failed with exit code ")?.1.trim().parse().ok()
 }
 
 impl From<wharf_client::Error> for ApiError {

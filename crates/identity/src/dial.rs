@@ -1,13 +1,15 @@
 //! Opens a gRPC connection to one controller, with mutual TLS. [`crate::Dialer`] uses this module to reach
 //! any of several controllers.
 
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -119,6 +121,7 @@ impl DialTarget {
         tokio::time::timeout(CONNECT_TIMEOUT, self.open(role)).await.map_err(|_| DialError::Unreachable {
             address: self.address.to_string(),
             reason: format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
+            kind: UnreachableKind::Blocked,
         })?
     }
 
@@ -135,10 +138,17 @@ impl DialTarget {
                 now: format_time(now),
             });
         }
-        let tcp = TcpStream::connect(&*self.address)
+        // The lookup is a step of its own, because its errors have no kind that tells them from others.
+        let sockets = lookup_host(&*self.address).await.map_err(|error| DialError::Unreachable {
+            address: address(),
+            reason: error.to_string(),
+            kind: UnreachableKind::UnknownName,
+        })?;
+        let sockets: Vec<SocketAddr> = sockets.collect();
+        let tcp = TcpStream::connect(sockets.as_slice())
             .await
             .and_then(|tcp| reduce_delays(&tcp).map(|()| tcp))
-            .map_err(|error| DialError::Unreachable { address: address(), reason: error.to_string() })?;
+            .map_err(|error| to_unreachable(address(), &error))?;
         TlsConnector::from(Arc::clone(&self.config))
             .connect(build_server_name(role)?, tcp)
             .await
@@ -155,8 +165,32 @@ fn to_dial_error(address: String, error: &std::io::Error) -> DialError {
             DialError::OtherCluster { address }
         }
         Some(tls) => DialError::Tls { address, reason: describe_tls_error(tls) },
-        None => DialError::Unreachable { address, reason: error.to_string() },
+        None => to_unreachable(address, error),
     }
+}
+
+/// Converts an error of the connection to `address`.
+fn to_unreachable(address: String, error: &std::io::Error) -> DialError {
+    let kind = match error.kind() {
+        ErrorKind::ConnectionRefused => UnreachableKind::Refused,
+        // A firewall drops packets, or reports "no route".
+        ErrorKind::TimedOut | ErrorKind::HostUnreachable => UnreachableKind::Blocked,
+        _ => UnreachableKind::Other,
+    };
+    DialError::Unreachable { address, reason: error.to_string(), kind }
+}
+
+/// Way in which a connection has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnreachableKind {
+    /// The name in the address does not resolve.
+    UnknownName,
+    /// The machine answers, but nothing listens on the port.
+    Refused,
+    /// Nothing answers, or there is no route.
+    Blocked,
+    /// Any other failure.
+    Other,
 }
 
 /// Returns the fixed DNS name that is in the certificate of every server with this role. TLS verifies this
@@ -211,7 +245,7 @@ pub enum DialError {
     },
     /// The address does not respond.
     #[error("cannot reach {address}: {reason}")]
-    Unreachable { address: String, reason: String },
+    Unreachable { address: String, reason: String, kind: UnreachableKind },
     /// The server responds, but no secure connection comes about: one side does not trust the other, TLS
     /// fails for another reason, the server's certificate cannot be read, or HTTP/2 fails after the
     /// handshake.

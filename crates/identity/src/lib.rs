@@ -48,7 +48,9 @@ pub use certificate::{CertificateError, Leaf, read_registry_id};
 pub use cluster_url::{ClusterUrl, InvalidClusterUrl};
 pub use context::ClientContext;
 pub use credentials::{Credentials, CredentialsCell, CredentialsError};
-pub use dial::{DialError, channel, connect, fetch_certificate, fetch_docker_certificate, raft_channel};
+pub use dial::{
+    DialError, UnreachableKind, channel, connect, fetch_certificate, fetch_docker_certificate, raft_channel,
+};
 pub use dialer::{Connected, Dialer};
 pub use explain::explain;
 pub use issued_token::{IssuedToken, TokenRejection, check_token};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::dial::DialError;
+use crate::dial::{DialError, UnreachableKind};
 
 /// Time in which a client gives up if no controller has ever accepted its connection. The cause is then
 /// rarely temporary.
@@ -20,26 +20,23 @@ pub fn limit_first_connection(timeout: Duration) -> Duration {
 /// Returns the likely cause and the next step, if none of the attempts has reached a server.
 #[must_use]
 pub fn explain_unreachable(attempts: &[DialError]) -> Option<String> {
-    let mut reasons = Vec::new();
+    let mut kinds = Vec::new();
     for attempt in attempts {
-        let DialError::Unreachable { reason, .. } = attempt else { return None };
-        reasons.push(reason.as_str());
+        let DialError::Unreachable { kind, .. } = attempt else { return None };
+        kinds.push(*kind);
     }
-    // The reasons are the texts of the operating system. A firewall drops packets, or reports "no route".
-    let refused = reasons.iter().filter(|reason| reason.contains("refused")).count();
+    let refused = kinds.iter().filter(|kind| **kind == UnreachableKind::Refused).count();
     if refused > 0 {
-        let others = if refused < reasons.len() { " A firewall may block the other addresses." } else { "" };
+        let others = if refused < kinds.len() { " A firewall may block the other addresses." } else { "" };
         return Some(format!(
             "A machine refuses the connection, so its controller is probably stopped. With an SSH login, check it: \
              wharf doctor USER@MACHINE.{others}"
         ));
     }
-    if reasons.iter().all(|reason| reason.contains("lookup")) {
+    if kinds.iter().all(|kind| *kind == UnreachableKind::UnknownName) {
         return Some("The names of the controllers do not resolve; check this computer's DNS.".to_owned());
     }
-    let is_blocked =
-        |reason: &&str| ["no response", "timed out", "No route"].iter().any(|text| reason.contains(*text));
-    reasons.iter().any(is_blocked).then(|| {
+    kinds.contains(&UnreachableKind::Blocked).then(|| {
         "A firewall probably does not admit this computer's address, unless the machines are off. An admin admits it \
          with: wharf user set NAME --allow ADDRESS, or wharf auth token reset NAME --allow ADDRESS. A cloud's \
          security groups need such a rule too. With an SSH login, this prints the missing rule: wharf doctor \
@@ -54,20 +51,20 @@ mod tests {
 
     #[test]
     fn the_advice_follows_from_how_the_connections_fail() {
-        let silent = "no response within 5 s";
-        let refused = "Connection refused (os error 111)";
-        for (reasons, expected) in [
-            (&[silent, silent][..], "A firewall probably"),
-            (&["No route to host (os error 113)"], "A firewall probably"),
-            (&[refused, silent], "controller is probably stopped"),
-            (&["failed to lookup address information"], "DNS"),
+        use UnreachableKind::{Blocked, Refused, UnknownName};
+        for (kinds, expected) in [
+            (&[Blocked, Blocked][..], "A firewall probably"),
+            (&[Refused, Blocked], "controller is probably stopped"),
+            (&[UnknownName], "DNS"),
         ] {
-            let create = |reason: &&str| DialError::Unreachable {
+            // The words of the operating system do not matter.
+            let create = |kind: &UnreachableKind| DialError::Unreachable {
                 address: "a:1".to_owned(),
-                reason: (*reason).to_owned(),
+                reason: "refused".to_owned(),
+                kind: *kind,
             };
-            let advice = explain_unreachable(&Vec::from_iter(reasons.iter().map(create))).unwrap();
-            assert!(advice.contains(expected), "{reasons:?}: {advice}");
+            let advice = explain_unreachable(&Vec::from_iter(kinds.iter().map(create))).unwrap();
+            assert!(advice.contains(expected), "{kinds:?}: {advice}");
         }
         assert_eq!(explain_unreachable(&[DialError::OtherCluster { address: "a:1".to_owned() }]), None);
     }

@@ -5,22 +5,18 @@ use crate::{
     cli::{CreateNetwork, Format, NetworkCommand},
     client::{Client, explain_unknown_call, list_request, request_id},
     failure::{Failure, Result},
-    output::{self, print_line},
+    output::{self, advise_wharf, print_line},
     watch::{Update, Watch},
 };
 use futures::StreamExt;
 use std::{pin::pin, time::Duration};
 use tokio::time::timeout;
-use wharf_cluster::model::{INGRESS_NETWORK, NETWORK_PROBLEM};
+use wharf_cluster::model::INGRESS_NETWORK;
 use wharf_proto::kinds::NETWORKS;
 use wharf_proto::v1::{
     ConnectTaskRequest, CreateNetworkRequest, DisconnectTaskRequest, GetRequest, Kind, NetworkSpec,
     SetSubnetPoolRequest, object,
 };
-
-/// Start of a task's message if an agent of version 0.1.0 cannot connect the task to a network. Newer agents
-/// use [`NETWORK_PROBLEM`].
-const OLD_NETWORK_PROBLEM: &str = "not in all its networks";
 
 /// Runs a subcommand of `wharf network`.
 ///
@@ -124,7 +120,8 @@ async fn connect(
     client.write(request, async |mut api, request| api.connect_task(request).await).await?;
     let timed_out = || {
         Failure::failed(format!(
-            "task {task} has no address in network {network} after {wait_timeout:?}; check its node with wharf get nodes"
+            "task {task} has no address in network {network} after {wait_timeout:?}; check its node with {}",
+            advise_wharf(["get", "nodes"])
         ))
     };
     let address =
@@ -149,12 +146,13 @@ async fn wait_for_address(client: &Client, network: &str, task: &str) -> Result<
         if !status.is_starting_or_running() {
             break;
         }
-        // Only a message about networks ends the wait. Others, for example that the task's shim does not
+        // Only a problem with networks ends the wait. Others, for example that the task's shim does not
         // answer, do not prevent the connection.
-        if [NETWORK_PROBLEM, OLD_NETWORK_PROBLEM].iter().any(|problem| status.message.starts_with(problem)) {
+        if status.has_network_problem() {
             return Err(Failure::failed(format!(
-                "task {task}: {}; the node retries until it succeeds; to cancel, use: wharf network disconnect {network} {task}",
-                status.message
+                "task {task}: {}; the node retries until it succeeds; to cancel, use: {}",
+                status.message,
+                advise_wharf(["network", "disconnect", network, task])
             )));
         }
     }

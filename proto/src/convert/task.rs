@@ -6,7 +6,7 @@ use std::sync::Arc;
 use wharf_cluster::{
     command::{ImageVolumeReport, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
-    model::{ContainerState, Exit, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
+    model::{ContainerState, Exit, Hindrances, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
 };
 
 /// Longest message of a report in bytes. Longer messages are truncated.
@@ -46,6 +46,10 @@ impl v1::TaskReport {
             container: self.container.map(ContainerState::try_from).transpose()?.map(Arc::new),
             node_trouble: self.node_trouble,
             unhealthy: self.unhealthy,
+            hindrances: Hindrances {
+                failed_first_check: self.failed_first_check,
+                lacks_networks: self.lacks_networks,
+            },
             never_started: self.never_started,
             // 0 means that the image exposes no TCP port.
             exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),
@@ -73,6 +77,8 @@ impl From<&TaskReport> for v1::TaskReport {
             container: report.container.as_deref().map(v1::ContainerState::from),
             node_trouble: report.node_trouble,
             unhealthy: report.unhealthy,
+            failed_first_check: report.hindrances.failed_first_check,
+            lacks_networks: report.hindrances.lacks_networks,
             image_volumes: report.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
         }
     }

@@ -45,6 +45,7 @@ fn create_report() -> TaskReport {
         container: Some(container.into()),
         node_trouble: true,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use wharf_cluster::ids::TaskId;
+use wharf_cluster::model::Hindrances;
 use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState, TaskStatus};
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
@@ -77,6 +78,10 @@ impl RunningContainer {
             addresses: networks.addresses.clone(),
             paused: self.paused,
             unhealthy: !self.check_failure.is_empty(),
+            hindrances: Hindrances {
+                failed_first_check: !self.first_failure.is_empty(),
+                lacks_networks: !networks.problem.is_empty(),
+            },
             check_failure: self.check_failure.clone(),
             ..Status::new(state, join_messages(&problem, &self.restarts))
         }

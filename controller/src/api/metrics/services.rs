@@ -1,5 +1,7 @@
 //! Series of services, their tasks and their volumes, from the replicated state.
 
+mod legacy;
+
 use crate::access::views::count_tasks;
 use wharf_cluster::{
     access::{Action, Rights, Subject, find_service_owner},
@@ -145,7 +147,7 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
     match (status.state, status.exit) {
         (_, Some(exit)) if exit.oom_killed => Some("out-of-memory"),
         (TaskState::Failed, _) if status.node_trouble => Some("node"),
-        (TaskState::Failed, _) if status.unhealthy || is_unhealthy_by_old_text(&status.message) => {
+        (TaskState::Failed, _) if status.unhealthy || legacy::is_unhealthy_by_old_text(&status.message) => {
             Some("unhealthy")
         }
         (TaskState::Rejected, _) | (TaskState::Failed, None) => Some("not-started"),
@@ -155,12 +157,6 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-/// Recognizes a failed health check where the field `unhealthy` is missing: in reports of agents, and in
-/// records of clusters, from before feature level 6.
-fn is_unhealthy_by_old_text(message: &str) -> bool {
-    message.starts_with("unhealthy")
 }
 
 fn add_backups(page: &mut Page, state: &State, rights: &Rights) {

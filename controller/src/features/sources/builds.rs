@@ -14,7 +14,7 @@ use std::{
 };
 
 use tokio::sync::mpsc;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::{
     AttemptError,
@@ -37,6 +37,7 @@ use wharf_build::{
     wire::{BuildRequest, Decoder, ImageOutput, Message},
 };
 use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
+use wharf_cluster::sources::DeploymentMessage;
 use wharf_cluster::{
     access::{ImageWrite, Rights, check_image_write, find_image_store},
     model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name},
@@ -334,6 +335,10 @@ impl Builder<'_> {
             _ => AttemptError::Transient(error.message),
         });
         let Session { sender, frames } = session?;
+        let dockerfile = request.dockerfile.clone();
+        let advice =
+            advise_on_short_names(&used, self.state.default_registry(), find_image_store(self.state));
+        let advise = |line| if names_image(&dockerfile, line) { advice.clone() } else { None };
         // The node names the file contents that it lacks. `receive_result` passes them to the upload through
         // this channel.
         let (missing_sender, missing) = mpsc::channel(1);
@@ -347,41 +352,47 @@ impl Builder<'_> {
         };
         tokio::select! {
             Err(error) = upload.run(request, missing) => Err(AttemptError::transient(error)),
-            built = receive_result(frames, missing_sender, self.log) => built.map_err(|error| {
-                explain_short_names(error, &used, self.state.default_registry(), find_image_store(self.state))
-            }),
+            built = receive_result(frames, missing_sender, self.log, &advise) => built,
         }
     }
 }
 
-/// Adds the next step to an error about the `default` registry, if the user may have meant the cluster's
-/// `store`: a client looks for the images that a build has `used` in the registry of its context first.
-fn explain_short_names<'a>(
-    mut error: AttemptError,
+/// Returns the next step for a base image that the `default` registry does not deliver, if the user may have
+/// meant the cluster's `store`: a client looks for the images that a build has `used` in the registry of its
+/// context first.
+fn advise_on_short_names<'a>(
     used: impl IntoIterator<Item = &'a String>,
     default: &str,
     store: Option<&str>,
-) -> AttemptError {
-    let (AttemptError::Transient(message) | AttemptError::Permanent(message)) = &mut error;
-    if let Some(store) = store.filter(|store| *store != default && message.contains(default))
-        && let Some(image) = used.into_iter().find(|image| explicit_registry(image).is_none())
-    {
-        *message = format!(
-            "{}\na source looks for a base image such as {image} in {default}; if it is in {store}, write its full \
-             name, or run: wharf registry set {store} --default",
-            message.trim_end()
-        );
-    }
-    error
+) -> Option<String> {
+    let store = store.filter(|store| *store != default)?;
+    let image = used.into_iter().find(|image| explicit_registry(image).is_none())?;
+    Some(format!(
+        "a source looks for a base image such as {image} in {default}; if it is in {store}, write its full name, \
+         or run: wharf registry set {store} --default"
+    ))
+}
+
+/// Returns whether a line of a Dockerfile, counted from 1, can name an image to pull.
+fn names_image(dockerfile: &str, line: u64) -> bool {
+    let index = usize::try_from(line.saturating_sub(1)).unwrap_or(usize::MAX);
+    let mut words = dockerfile.lines().nth(index).unwrap_or_default().split_whitespace();
+    words.next().is_some_and(|instruction| instruction.eq_ignore_ascii_case("from"))
+        || words.any(|word| word.starts_with("--") && word.contains("from="))
 }
 
 /// Follows a build to its end, and returns the digest of its image. The error of a failed build has the last
-/// output of the step that has failed first.
+/// output of the step that has failed first, and what `advise` says about its line of the Dockerfile.
 async fn receive_result(
     mut frames: wharf_client::Frames,
     missing_sender: MissingSender,
     log: &(dyn Fn(&[u8]) + Sync),
+    advise: &(dyn Fn(u64) -> Option<String> + Sync),
 ) -> Result<String, AttemptError> {
+    let add_advice = |text: String, status: &Status| match v1::Cause::read(status).line.and_then(advise) {
+        Some(advice) => format!("{}\n{advice}", text.trim_end()),
+        None => text,
+    };
     let mut decoder = Decoder::default();
     let mut missing = Vec::new();
     let mut outputs = BTreeMap::<u32, Vec<u8>>::new();
@@ -399,9 +410,13 @@ async fn receive_result(
                 let output = failed_step.and_then(|step| outputs.remove(&step)).unwrap_or_default();
                 let cause = status.message();
                 let output = String::from_utf8_lossy(&output);
-                return Err(AttemptError::Permanent(format!("the build has failed\n{cause}\n{output}")));
+                let details = add_advice(format!("{cause}\n{output}"), &status);
+                let message = DeploymentMessage { summary: "the build has failed", details: &details };
+                return Err(AttemptError::Permanent(message.encode()));
             }
-            Err(status) => return Err(AttemptError::transient(status.message())),
+            Err(status) => {
+                return Err(AttemptError::Transient(add_advice(status.message().to_owned(), &status)));
+            }
         }
         while let Some(message) = decoder.next().map_err(AttemptError::permanent)? {
             match message {
@@ -504,12 +519,10 @@ mod tests {
 
     #[test]
     fn a_missing_base_image_names_the_setting_of_the_default_registry() {
-        let explain = |message: &str, image: &str| {
-            let error = AttemptError::Transient(message.to_owned());
-            explain_short_names(error, &[image.to_owned()], "docker.io", Some("own:5000")).to_string()
-        };
-        assert!(explain("docker.io is down", "python:3").ends_with("wharf registry set own:5000 --default"));
-        assert!(!explain("docker.io is down", "docker.io/library/python:3").contains("--default"));
-        assert!(!explain("exit code 1", "python:3").contains("--default"));
+        let advise = |image: &str| advise_on_short_names(&[image.to_owned()], "docker.io", Some("own:5000"));
+        assert!(advise("python:3").unwrap().ends_with("wharf registry set own:5000 --default"));
+        assert_eq!(advise("docker.io/library/python:3"), None);
+        let dockerfile = "from python:3\nRUN curl docker.io\nCOPY --from=tools /a /a\n";
+        assert_eq!([1, 2, 3, 4].map(|line| names_image(dockerfile, line)), [true, false, true, false]);
     }
 }

@@ -122,8 +122,9 @@ impl<'a> User<'a> {
         }
         placement.affinities.iter().try_for_each(|rule| {
             let checked = self.rights.check(Action::Read, &rule.resolve(name).stack);
-            checked
-                .map_err(|refusal| Refusal(format!("service {name} has the affinity {rule}, but {refusal}")))
+            checked.map_err(|refusal| {
+                Refusal::new(format!("service {name} has the affinity {rule}, but {refusal}"))
+            })
         })
     }
 
@@ -145,7 +146,9 @@ impl<'a> User<'a> {
                 .any(|task| task.template_version == *version && !task.is_final());
             if has_tasks {
                 self.check_container(name, spec, container).map_err(|refusal| {
-                    Refusal(format!("the label {label} fills a placeholder in version {version}, which still has tasks: {refusal}"))
+                    refusal.add_context(&format!(
+                        "the label {label} fills a placeholder in version {version}, which still has tasks"
+                    ))
                 })?;
             }
         }
@@ -168,7 +171,7 @@ impl<'a> User<'a> {
             .list_images()
             .try_for_each(|image| check_registry_call(state, rights, image_registry(image)))?;
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
-            return Err(Refusal(format!(
+            return Err(Refusal::new(format!(
                 "{kind} {name} would have {gained} through Docker's socket, and you have {rights}"
             )));
         }

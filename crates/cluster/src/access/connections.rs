@@ -6,9 +6,10 @@
 //! checks the name of the server, and returns a `Reach`, against which the caller checks the resolved
 //! addresses.
 
-use super::{Action, Privilege, Refusal, Rights, list_metadata_services, quote};
+use super::{Action, Privilege, Refusal, Rights, list_metadata_services};
 use crate::{model::Permit, state::State};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use wharf_units::CommandLine;
 
 /// Kind of the permit.
 pub(super) const CONNECT: &str = "connect";
@@ -72,7 +73,7 @@ pub fn check_connection(
     let entries = state.permits().filter(applies).flat_map(|permit| &permit.allowed);
     entries.filter_map(|entry| find_reach(entry, host, port)).max().ok_or_else(|| {
         let advice = suggest_connection_permit(rights, stack, host, port);
-        Refusal(format!("no permit lets you make a controller call this server; {advice}"))
+        Refusal::new(format!("no permit lets you make a controller call this server; {advice}"))
     })
 }
 
@@ -80,11 +81,14 @@ pub fn check_connection(
 #[must_use]
 pub fn suggest_connection_permit(rights: &Rights, stack: Option<&str>, host: &str, port: u16) -> String {
     let first_own_pattern = || rights.list_patterns(Action::Deploy).next().map(ToString::to_string);
-    let stacks = stack.map(str::to_owned).or_else(first_own_pattern).unwrap_or_default();
+    let stacks = stack.map(str::to_owned).or_else(first_own_pattern).unwrap_or_else(|| "STACK".to_owned());
     let host = normalize_host(host);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let privilege = Privilege::new(CONNECT, format!("{host}:{port}"));
-    format!("an admin can allow it: wharf permit add {} {}", quote(&stacks), quote(&privilege.to_string()))
+    format!(
+        "an admin can allow it: {}",
+        CommandLine::wharf(["permit", "add", &stacks, &privilege.to_string()])
+    )
 }
 
 /// Returns what an entry of a permit allows for a server; `None` if it does not match.

@@ -71,7 +71,7 @@ fn check_container(
     let mut subjects = volumes.iter().map(|name| Subject::Volume(name)).chain(files).chain(networks);
     subjects.try_for_each(|subject| subject.check_access(state, rights, Action::Exec, stack, &purpose))?;
     match find_socket_rights(state, container) {
-        Some(gained) if !rights.includes(&gained) => Err(Refusal(format!(
+        Some(gained) if !rights.includes(&gained) => Err(Refusal::new(format!(
             "you may not enter {name}: it has {gained} through Docker's socket, and you have {rights}"
         ))),
         _ => Ok(()),

@@ -13,6 +13,7 @@ use crate::{
     state::State,
 };
 use std::net::IpAddr;
+use wharf_units::CommandLine;
 
 /// Change of a repository: a push, a new tag, a removal, or the export of a build cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ pub fn check_registry_call(state: &State, rights: &Rights, host: &str) -> Result
     {
         return Ok(());
     }
-    Err(Refusal(format!(
+    Err(Refusal::new(format!(
         "the registry {host:.200?} is on the node itself; an admin can configure it with wharf registry set, or \
          allow it: wharf permit add STACK host-network"
     )))
@@ -81,21 +82,21 @@ pub fn check_image_write(state: &State, rights: &Rights, write: ImageWrite<'_>) 
     let (ImageWrite::Push(name) | ImageWrite::Store(name) | ImageWrite::Repository(name)) = write;
     // Errors put the name into a shell command that admins copy, so it must have no special characters.
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
-        return Err(Refusal(format!("{name:.200?} is no name of an image that you may write")));
+        return Err(Refusal::new(format!("{name:.200?} is no name of an image that you may write")));
     }
     let (host, repository) = split_name(name);
     match write {
         ImageWrite::Repository(repository) => check_repository(state, rights, repository),
         _ if is_own_registry(state, host) => check_repository(state, rights, repository),
         ImageWrite::Push(_) => check_permit(state, rights, &format!("{host}/{repository}")).map_err(|advice| {
-            Refusal(format!(
+            Refusal::new(format!(
                 "you may not push {name}: {host} is not the cluster's own registry (see: wharf registry ls); {advice}"
             ))
         }),
         // A name without a registry formally belongs to Docker Hub, but users also give such names to their
         // own builds. So these names follow the rules of the cluster's own repositories.
         ImageWrite::Store(_) if host == DOCKER_HUB => check_repository(state, rights, shorten(repository)),
-        ImageWrite::Store(_) => Err(Refusal(format!(
+        ImageWrite::Store(_) => Err(Refusal::new(format!(
             "you may not give or remove the name {name}: only admins change names of other registries, because all stacks \
              rely on them; to push there, run: wharf image build -t {name}"
         ))),
@@ -164,7 +165,7 @@ pub fn is_own_registry(state: &State, host: &str) -> bool {
 fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
     let cause = match repository.split_once('/') {
         Some((first, _)) if is_reserved(first) => {
-            return Err(Refusal(format!(
+            return Err(Refusal::new(format!(
                 "you may not write {repository}: only admins change the images of Docker's endpoint and of other registries \
                  there; use a name such as STACK/NAME"
             )));
@@ -179,7 +180,7 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
         },
     };
     check_permit(state, rights, repository).map_err(|advice| {
-        Refusal(format!("you may not write {repository}: {cause}, and you have {rights}; {advice}"))
+        Refusal::new(format!("you may not write {repository}: {cause}, and you have {rights}; {advice}"))
     })
 }
 
@@ -215,5 +216,6 @@ fn check_permit(state: &State, rights: &Rights, repository: &str) -> Result<(), 
     if is_permitted_for(state, rights, Action::Deploy, &privilege) {
         return Ok(());
     }
-    Err(Refusal(format!("an admin can allow it: wharf permit add STACK {privilege}")))
+    let command = CommandLine::wharf(["permit", "add", "STACK", &privilege.to_string()]);
+    Err(Refusal::new(format!("an admin can allow it: {command}")))
 }

@@ -6,15 +6,15 @@ use super::{
     images::find_push_privilege,
     is_permitted_for,
     objects::to_backup_privilege,
-    permits::{check_privileges, format_advice, is_permitted},
+    permits::{PermitRequest, check_privileges, is_permitted},
     privileges::{HIGH_PRIORITY, list_container_privileges, list_network_privileges, list_volume_privileges},
     routes::list_route_privileges,
 };
 use crate::{
     model::{FileKind, StackSpec, image_registry},
     state::State,
-    text::quote,
 };
+use wharf_units::text::quote_word;
 
 /// Returns the permits that a user with these rights lacks to apply a stack.
 #[must_use]
@@ -48,19 +48,23 @@ pub(super) fn add_missing_permits(
     spec: &StackSpec,
     refusal: Refusal,
 ) -> Refusal {
-    let advice = format_advice(&spec.name);
-    let Some((cause, named)) = refusal.0.rsplit_once(&advice) else { return refusal };
-    let is_named = |word: &str| format!(" {named} ").contains(&format!(" {word} "));
+    let Some(request) = refusal.permit_request().filter(|request| request.stack == *spec.name) else {
+        return refusal;
+    };
     let missing = list_missing_permits(state, rights, spec);
     let others: Vec<String> = missing
         .iter()
-        .map(|privilege| quote(&privilege.to_string()))
-        .filter(|word| !is_named(word))
+        .map(|privilege| quote_word(&privilege.to_string()))
+        .filter(|word| !request.permits.contains(word))
         .collect();
     if others.is_empty() {
         return refusal;
     }
-    Refusal(format!("{cause}; it also lacks {}{advice}{named} {}", others.join(", "), others.join(" ")))
+    Refusal::ask_for_permits(PermitRequest {
+        cause: format!("{}; it also lacks {}", request.cause, others.join(", ")),
+        stack: request.stack.clone(),
+        permits: [request.permits.as_slice(), &others].concat(),
+    })
 }
 
 /// Checks the permits for the builds of a stack before they begin. They push the images in `pushed`.

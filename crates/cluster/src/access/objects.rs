@@ -168,7 +168,7 @@ impl<'a> Subject<'a> {
 
     fn explain(self, reason: &str) -> Refusal {
         let (kind, name) = self.get_kind_and_name();
-        Refusal(format!("{kind} {name}: {reason}"))
+        Refusal::new(format!("{kind} {name}: {reason}"))
     }
 }
 
@@ -215,7 +215,7 @@ pub(super) fn check_references(
             // A standalone container must not refer to a missing container, because another user could create
             // one of this name later.
             None if container.is_standalone() => {
-                return Err(Refusal(format!("there is no container {other}")));
+                return Err(Refusal::new(format!("there is no container {other}")));
             }
             None => {}
         }

@@ -1,7 +1,8 @@
 //! Checks privileges against the permits that admins have given to stacks.
 
 use super::{Action, Privilege, Refusal, Rights};
-use crate::{model::Permit, state::State, text::quote};
+use crate::{model::Permit, state::State};
+use wharf_units::text::quote_word;
 
 impl Permit {
     fn allows(&self, privilege: &Privilege) -> bool {
@@ -48,20 +49,34 @@ pub(super) fn check_privileges(
     const MAX_NAMED: usize = 20;
     let missing = privileges.iter().filter(|privilege| !is_permitted(state, stack, privilege));
     let mut missing: Vec<String> =
-        missing.take(MAX_NAMED).map(|privilege| quote(&privilege.to_string())).collect();
+        missing.take(MAX_NAMED).map(|privilege| quote_word(&privilege.to_string())).collect();
     missing.dedup();
     if missing.is_empty() {
         return Ok(());
     }
-    Err(Refusal(format!(
-        "{purpose} needs {}, which stack {stack} may not use{}{}",
-        missing.join(", "),
-        format_advice(stack),
-        missing.join(" ")
-    )))
+    let cause = format!("{purpose} needs {}, which stack {stack} may not use", missing.join(", "));
+    Err(Refusal::ask_for_permits(PermitRequest { cause, stack: stack.to_owned(), permits: missing }))
 }
 
-/// Returns the end of a refusal, which the missing permits follow.
-pub(super) fn format_advice(stack: &str) -> String {
-    format!("; an admin can allow it: wharf permit add {} ", quote(stack))
+/// Permits that a user must ask an admin for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct PermitRequest {
+    /// What needs the permits, for the user.
+    pub(super) cause: String,
+    /// Stack that lacks them.
+    pub(super) stack: String,
+    /// The permits, each quoted for a shell.
+    pub(super) permits: Vec<String>,
+}
+
+impl std::fmt::Display for PermitRequest {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let PermitRequest { cause, stack, permits } = self;
+        write!(
+            formatter,
+            "{cause}; an admin can allow it: wharf permit add {} {}",
+            quote_word(stack),
+            permits.join(" ")
+        )
+    }
 }

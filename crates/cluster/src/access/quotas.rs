@@ -284,7 +284,7 @@ fn check_has_limits(
     if keys.is_empty() {
         return Ok(());
     }
-    Err(Refusal(format!(
+    Err(Refusal::new(format!(
         "quota {name} limits {}, so {service} needs a limit: set deploy.resources.limits.{}, or --{} for a container",
         keys.join(" and ").replace("cpus", "CPUs"),
         keys.join(" and ."),
@@ -323,7 +323,7 @@ impl Resource {
             // Writing to a string cannot fail.
             let _ = write!(list, " and {} more", consumers.len() - MAX_NAMED);
         }
-        Err(Refusal(format!(
+        Err(Refusal::new(format!(
             "quota {name} limits {} to {}, and this change needs {} ({list}); use less, or ask an admin to raise it",
             self.name,
             (self.format)(limit),
@@ -370,7 +370,7 @@ pub fn check_new_limits(
             || (quota.memory.is_some() && rises(wanted.memory, counted.memory))
     };
     match state.quotas().find(|(_, quota)| quota.applies_to(name, &service.spec) && is_exceeded(quota)) {
-        Some((quota, _)) => Err(Refusal(format!(
+        Some((quota, _)) => Err(Refusal::new(format!(
             "quota {quota} has counted the limits of {name}: create it again to raise them"
         ))),
         None => Ok(()),

@@ -1,6 +1,7 @@
 //! Roles of a caller, from its account and its groups.
 
 use super::Action;
+use super::permits::PermitRequest;
 use crate::{
     model::{AccessKind, AccessRole, AccessValue, Account, AccountKind, Grant, StackPattern},
     state::State,
@@ -11,7 +12,36 @@ use thiserror::Error;
 /// Reason why a caller may not do something, with the next step. It is a sentence to the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct Refusal(pub String);
+pub struct Refusal(pub String, Option<Box<PermitRequest>>);
+
+impl Refusal {
+    /// Returns a refusal with this sentence.
+    #[must_use]
+    pub fn new(reason: String) -> Self {
+        Refusal(reason, None)
+    }
+
+    /// Returns a refusal that ends with the command that gives the missing permits.
+    pub(super) fn ask_for_permits(request: PermitRequest) -> Self {
+        Refusal(request.to_string(), Some(Box::new(request)))
+    }
+
+    /// Returns the permits for which the refusal asks.
+    pub(super) fn permit_request(&self) -> Option<&PermitRequest> {
+        self.1.as_deref()
+    }
+
+    /// Puts `context` in front of the reason.
+    pub(super) fn add_context(self, context: &str) -> Self {
+        match self.1 {
+            Some(request) => Refusal::ask_for_permits(PermitRequest {
+                cause: format!("{context}: {}", request.cause),
+                ..*request
+            }),
+            None => Refusal::new(format!("{context}: {}", self.0)),
+        }
+    }
+}
 
 /// Roles of a caller. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -100,13 +130,13 @@ impl Rights {
     /// # Errors
     /// When no role allows it.
     pub fn check_creation(&self, stack: &str) -> Result<(), Refusal> {
-        self.check(Action::Deploy, stack).map_err(|Refusal(reason)| {
+        self.check(Action::Deploy, stack).map_err(|reason| {
             let patterns = || self.list_patterns(Action::Deploy).map(ToString::to_string);
             match patterns().find_map(|pattern| Some(pattern.strip_suffix('*')?.to_owned())) {
-                Some(prefix) => Refusal(format!(
+                Some(prefix) => Refusal::new(format!(
                     "{reason}; for a stack of your own, choose a name such as: -p {prefix}{stack}"
                 )),
-                None => Refusal(reason),
+                None => reason,
             }
         })
     }
@@ -129,7 +159,7 @@ impl Rights {
     }
 
     fn refuse(&self, reason: &str) -> Refusal {
-        Refusal(format!("{reason}, and you have {self}; an admin can change your roles"))
+        Refusal::new(format!("{reason}, and you have {self}; an admin can change your roles"))
     }
 
     /// Returns whether these rights allow everything that `other` allows.

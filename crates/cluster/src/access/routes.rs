@@ -138,7 +138,7 @@ fn list_borrowed_middlewares<'a>(state: &State, stack: &str, new: &'a [Declarati
 /// routes.
 pub(crate) fn check_rename(state: &State, service: ServiceId, name: &str) -> Result<(), Refusal> {
     if state.service(service).is_some_and(|container| would_be_asked(state, container, name)) {
-        Err(Refusal(format!(
+        Err(Refusal::new(format!(
             "a middleware asks {name}, so only an admin can give this name to an admin's container"
         )))
     } else {

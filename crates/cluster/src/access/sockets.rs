@@ -34,7 +34,7 @@ pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Ri
 fn find_highest_role(labels: &BTreeMap<String, String>) -> Result<AccessRole, Refusal> {
     let Some(text) = labels.get(ROLE_LABEL) else { return Ok(AccessRole::Admin) };
     AccessRole::from_keyword(text).ok_or_else(|| {
-        Refusal(format!("label {ROLE_LABEL}: {text:.80?} is no role: write view, operate or deploy"))
+        Refusal::new(format!("label {ROLE_LABEL}: {text:.80?} is no role: write view, operate or deploy"))
     })
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{ContainerState, Exit, PortBinding, PublishedPort, TaskState, is_default},
+    model::{ContainerState, Exit, Hindrances, PortBinding, PublishedPort, TaskState, is_default},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
@@ -81,6 +81,9 @@ pub struct TaskReport {
     /// Present if the node has something to say about the task's image volumes. (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_volumes: Option<Arc<ImageVolumeReport>>,
+    /// Troubles of a task that goes on. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hindrances: Hindrances,
 }
 
 impl TaskReport {
@@ -105,7 +108,11 @@ impl TaskReport {
             never_started,
             exposed_port,
             image_volumes,
+            hindrances,
         } = self;
+        if !is_default(hindrances) {
+            return Level::NINTH;
+        }
         if image_volumes.is_some() {
             return Level::IMAGE_VOLUMES;
         }
@@ -128,6 +135,9 @@ impl TaskReport {
 
     /// Removes fields that controllers of `level` do not support.
     pub fn lower_to(&mut self, level: Level) {
+        if level < Level::NINTH {
+            self.hindrances = Hindrances::default();
+        }
         if level < Level::IMAGE_VOLUMES {
             self.image_volumes = None;
         }

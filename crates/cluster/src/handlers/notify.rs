@@ -221,8 +221,8 @@ fn record(target: NotifyTarget) -> Vec<Event> {
 /// Sets or replaces a silence. A silence that ends in the past removes the existing one.
 fn set_silence(silence: &Silence) -> Handler<'_> {
     let check = move |user: User| match silence.stack.as_str() {
-        "" => user.rights.check_anywhere(Action::Manage).map_err(|Refusal(reason)| {
-            Refusal(format!("{reason}; to silence the problems of one stack, use --stack"))
+        "" => user.rights.check_anywhere(Action::Manage).map_err(|reason| {
+            Refusal::new(format!("{reason}; to silence the problems of one stack, use --stack"))
         }),
         stack => user.rights.check(Action::Restart, stack),
     };

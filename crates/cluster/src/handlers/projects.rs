@@ -77,7 +77,7 @@ fn measure_stacks(state: &State, is_counted: impl Fn(&str) -> bool) -> u64 {
 /// Checks the limits that keep a user from filling the controllers' memory with many stacks.
 fn check_shared_limits(state: &State, rights: &Rights, stack: &str, added: u64) -> Result<(), Refusal> {
     let refuse = |owner: &str, limit: u64, is_counted: &dyn Fn(&str) -> bool| {
-        Err(Refusal(format!(
+        Err(Refusal::new(format!(
             "the projects of {owner} would have more than {} MiB of files ({}); remove stacks, or ask an admin to apply this one",
             limit >> 20,
             describe_holders(state, rights, is_counted)

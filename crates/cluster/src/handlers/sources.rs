@@ -259,7 +259,7 @@ fn check_limit_per_user(state: &State, wanted: &Source) -> Result<(), Refusal> {
     if own.len() < MAX_OWN_SOURCES || own.iter().any(|source| source.name == wanted.name) {
         return Ok(());
     }
-    Err(Refusal(format!(
+    Err(Refusal::new(format!(
         "you already have {MAX_OWN_SOURCES} sources, the largest number; to remove one: wharf source rm"
     )))
 }

@@ -266,6 +266,21 @@ pub struct TaskStatus {
     /// (Since feature level 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_starting: bool,
+    /// Troubles of a task that goes on. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hindrances: Hindrances,
+}
+
+/// Troubles of a task that goes on. Its message describes them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hindrances {
+    /// True if the first health check of a starting task has failed. The task is not unhealthy yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failed_first_check: bool,
+    /// True if the node cannot connect the task to all of its networks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lacks_networks: bool,
 }
 
 impl TaskStatus {

@@ -5,7 +5,7 @@
 use super::{
     NodeReport,
     planner::{MovableService, Planner, count_load},
-    report::UNREPORTED,
+    report::Obstacle,
 };
 use crate::{
     ids::{NodeId, ServiceId},
@@ -87,7 +87,7 @@ pub fn plan_rebalance(
         planner.services.retain(|id, movable| {
             let obstacle = find_live_obstacle(&movable.service);
             if let Some(reason) = obstacle {
-                planner.obstacles.insert(*id, reason);
+                planner.obstacles.insert(*id, Obstacle::Other(reason));
             }
             obstacle.is_none()
         });
@@ -111,7 +111,7 @@ pub fn plan_rebalance(
         nodes: describe_nodes(state, reports, &planner),
         staying: explain_staying(&planner),
         is_incomplete: planner.is_full(),
-        lacks_reports: planner.obstacles.values().any(|reason| *reason == UNREPORTED),
+        lacks_reports: planner.obstacles.values().any(|obstacle| *obstacle == Obstacle::Unreported),
         moves: planner.moves,
     }
 }
@@ -166,7 +166,7 @@ fn explain_staying(planner: &Planner) -> Vec<(ServiceId, &'static str)> {
         is_on_short_node || (most > 1 && has_emptier_node())
     };
     let mut reasons: Vec<(ServiceId, &'static str)> =
-        planner.obstacles.iter().map(|(id, reason)| (*id, *reason)).collect();
+        planner.obstacles.iter().map(|(id, obstacle)| (*id, obstacle.describe())).collect();
     // If the plan is full, the other services may stay only for that reason.
     if !planner.is_full() {
         for (id, movable) in planner.services.iter().filter(|(id, _)| !planner.obstacles.contains_key(id)) {

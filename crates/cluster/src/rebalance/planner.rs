@@ -13,7 +13,10 @@
 //! task. Each move improves one goal and harms no more important goal, so the search ends, and no later plan
 //! undoes a move.
 
-use super::{NodeReport, report::find_volume_obstacle};
+use super::{
+    NodeReport,
+    report::{Obstacle, find_volume_obstacle},
+};
 use crate::{
     event::Event,
     feasibility::{
@@ -166,7 +169,7 @@ pub(super) struct Planner {
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     pub(super) services: BTreeMap<ServiceId, MovableService>,
     /// Reasons why some or all tasks of a replicated service cannot move.
-    pub(super) obstacles: BTreeMap<ServiceId, &'static str>,
+    pub(super) obstacles: BTreeMap<ServiceId, Obstacle>,
     /// Nodes that tasks may leave.
     pub(super) sources: BTreeSet<NodeId>,
     /// Nodes that may get tasks.
@@ -196,7 +199,7 @@ impl Planner {
             let service_obstacle =
                 find_service_obstacle(&locations, service).or_else(|| find_ongoing_change(state, service));
             if let Some(reason) = service_obstacle {
-                obstacles.insert(service.id, reason);
+                obstacles.insert(service.id, Obstacle::Other(reason));
                 continue;
             }
             let (movable, task_obstacle) = collect_tasks(state, service, reports, is_live);
@@ -534,7 +537,7 @@ fn collect_tasks(
     service: &Arc<Service>,
     reports: &BTreeMap<NodeId, NodeReport>,
     is_live: bool,
-) -> (MovableService, Option<&'static str>) {
+) -> (MovableService, Option<Obstacle>) {
     let template = &service.spec.template;
     let mut movable = MovableService {
         service: service.clone(),
@@ -554,7 +557,7 @@ fn collect_tasks(
         movable.memory = movable.memory.max(bytes.unwrap_or(template.resources.reservations.memory));
         // A restart would lose the data of a volume that only the image declares. A live move takes it along.
         let of_volumes = if is_live { None } else { find_volume_obstacle(reports.get(&node), task) };
-        match find_task_obstacle(state, task).or(of_volumes) {
+        match find_task_obstacle(state, task).map(Obstacle::Other).or(of_volumes) {
             Some(reason) => obstacle = Some(reason),
             None => movable.tasks.entry(node).or_default().push(task.id),
         }

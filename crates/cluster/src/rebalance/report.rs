@@ -69,15 +69,30 @@ impl NodeReport {
     }
 }
 
-/// Reason for not moving a task that is missing in `own_volumes`.
-pub(super) const UNREPORTED: &str = "its node has not reported yet whether it has data there";
+/// Reason why tasks of a service cannot move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// A task is missing in `own_volumes`. Its node's next report ends that.
+    Unreported,
+    /// Any other reason, in words for users.
+    Other(&'static str),
+}
+
+impl Obstacle {
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Obstacle::Unreported => "its node has not reported yet whether it has data there",
+            Obstacle::Other(reason) => reason,
+        }
+    }
+}
 
 /// Returns why a task must not be moved by a restart, or `None` if its node has reported that the task's end
 /// deletes no volume.
-pub(super) fn find_volume_obstacle(report: Option<&NodeReport>, task: &Task) -> Option<&'static str> {
+pub(super) fn find_volume_obstacle(report: Option<&NodeReport>, task: &Task) -> Option<Obstacle> {
     match report.and_then(|report| report.own_volumes.get(&task.id)) {
         Some(false) => None,
-        Some(true) => Some("its image declares a volume, which only moves with --live"),
-        None => Some(UNREPORTED),
+        Some(true) => Some(Obstacle::Other("its image declares a volume, which only moves with --live")),
+        None => Some(Obstacle::Unreported),
     }
 }

@@ -61,6 +61,7 @@ fn report(world: &World, id: ServiceId, phase: ContainerPhase, exit_code: Option
         container: Some(Arc::new(ContainerState { phase, ..ContainerState::default() })),
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

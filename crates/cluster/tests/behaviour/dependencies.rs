@@ -119,6 +119,7 @@ fn a_dependency_that_ended_at_once_has_started() {
         container: None,
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

@@ -57,6 +57,7 @@ fn reports_can_be_lowered_to_an_older_level() {
         container: None,
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

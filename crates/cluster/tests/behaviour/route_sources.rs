@@ -78,6 +78,7 @@ fn set_phase(world: &mut World, name: &str, phase: ContainerPhase) {
         container: Some(Arc::new(ContainerState { phase, ..ContainerState::default() })),
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,
@@ -100,7 +101,7 @@ fn start_container(
 fn list_notes(world: &World, command: &Command) -> String {
     let Command::ApplyStack { spec, .. } = command else { panic!("{command:?}") };
     let plan = preview(&world.state, spec).unwrap();
-    plan.warnings.into_iter().chain(plan.notes).map(|(_, note)| note + "\n").collect()
+    plan.notes.into_iter().map(|note| note.text + "\n").collect()
 }
 
 /// Adds a service to the stack of a command.

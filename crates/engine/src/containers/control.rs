@@ -35,11 +35,6 @@ use crate::{
     reply::{self, Reply},
 };
 
-/// Message in a node's reply to a start if the container was running already.
-const RUNNING: &str = "running";
-/// Message in a node's reply to `What::Stop` if the container was not running, and in its reply to
-/// `What::Kill` if the node has waited until the container exited.
-const EXITED: &str = "exited";
 /// Exit codes of programs that cannot be executed, or do not exist.
 const INVALID_PROGRAM: [i32; 2] = [126, 127];
 /// Size in bytes up to which the body of a request to start a container is ignored, as in Docker. It is too
@@ -67,7 +62,7 @@ pub(super) async fn start(engine: &Arc<Engine>, mut call: Call, name: &str) -> R
     };
     let result = engine.act(&container.task.id, request).await;
     let error = match result {
-        Ok(answer) if answer.code == 0 && answer.message == RUNNING => {
+        Ok(answer) if answer.code == 0 && (answer.was_running || legacy::says_running(&answer)) => {
             return Ok(reply::empty(StatusCode::NOT_MODIFIED));
         }
         Ok(answer) if answer.code == 0 => return Ok(reply::empty(StatusCode::NO_CONTENT)),
@@ -139,7 +134,7 @@ pub(super) async fn stop(engine: &Arc<Engine>, call: &Call, name: &str) -> Reply
     let events = engine.events.begin_stop(&container, find_stop_signal(&container, &options));
     if container.is_standalone() {
         let ended = engine.act(&container.task.id, What::Stop(options)).await?;
-        let was_stopped_already = ended.message == EXITED;
+        let was_stopped_already = ended.has_exited || legacy::says_exited(&ended);
         if was_stopped_already {
             return Ok(reply::empty(StatusCode::NOT_MODIFIED));
         }
@@ -189,8 +184,8 @@ async fn stop_task(engine: &Engine, container: &Container, options: &StopContain
     let request = Kill { signal, stop: Some(options.clone()) };
     let ended = engine.act(&container.task.id, What::Kill(request)).await?;
     // The node has completed the stop, so only the cluster's state has to catch up. An older agent ignores
-    // `stop`, and replies without this message.
-    if ended.message == EXITED {
+    // `stop`, and does not say so.
+    if ended.has_exited || legacy::says_exited(&ended) {
         return wait_for_exit(engine, container).await;
     }
     legacy::finish_stop(engine, container, options).await
@@ -301,7 +296,7 @@ mod tests {
 
     #[test]
     fn missing_programs_are_errors_of_the_request() {
-        let status = |code| start_error(Ended { code, message: "no".to_owned() }).status;
+        let status = |code| start_error(Ended { code, message: "no".to_owned(), ..Ended::default() }).status;
         assert_eq!([126, 127, 128].map(status).map(|status| status.as_u16()), [400, 400, 500]);
     }
 }

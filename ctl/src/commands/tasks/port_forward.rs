@@ -1,6 +1,9 @@
 //! `wharf port-forward`: connects local TCP ports to ports of a task, through a controller.
 
+mod legacy;
+
 use std::{future::pending, net::IpAddr, pin::pin, time::Duration};
+use wharf_units::text::escape_value;
 
 use futures::{
     StreamExt,
@@ -29,7 +32,7 @@ use crate::{
     failure::{Failure, Result},
     interact::{Session, open_session},
     names,
-    output::{print_line, sanitize},
+    output::print_line,
 };
 
 /// Largest number of open connections; further connections wait. Each one takes a stream from the account's
@@ -56,7 +59,7 @@ pub(crate) async fn forward_ports(client: &Client, args: &PortForward) -> Result
         print_line(&format!(
             "Forwarding {} to port {port} of {}",
             listener.local_addr()?,
-            sanitize(&target)
+            escape_value(&target)
         ))?;
     }
     // One stream with the new connections of all listeners, each with its remote port.
@@ -102,9 +105,7 @@ async fn connect(client: &Client, target: &str, port: u16) -> Result<Session> {
         Ok(session)
     };
     connected.await.map_err(|mut failure: Failure| {
-        // Controllers and agents below feature level 7 send this refusal only as text, so the text is
-        // matched.
-        if failure.message.contains("not supported by this version") {
+        if legacy::is_unsupported(&failure.message) {
             failure.message =
                 format!("cannot forward ports of {target}: upgrade the controllers and its node first");
         }
@@ -125,7 +126,7 @@ async fn serve_connection(client: &Client, target: &str, port: u16, mut stream: 
         }
     };
     if let Err(failure) = forwarded.await {
-        eprintln!("warning: port {port}: {}", sanitize(&failure.message));
+        eprintln!("warning: port {port}: {}", failure.message);
         // A reset tells the user's program that its data is incomplete.
         let _ = stream.set_zero_linger();
     }

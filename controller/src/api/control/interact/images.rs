@@ -44,7 +44,7 @@ pub(super) fn check_image_interaction(state: &State, rights: &Rights, what: &Wha
     // Non-admin users may use only the store of the cluster's own endpoint of Docker's API.
     if store.is_some_and(|store| Some(store) != find_image_store(state)) {
         let message = "only admins use the images of a node, or of another registry than that of the cluster's endpoint";
-        return Err(refuse(Refusal(message.to_owned())));
+        return Err(refuse(Refusal::new(message.to_owned())));
     }
     writes.into_iter().try_for_each(|write| check_image_write(state, rights, write)).map_err(refuse)
 }

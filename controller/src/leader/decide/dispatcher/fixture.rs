@@ -101,6 +101,7 @@ pub(super) fn report(task: TaskId, node: NodeId, state: TaskState) -> TaskReport
         container: None,
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

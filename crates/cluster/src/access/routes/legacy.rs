@@ -19,7 +19,7 @@ use crate::{access::Refusal, model::ServiceSpec, state::read_declarations};
 pub(super) fn check_rollback(specs: &[(&str, &ServiceSpec)]) -> Result<(), Refusal> {
     for (name, spec) in specs {
         if !has_limited_routes(spec) && read_declarations(name, spec, /* reads_traefik */ true).is_some() {
-            return Err(Refusal(format!(
+            return Err(Refusal::new(format!(
                 "this version of {name} has labels for routes, so only an admin can return to it; apply its file instead"
             )));
         }

@@ -399,6 +399,7 @@ fn report_task(state: &mut State, report: &TaskReport) {
     status.paused = report.paused;
     status.node_trouble = report.node_trouble;
     status.unhealthy = report.unhealthy;
+    status.hindrances = report.hindrances;
     // Below feature level 6, some controllers may have a version without the field.
     status.never_started =
         level >= Level::SINGLE_ATTEMPTS && report.never_started && status.started.is_none();

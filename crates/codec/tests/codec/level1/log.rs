@@ -309,6 +309,7 @@ fn task_commands() -> Vec<Command> {
         container: None,
         node_trouble: false,
         unhealthy: false,
+        hindrances: wharf_cluster::model::Hindrances::default(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

@@ -1,8 +1,9 @@
-//! Stops containers on nodes with an older agent, which ignores the field `stop` of a `Kill` request.
+//! Controls containers on nodes with an older agent, which names outcomes only in the message of its reply,
+//! or ignores the field `stop` of a `Kill` request.
 
 use std::time::Duration;
 
-use wharf_proto::v1::{Kill, StopContainer, interaction::What};
+use wharf_proto::v1::{Ended, Kill, StopContainer, interaction::What};
 
 use super::wait_for_exit;
 use crate::{
@@ -10,6 +11,16 @@ use crate::{
     engine::Engine,
     error::ApiError,
 };
+
+/// Returns whether the reply of an agent below feature level 9 means `was_running`.
+pub(super) fn says_running(ended: &Ended) -> bool {
+    ended.message == "running"
+}
+
+/// Returns whether the reply of an agent below feature level 9 means `has_exited`.
+pub(super) fn says_exited(ended: &Ended) -> bool {
+    ended.message == "exited"
+}
 
 /// Completes a stop on a node whose older agent has only sent the signal: waits for the grace period, and
 /// then kills the program.

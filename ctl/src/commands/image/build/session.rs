@@ -8,6 +8,8 @@
 //!
 //! A spawned task does all the sending, while `MessageHandler` processes what the node sends.
 
+mod legacy;
+
 use super::{
     display::Display,
     job::{Job, Output, dockerfile_error},
@@ -26,7 +28,7 @@ use std::{
     time::Duration,
 };
 use tokio::sync::mpsc;
-use tonic::{Code, Status};
+use tonic::Status;
 use wharf_build::{
     dockerfile::DockerfileError,
     ssh::client::{LocalSshAgents, SshAgentConnections},
@@ -135,18 +137,11 @@ async fn receive_messages(
 
 /// Converts the error of a build. The node reports errors in the Dockerfile without the file's name.
 fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
-    let line = Cause::read(status).line.and_then(|line| line.try_into().ok());
-    let Some(line) = line.or_else(|| find_line_by_old_text(status)) else { return status.clone().into() };
-    // Remove the prefix "line 3: ", because `dockerfile_error` adds "Dockerfile:3: ".
-    let message = status.message().strip_prefix(&DockerfileError::new(line, "").to_string());
-    dockerfile_error(dockerfile_name, &DockerfileError::new(line, message.unwrap_or(status.message())))
-}
-
-/// Returns the line number from a message such as "line 3: unknown instruction". Before feature level 6,
-/// nodes and controllers send it only in this form, and not in the error's structured `Cause`.
-fn find_line_by_old_text(status: &Status) -> Option<usize> {
-    let (line, _) = status.message().strip_prefix("line ")?.split_once(": ")?;
-    if status.code() == Code::InvalidArgument { line.parse().ok() } else { None }
+    let cause = Cause::read(status);
+    let line = cause.line.and_then(|line| line.try_into().ok());
+    let Some(line) = line.or_else(|| legacy::find_line(status)) else { return status.clone().into() };
+    let text = cause.line_error.as_deref().unwrap_or_else(|| legacy::remove_line(status, line));
+    dockerfile_error(dockerfile_name, &DockerfileError::new(line, text))
 }
 
 /// Handler for the messages of the node.
