@@ -13,24 +13,35 @@
 //! * [`history`]: rules for measurements and logs of the past
 //! * [`neighbours`]: tickets for images that nodes get from each other
 //! * [`network_packing`]: the compact form of long lists in network updates
+//! * [`plans`], [`differences`], [`remarks`], [`plan_text`]: the plan of a change, its parts and its text
 //! * [`project`]: listings of the files of a Compose project
+//! * [`remedies`]: advice with a command
+//! * [`removals`]: texts for what a removal would lose
 
 pub mod adoption;
 mod cause;
 pub mod convert;
 pub mod detach_keys;
+pub mod differences;
 pub mod display;
 pub mod docker_names;
 pub mod history;
+mod intent;
 pub mod interact;
 pub mod kinds;
 mod legacy;
+mod legacy_differences;
+mod legacy_remedies;
+pub mod legacy_restart_policies;
 mod limits;
 pub mod neighbours;
 pub mod network_packing;
+pub mod plan_text;
 pub mod plans;
 pub mod project;
 pub mod remarks;
+pub mod remedies;
+pub mod removals;
 mod states;
 
 use tonic::{body::Body, codegen::http};

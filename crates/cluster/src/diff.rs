@@ -1,55 +1,39 @@
-//! Compares two specs of a service and describes the settings that differ, for users.
+//! Compares two specs of a service, a volume or a network, and finds the settings that differ, for users.
+//!
+//! The results contain all values, including passwords. Whoever shows them calls [`Difference::disclose`].
 
+mod difference;
 mod drift;
+mod objects;
 mod settings;
+mod values;
 
+pub use difference::{Difference, DifferenceKind, Disclosure};
 pub(crate) use drift::list_changed_settings;
 pub use drift::list_changes_by_hand;
-pub(crate) use settings::{Setting, collect_settings};
+pub use objects::{diff_networks, diff_volumes};
+pub(crate) use settings::{Setting, collect_settings, split_map_entry};
+pub(crate) use values::Notation;
 
 use crate::model::{ServiceSpec, TaskTemplate};
-use std::{collections::BTreeSet, fmt};
+use difference::is_sensitive;
+use settings::Settings;
+use std::collections::BTreeSet;
 use wharf_routes::labels::LIMITED_LABEL;
 
-/// Largest number of characters of a value that is shown in full. Of longer values only the part that differs
-/// is shown.
-const MAX_LENGTH: usize = 60;
-/// Number of characters that are shown before the part that differs.
-const CONTEXT_LENGTH: usize = 12;
-
-/// Setting that differs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Difference {
-    /// Name, as in a Compose file: `image`, `deploy.replicas`.
-    pub setting: String,
-    /// Change: `web:1 -> web:2`, `new content`.
-    pub change: String,
-}
-
-impl fmt::Display for Difference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.setting, self.change)
-    }
-}
-
-/// Returns the settings in which two specs of a service of `stack` differ.
+/// Returns the settings in which two specs of a service of `stack` differ. The result is empty only if the
+/// specs are equal; replicated commands rely on that.
 #[must_use]
 pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
-    let before = collect_settings(stack, from);
-    let after = collect_settings(stack, to);
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let mut found = Vec::new();
-    for name in names {
-        let changes = describe_changes(name, before.get(name), after.get(name));
-        found.extend(changes.into_iter().map(|change| Difference { setting: name.clone(), change }));
-    }
+    let collect = |spec| collect_settings(stack, spec, Notation::Exact);
+    let mut found = diff_settings(&collect(from), &collect(to));
     // `wharf rollout restart` increments this counter and changes nothing else.
     if from.template.restarted != to.template.restarted {
-        found.push(Difference { setting: "restart".to_owned(), change: "every task is replaced".to_owned() });
+        found.push(Difference::new("restart", DifferenceKind::Restart));
     }
     // `collect_settings` leaves out some options, so a change of only these is reported in general terms.
     if found.is_empty() && from != to {
-        found.push(Difference { setting: "options".to_owned(), change: "changed".to_owned() });
+        found.push(Difference::new("options", DifferenceKind::Changed));
     }
     found
 }
@@ -75,37 +59,38 @@ pub fn diff_templates(stack: &str, from: &TaskTemplate, to: &TaskTemplate) -> Ve
     diff_specs(stack, &spec(from), &spec(to))
 }
 
-/// Describes the changes of one setting; none if both values mean the same. `None` is a missing value.
-fn describe_changes(name: &str, before: Option<&Setting>, after: Option<&Setting>) -> Vec<String> {
+fn diff_settings(before: &Settings, after: &Settings) -> Vec<Difference> {
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    names.into_iter().flat_map(|name| diff_setting(name, before.get(name), after.get(name))).collect()
+}
+
+/// Returns the differences of one setting; none if both values mean the same. `None` is a missing value.
+fn diff_setting(name: &str, before: Option<&Setting>, after: Option<&Setting>) -> Vec<Difference> {
     match (before, after) {
         (before, after) if before == after => Vec::new(),
         (
             Some(Setting::File { version, location }),
             Some(Setting::File { version: next, location: new_location }),
         ) => {
-            let content = (version != next).then(|| "new content".to_owned());
-            let moved = (location != new_location).then(|| format!("{location} -> {new_location}"));
-            content.into_iter().chain(moved).collect()
+            let content = (version != next).then(|| Difference::new(name, DifferenceKind::NewContent));
+            content.into_iter().chain(diff_texts(name, location, new_location)).collect()
         }
-        (before, after) if is_list(before) || is_list(after) => {
-            describe_list_changes(name, items(before), items(after))
-        }
+        (before, after) if is_list(before) || is_list(after) => diff_lists(name, items(before), items(after)),
         (Some(Setting::Text(before)), Some(Setting::Text(after))) if name == "image" => {
-            vec![describe_image_change(before, after)]
+            vec![diff_images(before, after)]
         }
-        (before, after) => {
-            describe_change(&format_setting(before), &format_setting(after)).into_iter().collect()
-        }
+        (before, after) => Vec::from_iter(diff_texts(name, &format_setting(before), &format_setting(after))),
     }
 }
 
-/// Describes the change of an image, without its digest. If only the digest differs, it is another build.
-fn describe_image_change(before: &str, after: &str) -> String {
-    let name = |image: &str| image.split_once('@').map_or(image, |(name, _)| name).to_owned();
-    if name(before) == name(after) {
-        format!("another build of {}", name(after))
+/// Returns the change of an image, without its digest. If only the digest differs, it is another build.
+fn diff_images(before: &str, after: &str) -> Difference {
+    let name = |image: &str| Some(image.split_once('@').map_or(image, |(name, _)| name).to_owned());
+    let difference = Difference::between("image", name(before), name(after));
+    if difference.before == difference.after {
+        Difference { kind: DifferenceKind::NewBuild, ..difference }
     } else {
-        format!("{} -> {}", name(before), name(after))
+        difference
     }
 }
 
@@ -129,62 +114,48 @@ fn format_setting(setting: Option<&Setting>) -> String {
     }
 }
 
-/// Describes which items were added to a list and removed from it.
-fn describe_list_changes(name: &str, before: &[String], after: &[String]) -> Vec<String> {
-    let mut removed: Vec<&String> = before.iter().filter(|item| !after.contains(item)).collect();
-    let mut added: Vec<&String> = after.iter().filter(|item| !before.contains(item)).collect();
-    let mut changes = Vec::new();
-    if name == "ports" {
-        changes = take_moved_ports(&mut removed, &mut added);
-    }
-    let joined = |items: &[&String]| items.iter().map(|item| item.as_str()).collect::<Vec<_>>().join(", ");
-    if removed.is_empty() && added.is_empty() && changes.is_empty() {
+/// Returns which items were added to a list and removed from it.
+fn diff_lists(name: &str, before: &[String], after: &[String]) -> Vec<Difference> {
+    let (old_items, new_items) = (BTreeSet::from_iter(before), BTreeSet::from_iter(after));
+    let mut removed: Vec<&str> =
+        before.iter().filter(|item| !new_items.contains(item)).map(String::as_str).collect();
+    let mut added: Vec<&str> =
+        after.iter().filter(|item| !old_items.contains(item)).map(String::as_str).collect();
+    if removed.is_empty() && added.is_empty() {
         // Only the order or the number of repetitions differs.
-        return describe_change(&before.join(", "), &after.join(", ")).into_iter().collect();
+        return Vec::from_iter(diff_texts(name, &before.join(", "), &after.join(", ")));
     }
-    changes.extend(describe_change(&joined(&removed), &joined(&added)));
-    changes
+    let mut found = if name == "ports" { take_moved_ports(&mut removed, &mut added) } else { Vec::new() };
+    let join = |items: &[&str]| (!items.is_empty()).then(|| items.join(", "));
+    if !removed.is_empty() || !added.is_empty() {
+        found.push(Difference::between(name, join(&removed), join(&added)));
+    }
+    found
 }
 
-/// Takes the ports out of both lists that are only published on another port of the node, and describes each
+/// Takes the ports out of both lists that are only published on another port of the node, and returns each
 /// as one change: a removed `8080:80` and an added `9090:80` become `8080 -> 9090`.
-fn take_moved_ports(removed: &mut Vec<&String>, added: &mut Vec<&String>) -> Vec<String> {
-    let mut changes = Vec::new();
+fn take_moved_ports(removed: &mut Vec<&str>, added: &mut Vec<&str>) -> Vec<Difference> {
+    let mut found = Vec::new();
     removed.retain(|old| {
         let Some((from, target)) = old.rsplit_once(':') else { return true };
-        let is_same_target = |new: &&String| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
+        let is_same_target = |new: &&str| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
         let Some(at) = added.iter().position(is_same_target) else { return true };
         let to = added.remove(at).rsplit_once(':').map_or("", |(to, _)| to);
-        changes.push(format!("{from} -> {to}"));
+        found.push(Difference::between("ports", Some(from.to_owned()), Some(to.to_owned())));
         false
     });
-    changes
+    found
 }
 
-/// Describes the change of a value, or returns `None` if there is none. An empty text is a missing value,
-/// which equals a default such as `0` or `false`.
-fn describe_change(before: &str, after: &str) -> Option<String> {
-    let is_default = |text: &str| matches!(text, "" | "0" | "0s" | "false");
-    match (before.is_empty(), after.is_empty()) {
-        _ if before == after || (is_default(before) && is_default(after)) => None,
-        (true, _) => Some(format!("{} added", shorten(after, 0))),
-        (_, true) => Some(format!("{} removed", shorten(before, 0))),
-        _ => {
-            let common = before.chars().zip(after.chars()).take_while(|(old, new)| old == new).count();
-            // Long values are shown from their first difference on.
-            let from =
-                if before.chars().count().max(after.chars().count()) > MAX_LENGTH { common } else { 0 };
-            Some(format!("{} -> {}", shorten(before, from), shorten(after, from)))
-        }
+/// Returns the change of a value, or `None` if there is none. An empty text is a missing value, which equals
+/// a default such as `0` or `false`, except in commands and in the maps of users.
+fn diff_texts(name: &str, before: &str, after: &str) -> Option<Difference> {
+    let has_default = !is_sensitive(name) && split_map_entry(name).is_none();
+    let is_default = |text: &str| has_default && matches!(text, "" | "0" | "0s" | "false");
+    if before == after || (is_default(before) && is_default(after)) {
+        return None;
     }
-}
-
-/// Shortens `text` to the part around the character at `from`, if it is too long.
-fn shorten(text: &str, from: usize) -> String {
-    let skipped = from.saturating_sub(CONTEXT_LENGTH);
-    let mut rest = text.chars().skip(skipped);
-    let shown: String = rest.by_ref().take(MAX_LENGTH).collect();
-    let before = if skipped > 0 { "…" } else { "" };
-    let after = if rest.next().is_some() { "…" } else { "" };
-    format!("{before}{shown}{after}")
+    let value = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    Some(Difference::between(name, value(before), value(after)))
 }

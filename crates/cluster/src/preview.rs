@@ -3,12 +3,14 @@
 //! the scheduler and the agents. Throughout, `state` is the real state, and `after` is the result of the
 //! simulation.
 
+mod chains;
+mod changes;
 mod compose_differences;
-mod data_images;
 mod drain;
 mod drain_plan;
 mod listing;
 mod node_loss;
+mod note;
 mod notes;
 mod preempted;
 mod simulation;
@@ -23,31 +25,26 @@ pub use drain::{DrainImpact, preview_drain};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};
+pub use note::{Note, NoteKind, Severity};
+pub use notes::describe_image_volume;
 pub use preempted::{PreemptedTask, list_preempted};
 pub use sleepers::Sleeper;
 pub use standbys::describe_standby_losses;
 pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{
-    command::{Command, Rollback},
+    command::Command,
     current_tasks::CurrentTasks,
-    diff::copy_authorship,
     event::Event,
     handlers::derive_events,
     ids::NodeId,
-    model::{
-        CONTAINER_NAME_LABEL, INGRESS_NETWORK, Mode, Service, ServiceName, ServiceSpec, Slot, StackSpec,
-        Task, TaskState, keywords::Keyword,
-    },
-    planted_bugs::{self, Bug},
+    model::{Mode, Service, ServiceName, Slot, StackSpec, Task, TaskState},
     scheduler::explain_no_eligible_node,
     state::{Rejection, State},
 };
+use changes::{collect_changes, collect_object_changes};
 use simulation::simulate;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Effects of applying a stack.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,17 +61,12 @@ pub struct Preview {
     pub unplaced: Vec<Unplaced>,
     /// Tasks of all stacks that would stop for more important ones.
     pub preempted: Vec<PreemptedTask>,
-    /// Notes for users, by service.
-    pub notes: Vec<(ServiceName, String)>,
-    /// Images that services should keep because of data, unless the user has asked for newer ones. The keys
-    /// are the names of the services within the stack.
-    pub images_to_keep: BTreeMap<String, String>,
+    /// Notes for users, the most harmful first.
+    pub notes: Vec<Note>,
     /// Services with a new image, which would be bound to their node by a `VOLUME` of that image.
     pub new_images: Vec<ServiceName>,
     /// Services whose tasks are replaced, because a volume gets or loses its standby.
     pub standby_restarts: Vec<ServiceName>,
-    /// Notes about what will not work, or harms others.
-    pub warnings: Vec<(ServiceName, String)>,
 }
 
 /// Tasks of a service that would have no node.
@@ -110,6 +102,8 @@ pub struct ObjectChange {
     pub name: Arc<str>,
     /// Kind of the change: `Create`, `Configure` or `Remove`.
     pub action: Action,
+    /// Settings of a volume or network that differ.
+    pub fields: Vec<Difference>,
 }
 
 /// Kind of a service's or another object's change.
@@ -148,70 +142,50 @@ pub struct PlannedTask {
 /// # Errors
 /// When the command would be rejected.
 pub fn preview(state: &State, spec: &StackSpec) -> Result<Preview, Rejection> {
-    preview_command(state, spec, |spec| Command::ApplyStack { spec, expected_version: None })
+    let create = |spec| Command::ApplyStack { spec, expected_version: None };
+    Ok(preview_command(state, spec, create, /* is_abandoned */ &|| false)?.unwrap_or_default())
 }
 
-/// Predicts the effects of a rollback.
+/// Predicts the effects of the command that `create` makes of `spec`. Returns `None` soon after
+/// `is_abandoned` says that nobody waits for the result any more.
 ///
 /// # Errors
 /// When the command would be rejected.
-pub fn preview_rollback(state: &State, rollback: &Rollback) -> Result<Preview, Rejection> {
-    let create = |spec| Command::RollBack { rollback: Box::new(Rollback { spec, ..rollback.clone() }) };
-    Ok(Preview { images_to_keep: BTreeMap::new(), ..preview_command(state, &rollback.spec, create)? })
-}
-
-/// Predicts the effects of the command that `create` makes of `spec`.
-fn preview_command(
+pub fn preview_command(
     state: &State,
     spec: &StackSpec,
     create: impl Fn(StackSpec) -> Command,
-) -> Result<Preview, Rejection> {
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<Option<Preview>, Rejection> {
     let events = derive_events(state, &create(spec.clone()))?;
-    let after = simulate(state, spec, create)?;
-    let mut placements = Vec::new();
-    let mut unplaced = Vec::new();
-    let mut notes = Vec::new();
-    let mut new_images = Vec::new();
-    let mut standby_restarts = Vec::new();
-    for service in after.services_of(&spec.name) {
-        let planned = list_planned_tasks(state, &after, service);
-        let has_placements = !planned.is_empty();
-        placements.extend(planned);
-        unplaced.extend(list_unplaced(&after, service));
-        if notes::may_get_image_volume(state, &after, service) {
-            new_images.push(service.name.clone());
-        }
-        if standbys::restarts_tasks(state, &after, service) {
-            standby_restarts.push(service.name.clone());
-        }
-        let mut service_notes = notes::create_notes(state, &after, service, has_placements);
-        service_notes.extend(standbys::create_notes(state, &after, service));
-        if has_placements {
-            service_notes.extend(splits::explain_loopback_ports(&after, service));
-        }
-        notes.extend(service_notes.into_iter().map(|note| (service.name.clone(), note)));
-    }
-    let mut warnings = splits::create_warnings(&after, &spec.name);
-    warnings.extend(standbys::create_warnings(state, &after, &spec.name));
-    for service in after.services_of(&spec.name) {
-        warnings.extend(notes::explain_left_volume(state, service).map(|text| (service.name.clone(), text)));
-        let failures = crate::routing::warn_about_update(state, &after, service);
-        warnings.extend(failures.into_iter().map(|text| (service.name.clone(), text)));
-    }
-    notes.extend(crate::routing::create_notes(&after, spec, &mut warnings));
-    Ok(Preview {
+    let after = simulate(state, spec, create, is_abandoned)?;
+    Ok(after.map(|after| compare_states(state, &after, spec, &events)))
+}
+
+/// Returns the effects of a command with these events, whose simulation has led to `after`.
+fn compare_states(state: &State, after: &State, spec: &StackSpec, events: &[Event]) -> Preview {
+    let mut preview = Preview {
         version: state.stack(&spec.name).map_or(0, |stack| stack.version),
-        changes: collect_changes(state, spec, &events),
-        objects: collect_object_changes(state, &events),
-        placements,
-        unplaced,
-        preempted: list_preempted(state, &after),
-        notes,
-        images_to_keep: data_images::list_images_to_keep(state, spec, &events),
-        new_images,
-        standby_restarts,
-        warnings,
-    })
+        changes: collect_changes(state, spec, events),
+        objects: collect_object_changes(state, events),
+        preempted: list_preempted(state, after),
+        ..Preview::default()
+    };
+    for service in after.services_of(&spec.name) {
+        let planned = list_planned_tasks(state, after, service);
+        preview.notes.extend(notes::create_notes(state, after, service, !planned.is_empty()));
+        preview.placements.extend(planned);
+        preview.unplaced.extend(list_unplaced(after, service));
+        if notes::may_get_image_volume(state, after, service) {
+            preview.new_images.push(service.name.clone());
+        }
+        if standbys::restarts_tasks(state, after, service) {
+            preview.standby_restarts.push(service.name.clone());
+        }
+    }
+    preview.notes.extend(notes::create_stack_notes(state, after, spec));
+    preview.notes.sort_by_key(|note| note.severity);
+    preview
 }
 
 /// Returns the tasks of a service that get their node in the simulation.
@@ -283,85 +257,4 @@ fn count_unplaced(after: &State, service: &Service, version: u64) -> usize {
         }
         _ => after.unplaced_tasks_of(service.id, version).count(),
     }
-}
-
-/// Returns the changes of the stack's services that `events` contain, by name.
-fn collect_changes(state: &State, spec: &StackSpec, events: &[Event]) -> Vec<Change> {
-    let mut changes: BTreeMap<ServiceName, Change> = spec
-        .services
-        .keys()
-        .map(|service| ServiceName::new(&spec.name, service))
-        .map(|service| (service.clone(), Change { service, action: Action::Unchanged, fields: Vec::new() }))
-        .collect();
-    for event in events {
-        let (service, action, fields) = match event {
-            Event::ServiceCreated { name, .. } => (name.clone(), Action::Create, Vec::new()),
-            Event::ServiceUpdated { id, spec, rollout, .. } => {
-                let Some(service) = state.service(*id) else { continue };
-                let before = copy_authorship(&service.spec, spec);
-                let only_changes_author = rollout.is_none() && before == **spec;
-                if only_changes_author || only_records_container_name(&before, spec) {
-                    continue;
-                }
-                let fields = diff_specs(&service.name.stack, &before, spec);
-                let action = match rollout {
-                    Some(_) if planted_bugs::is_active(Bug::UpdateUnplanned) => Action::Unchanged,
-                    Some(_) => Action::Update,
-                    None if service.spec.mode != spec.mode => Action::Scale,
-                    None => Action::Configure,
-                };
-                (service.name.clone(), action, fields)
-            }
-            Event::ServiceRemoving { id, .. } => {
-                let Some(service) = state.service(*id) else { continue };
-                (service.name.clone(), Action::Remove, Vec::new())
-            }
-            _ => continue,
-        };
-        changes.insert(service.clone(), Change { service, action, fields });
-    }
-    changes.into_values().collect()
-}
-
-/// Returns whether `new` only adds the label with the `container_name` to `old`. A client that did not send
-/// this label may have applied the same file, so that is no change for the user.
-fn only_records_container_name(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    if !new.labels.contains_key(CONTAINER_NAME_LABEL) {
-        return false;
-    }
-    let mut without_name =
-        ServiceSpec { author: old.author.clone(), rollback_hints: old.rollback_hints, ..new.clone() };
-    without_name.labels.remove(CONTAINER_NAME_LABEL);
-    without_name == *old
-}
-
-/// Returns the changes of networks, volumes, secrets and configs that `events` contain, by kind and name.
-fn collect_object_changes(state: &State, events: &[Event]) -> Vec<ObjectChange> {
-    let create_or_configure = |exists: bool| if exists { Action::Configure } else { Action::Create };
-    let mut changes: BTreeMap<(&'static str, &Arc<str>), Action> = BTreeMap::new();
-    for event in events {
-        let (kind, name, action) = match event {
-            // Services create this network when they publish ports. No stack declares it.
-            Event::NetworkRecorded { name, .. } if **name == *INGRESS_NETWORK => continue,
-            Event::NetworkRecorded { name, .. } => {
-                ("network", name, create_or_configure(state.network(name).is_some()))
-            }
-            Event::NetworkRemoving { name } | Event::NetworkRemoved { name } => {
-                ("network", name, Action::Remove)
-            }
-            Event::VolumeRecorded { name, .. } => {
-                ("volume", name, create_or_configure(state.volume(name).is_some()))
-            }
-            Event::FileStored { kind, name, .. } => {
-                (kind.keyword(), name, create_or_configure(state.file(*kind, name).is_some()))
-            }
-            Event::FileRemoved { kind, name } => (kind.keyword(), name, Action::Remove),
-            _ => continue,
-        };
-        changes.insert((kind, name), action);
-    }
-    changes
-        .into_iter()
-        .map(|((kind, name), action)| ObjectChange { kind, name: name.clone(), action })
-        .collect()
 }

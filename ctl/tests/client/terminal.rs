@@ -68,6 +68,7 @@ fn problems_and_plans_have_colours_and_break_between_words() {
         service: "shop/web".to_owned(),
         text: LONG_TEXT.to_owned(),
         is_warning: true,
+        ..PlannedNote::default()
     });
     *cluster.script.plan.lock().unwrap() = planned;
     expect_fit(&cluster, "plan", LONG_TEXT);

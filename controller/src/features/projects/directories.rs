@@ -210,7 +210,7 @@ impl<'a> Staging<'a> {
             let text =
                 format!("the backups of volume {outer} lack {}, because it is used in place", inner.source);
             if let Some(bind) = user {
-                self.staged.warn(&bind.offer.service, text);
+                self.staged.warn_about_data(&bind.offer.service, text);
             }
         }
     }
@@ -255,6 +255,7 @@ impl<'a> Staging<'a> {
             self.staged.remind(
                 &offer.service,
                 format!("{} stays read-only for now; if the service writes there, add :rw", offer.source),
+                /* explanation */ "",
             );
         }
         Ok(is_guess)
@@ -360,7 +361,7 @@ impl<'a> Staging<'a> {
             }
             _ => "All tasks that use it run on the node that has it",
         };
-        let mut text = format!("{name} is in volume {}. {place}", mount.volume);
+        let mut text = place.to_owned();
         if !mount.is_in_place && !self.project.is_relocated {
             text.push_str(". It is a copy: only an apply adds files to it, and no write comes back");
         }
@@ -381,7 +382,7 @@ impl<'a> Staging<'a> {
                 text.push_str(". The project has no files there, so it begins as an empty directory");
             }
         }
-        self.staged.add_note(offer, text);
+        self.staged.add_explained_note(offer, format!("{name} is in volume {}", mount.volume), &text);
     }
 
     /// Returns whether a volume exists and is placed on a node.

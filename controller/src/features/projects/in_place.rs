@@ -273,23 +273,27 @@ impl<'a> Staging<'a> {
         }
         let place = format!("{source} is used in place, in {path} of");
         let Some(node) = node else {
-            let text = format!(
-                "{place} this machine, which is a node. It cannot be moved, and gets no files from Git or \
-                 another machine; to upload it instead, give volume {name} a label"
+            let fact = format!("{place} this machine, which is a node");
+            let explanation = format!(
+                "It cannot be moved, and gets no files from Git or another machine; to upload it instead, give volume \
+                 {name} a label"
             );
             if offer.content() == Content::Data {
-                self.staged.warn(service, format!("{text}. Stop all other programs that use its data"));
+                let text = format!("{fact}. {explanation}. Stop all other programs that use its data");
+                self.staged.warn_about_data(service, text);
             } else {
-                self.staged.remind(service, text);
+                self.staged.remind(service, fact, &explanation);
             }
             return Ok(());
         };
-        let text = format!("{place} {}. No files from another place reach it", state.node_name(node));
+        let fact = format!("{place} {}", state.node_name(node));
+        let explanation = "No files from another place reach it";
         if !is_same_path && self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders()) {
-            self.staged
-                .warn(service, format!("{text}. To use these files instead of that directory, {remedy}"));
+            let text =
+                format!("{fact}. {explanation}. To use these files instead of that directory, {remedy}");
+            self.staged.warn(service, text);
         } else {
-            self.staged.remind(service, text);
+            self.staged.remind(service, fact, explanation);
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(super) enum Decision<'a> {
     /// The files are uploaded with the stack. `previous` is the version that the service has now.
     Upload { previous: Option<&'a str> },
     /// The mount is a path of the node.
-    KeepOnNode { path: &'a str, initial: Initial<'a>, note: Option<String> },
+    KeepOnNode { path: &'a str, initial: Initial<'a>, note: Option<NoteParts> },
 }
 
 /// Files with which a path begins on a node that does not have it.
@@ -124,10 +124,13 @@ impl<'a> PreviousMounts<'a> {
             .and_then(Mount::data_directory)
             .filter(|old| *old != path && self.node_paths.contains(old));
         let note = match abandoned_path {
-            Some(old) => Some(format!(
-                "{} is now {path} on the node, and the data in {old} stays there; to keep using it, mount {old}",
-                offer.source
-            )),
+            Some(old) => {
+                let fact = format!(
+                    "{} is now {path} on the node, and the data in {old} stays there; to keep using it, mount {old}",
+                    offer.source
+                );
+                Some((fact, ""))
+            }
             None => explain_node_path(offer, path, &initial),
         };
         Decision::KeepOnNode { path, initial, note }
@@ -185,18 +188,24 @@ fn has_only_failed_attempts(state: &State, service: &Service) -> bool {
         && states().all(|state| state == TaskState::Rejected || state < TaskState::Starting)
 }
 
-fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) -> Option<String> {
+/// A note's fact, and the explanation that similar notes share, which may be empty.
+type NoteParts = (String, &'static str);
+
+fn explain_node_path(offer: &OfferedMount, path: &str, initial: &Initial<'_>) -> Option<NoteParts> {
     let OfferedMount { source, reason, .. } = offer;
     let start = format!("{source} is the path {path} of the node");
-    let remedy = "for the project's files, set x-wharf-from: project";
     Some(match (offer.meaning(), initial) {
         // An offer without a reason comes from `x-wharf-from: node`, so the user needs no note.
         (Meaning::Node, _) if reason.is_empty() => return None,
-        (_, Initial::Offered) => format!(
-            "{start}, because {reason}. A node that lacks it gets a copy of the project's files, but no later changes; {remedy}"
+        (_, Initial::Offered) => (
+            format!("{start}, because {reason}"),
+            "A node that lacks it gets a copy of the project's files, but no later changes; for the project's files, set \
+             x-wharf-from: project",
         ),
-        (Meaning::Node, _) => format!("{start}, because {reason}"),
-        (Meaning::Copy | Meaning::Project, _) => format!("{start}, as before; {remedy}"),
+        (Meaning::Node, _) => (format!("{start}, because {reason}"), ""),
+        (Meaning::Copy | Meaning::Project, _) => {
+            (format!("{start}, as before; for the project's files, set x-wharf-from: project"), "")
+        }
     })
 }
 
@@ -264,7 +273,7 @@ mod tests {
         let state = create_state(local);
         let decision =
             PreviousMounts::new(&state, "shop", None).decide(&offer("web", Meaning::Node), "/srv/shop/data");
-        let Decision::KeepOnNode { path: "/srv/shop/data", note: Some(note), .. } = decision else {
+        let Decision::KeepOnNode { path: "/srv/shop/data", note: Some((note, _)), .. } = decision else {
             panic!("{decision:?}")
         };
         assert!(note.contains("the data in /home/a/shop/data stays there"), "{note}");

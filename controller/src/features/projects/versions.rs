@@ -17,7 +17,11 @@ use prost::Message;
 use tonic::Status;
 
 use super::{contents::Contents, existing_data::is_within_data};
-use wharf_cluster::{level::Level, model::ProjectContent};
+use wharf_cluster::{
+    diff::{Difference, DifferenceKind},
+    level::Level,
+    model::ProjectContent,
+};
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
 /// Largest number of changed files of a mount that a plan names.
@@ -35,8 +39,8 @@ pub(super) struct NewContents {
 /// Version of offered files, compared with the previous one.
 pub(super) struct Version {
     pub(super) id: String,
-    /// Lines for the plan, such as `./conf/a.yml: changed`.
-    pub(super) changes: Vec<String>,
+    /// Differences for the plan, such as `./conf/a.yml: changed`.
+    pub(super) changes: Vec<Difference>,
     /// True if the previous version has a file that this one lacks.
     pub(super) has_removals: bool,
     /// True if one of these missing files was not deleted, but is left out because it counts as data now.
@@ -245,13 +249,13 @@ struct EntryPair<'a> {
     after: Option<&'a ProjectEntry>,
 }
 
-/// Returns a line for each entry that differs, up to `MAX_NAMED_CHANGES`. Data is ignored.
+/// Returns a difference for each entry that differs, up to `MAX_NAMED_CHANGES`. Data is ignored.
 fn describe_changes(
     source: &str,
     before: &ProjectListing,
     after: &ProjectListing,
     data_paths: &[String],
-) -> Vec<String> {
+) -> Vec<Difference> {
     let is_compared = |entry: &&ProjectEntry| !is_within_data(&entry.path, data_paths);
     let mut pairs: BTreeMap<&str, EntryPair<'_>> = BTreeMap::new();
     // The first entry of a listing is the source itself, and is skipped.
@@ -261,20 +265,24 @@ fn describe_changes(
     for entry in after.entries.iter().skip(1).filter(is_compared) {
         pairs.entry(&entry.path).or_default().after = Some(entry);
     }
-    let lines = pairs.into_iter().filter_map(|(path, pair)| match (pair.before, pair.after) {
-        (None, _) => Some(format!("{source}/{path}: added")),
-        (_, None) => Some(format!("{source}/{path}: removed")),
-        (Some(before), Some(after)) if is_same_file(before, after) => None,
-        (Some(before), Some(after)) if has_same_content(before, after) => {
-            Some(format!("{source}/{path}: mode {:o} -> {:o}", before.mode, after.mode))
+    let differences = pairs.into_iter().filter_map(|(path, pair)| {
+        let name = format!("{source}/{path}");
+        let format_mode = |entry: &ProjectEntry| Some(format!("mode {:o}", entry.mode));
+        match (pair.before, pair.after) {
+            (None, _) => Some(Difference::new(name, DifferenceKind::Added)),
+            (_, None) => Some(Difference::new(name, DifferenceKind::Removed)),
+            (Some(before), Some(after)) if is_same_file(before, after) => None,
+            (Some(before), Some(after)) if has_same_content(before, after) => {
+                Some(Difference::between(name, format_mode(before), format_mode(after)))
+            }
+            (Some(_), Some(_)) => Some(Difference::new(name, DifferenceKind::Changed)),
         }
-        (Some(_), Some(_)) => Some(format!("{source}/{path}: changed")),
     });
-    let mut lines: Vec<String> = lines.collect();
-    let more = lines.len().saturating_sub(MAX_NAMED_CHANGES);
-    lines.truncate(MAX_NAMED_CHANGES);
+    let mut differences: Vec<Difference> = differences.collect();
+    let more = differences.len().saturating_sub(MAX_NAMED_CHANGES);
+    differences.truncate(MAX_NAMED_CHANGES);
     if more > 0 {
-        lines.push(format!("{source}: {more} more changed"));
+        differences.push(Difference::new(format!("{more} more in {source}"), DifferenceKind::Changed));
     }
-    lines
+    differences
 }

@@ -5,9 +5,11 @@
 //! tables below rename and format it. So a new field appears without a change here. The parts in
 //! `CUSTOM_FORMATS` have their own code.
 
+use super::values::{Notation, to_kebab_case};
 use crate::ids::Millis;
 use crate::model::{
-    Condition, Dependency, FileUse, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec, SourceRule,
+    Condition, Dependency, FileUse, HealthTest, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec,
+    SourceRule,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -67,7 +69,7 @@ const NAMES: &[(&str, &str)] = &[
 ];
 
 /// Settings that are times in milliseconds.
-const DURATIONS: [&str; 16] = [
+const DURATIONS: [&str; 18] = [
     "deploy.restart_policy.delay",
     "deploy.restart_policy.window",
     "deploy.rollback_config.delay",
@@ -82,6 +84,8 @@ const DURATIONS: [&str; 16] = [
     "healthcheck.start_period",
     "healthcheck.timeout",
     "stop_grace_period",
+    "x-wharf-backup.start_deadline",
+    "x-wharf-standby.max_loss",
     "x-wharf-update.interval",
     "x-wharf-update.min_age",
 ];
@@ -91,7 +95,7 @@ const SIZES: [&str; 3] =
     ["deploy.resources.limits.memory", "deploy.resources.reservations.memory", "memory_swap"];
 
 /// Settings with a fixed set of values.
-const KEYWORDS: [&str; 13] = [
+const KEYWORDS: [&str; 17] = [
     "cgroup",
     "deploy.placement.strategy",
     "deploy.restart_policy.condition",
@@ -105,10 +109,19 @@ const KEYWORDS: [&str; 13] = [
     "network_mode",
     "pull_policy",
     "seccomp",
+    "x-cluster-spec.scope",
+    "x-cluster-spec.sharing",
+    "x-wharf-backup.overlap",
+    "x-wharf-backup.programs",
 ];
 
 /// Lists whose order matters. They are shown as one value.
 const ORDERED: [&str; 2] = ["command", "entrypoint"];
+
+/// Settings that are maps with keys of the user's choice. An entry counts even if its value is empty, 0 or
+/// false.
+const MAPS: [&str; 7] =
+    ["environment", "labels", "deploy.labels", "annotations", "sysctls", "logging.options", "driver_opts"];
 
 /// Parts of the spec that the general conversion skips, as JSON pointers. [`collect_settings`] formats most
 /// of them itself. It shows neither the number of restarts nor `docker_settings`, which is serialized as
@@ -135,28 +148,33 @@ const CUSTOM_FORMATS: &[&str] = &[
 ];
 
 /// Returns the settings of `spec`, a service of `stack`.
-pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec) -> Settings {
+pub(crate) fn collect_settings(stack: &str, spec: &ServiceSpec, notation: Notation) -> Settings {
     let mut settings = Settings::new();
-    add_serialized_settings(spec, &mut settings);
-    add_lists(stack, spec, &mut settings);
+    add_serialized_settings(spec, notation, &mut settings);
+    add_lists(stack, spec, notation, &mut settings);
     add_texts(spec, &mut settings);
     add_files(stack, spec, &mut settings);
     settings
 }
 
 /// Adds everything that has no custom format, and the command of the health check.
-fn add_serialized_settings(spec: &ServiceSpec, settings: &mut Settings) {
+fn add_serialized_settings(spec: &ServiceSpec, notation: Notation, settings: &mut Settings) {
     // This cannot fail, because the model has only string keys and no floats. If it failed, no settings would
     // be shown.
     let mut value = serde_json::to_value(spec).unwrap_or(Value::Null);
-    let health_command =
-        value.pointer("/template/container/healthcheck/test").map(format_value).unwrap_or_default();
+    let test = value.pointer("/template/container/healthcheck/test");
+    let mut health_command = test.map(|test| notation.format_value(test)).unwrap_or_default();
+    // Otherwise, a line for the shell would look like a command of one word.
+    let check = spec.template.container.healthcheck.as_ref();
+    if notation == Notation::Exact && check.is_some_and(|check| matches!(check.test, HealthTest::Shell(_))) {
+        health_command.insert_str(0, "CMD-SHELL ");
+    }
     for path in CUSTOM_FORMATS {
         if let Some(part) = value.pointer_mut(path) {
             *part = Value::Null;
         }
     }
-    add_settings("", &value, settings);
+    add_settings(NAMES, "", &value, notation, settings);
     settings.insert("healthcheck.test".to_owned(), Setting::Text(health_command));
 }
 
@@ -166,7 +184,7 @@ fn strip_stack(stack: &str, name: &str) -> String {
 }
 
 /// Adds ports, mounts, networks and placement rules.
-fn add_lists(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
+fn add_lists(stack: &str, spec: &ServiceSpec, notation: Notation, settings: &mut Settings) {
     let short_name = |name: &str| strip_stack(stack, name);
     let container = &spec.template.container;
     let placement = &spec.template.placement;
@@ -183,7 +201,12 @@ fn add_lists(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
     add_list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
     add_list(
         "volumes",
-        mounts.as_array().into_iter().flatten().map(|mount| short_name(&format_value(mount))).collect(),
+        mounts
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|mount| short_name(&notation.format_value(mount)))
+            .collect(),
     );
     add_list("devices.requests", container.devices.requests.iter().map(ToString::to_string).collect());
     add_list("networks", container.networks.keys().map(|name| short_name(name)).collect());
@@ -257,33 +280,42 @@ fn add_files(stack: &str, spec: &ServiceSpec, settings: &mut Settings) {
     }
 }
 
-/// Adds the part `value` of the spec, which has this path, to `settings`.
-fn add_settings(path: &str, value: &Value, settings: &mut Settings) {
-    let name = get_compose_name(path);
+/// Adds the part `value` of the spec, which has this path, to `settings`. `names` renames paths.
+pub(super) fn add_settings(
+    names: &[(&str, &str)],
+    path: &str,
+    value: &Value,
+    notation: Notation,
+    settings: &mut Settings,
+) {
+    let name = get_compose_name(names, path);
     let setting = match value {
         Value::Null => return,
         // Only the fields of an object are settings.
         Value::Object(parts) => {
             for (key, part) in parts {
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                add_settings(&path, part, settings);
+                add_settings(names, &path, part, notation, settings);
             }
             return;
         }
         Value::Array(values) if !ORDERED.contains(&&*name) => {
-            Setting::List(values.iter().map(format_value).collect())
+            Setting::List(values.iter().map(|item| notation.format_item(item)).collect())
         }
+        // An empty command overrides that of the image, and so differs from a missing one.
+        Value::Array(values) if values.is_empty() => Setting::Text("[]".to_owned()),
+        Value::String(text) if split_map_entry(&name).is_some() => Setting::Text(notation.format_text(text)),
         Value::Number(number) => Setting::Text(format_number(&name, &number.to_string())),
         Value::String(text) if KEYWORDS.contains(&&*name) => Setting::Text(to_kebab_case(text)),
-        other => Setting::Text(format_value(other)),
+        other => Setting::Text(notation.format_value(other)),
     };
     settings.insert(name, setting);
 }
 
 /// Returns the name in a Compose file for a path in the serialized spec: `template.restart.delay` becomes
 /// `deploy.restart_policy.delay`.
-fn get_compose_name(path: &str) -> String {
-    for (prefix, replacement) in NAMES {
+fn get_compose_name(names: &[(&str, &str)], path: &str) -> String {
+    for (prefix, replacement) in names {
         if let Some(rest) = path.strip_prefix(prefix) {
             return format!("{replacement}{rest}");
         }
@@ -291,91 +323,10 @@ fn get_compose_name(path: &str) -> String {
     path.to_owned()
 }
 
-/// Formats any value as text, never as JSON.
-fn format_value(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) => text.clone(),
-        Value::Array(values) => values.iter().map(format_value).collect::<Vec<_>>().join(" "),
-        Value::Object(parts) => format_object(parts),
-    }
-}
-
-/// Formats an object in a list, such as a mount: the main value, then all settings that differ from their
-/// defaults.
-fn format_object(parts: &serde_json::Map<String, Value>) -> String {
-    // This is how an enum variant with fields is serialized: `{"Volume": {"name": "data"}}`.
-    if let Some((variant, inner)) = parts.iter().next().filter(|(key, _)| starts_uppercase(key))
-        && parts.len() == 1
-    {
-        return match inner {
-            Value::Object(_) => format!("{} {}", to_kebab_case(variant), format_value(inner)),
-            _ => format_value(inner),
-        };
-    }
-    // An object with a `kind` and a `target` is a mount.
-    if let (Some(Value::Object(kind)), Some(target)) = (parts.get("kind"), parts.get("target")) {
-        return format_mount(kind, &format_value(target), parts);
-    }
-    let is_set = |value: &&Value| {
-        !matches!(value, Value::Null | Value::Bool(false)) && !format_value(value).is_empty()
-    };
-    let set = parts.iter().filter(|(_, value)| is_set(value));
-    set.map(|(key, value)| format!("{key}={}", format_value(value))).collect::<Vec<_>>().join(" ")
-}
-
-/// Formats a mount as in Compose's short syntax, followed by other options: `data:/var/lib/db:ro
-/// nocopy=true`. `parts` is the whole serialized mount, and `kind` is its enum, such as `{"Volume": {"name":
-/// "data"}}`.
-fn format_mount(
-    kind: &serde_json::Map<String, Value>,
-    target: &str,
-    parts: &serde_json::Map<String, Value>,
-) -> String {
-    let mut text = target.to_owned();
-    let mut options = Vec::new();
-    for (variant, inner) in kind {
-        let Value::Object(inner) = inner else { continue };
-        let source = inner.get("name").or_else(|| inner.get("source")).map(format_value).unwrap_or_default();
-        if !source.is_empty() {
-            text = format!("{source}:{target}");
-        } else if variant == "Tmpfs" {
-            text = format!("tmpfs:{target}");
-        }
-        for (key, value) in inner.iter().filter(|(key, _)| !matches!(key.as_str(), "name" | "source")) {
-            let value = match value.as_u64() {
-                Some(mode) if key == "mode" => format!("{mode:04o}"),
-                _ => format_value(value),
-            };
-            // `create_host_path` only reflects whether the file uses the short or the long syntax, so it is
-            // not shown.
-            if !matches!(value.as_str(), "" | "false") && key != "create_host_path" {
-                options.push(format!("{key}={value}"));
-            }
-        }
-    }
-    if parts.get("read_only") == Some(&Value::Bool(true)) {
-        text.push_str(":ro");
-    }
-    options.into_iter().fold(text, |text, option| format!("{text} {option}"))
-}
-
-fn starts_uppercase(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_ascii_uppercase())
-}
-
-/// Converts `StopFirst` to `stop-first`, as in a Compose file.
-fn to_kebab_case(text: &str) -> String {
-    let mut words = String::new();
-    for c in text.chars() {
-        if c.is_ascii_uppercase() && !words.is_empty() {
-            words.push('-');
-        }
-        words.push(c.to_ascii_lowercase());
-    }
-    words
+/// Splits the name of an entry of one of the `MAPS` into the map and the key: `environment.PORT` becomes
+/// `environment` and `PORT`.
+pub(crate) fn split_map_entry(name: &str) -> Option<(&str, &str)> {
+    MAPS.into_iter().find_map(|map| Some((map, name.strip_prefix(map)?.strip_prefix('.')?)))
 }
 
 fn format_number(name: &str, number: &str) -> String {

@@ -1,21 +1,18 @@
 //! Lists the settings of a service for users, under their names in a Compose file.
 
 use crate::{
-    diff::{Setting, collect_settings},
+    diff::{Notation, Setting, collect_settings, split_map_entry},
     model::ServiceSpec,
 };
 use std::collections::BTreeMap;
-
-/// Settings that are maps with keys of the user's choice. Their entries are listed as `KEY=VALUE`, even if
-/// the value is empty, 0 or false.
-const MAPS: [&str; 5] = ["environment", "labels", "deploy.labels", "sysctls", "logging.options"];
+use wharf_units::text::quote_word;
 
 /// Returns the values of all settings that differ from their defaults, by the name of the setting.
 #[must_use]
 pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     // Without a stack, volumes, networks and secrets keep their full names, which other commands need.
-    let mut settings = collect_settings("", spec);
-    let defaults = collect_settings("", &ServiceSpec::default());
+    let mut settings = collect_settings("", spec, Notation::Plain);
+    let defaults = collect_settings("", &ServiceSpec::default(), Notation::Plain);
     let container = &spec.template.container;
     for (name, words) in [("command", &container.command), ("entrypoint", &container.entrypoint)] {
         if let Some(words) = words {
@@ -44,19 +41,10 @@ pub fn list_settings(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
     listed
 }
 
-/// Splits the name of an entry of one of the `MAPS` into the map and the key: `environment.PORT` becomes
-/// `environment` and `PORT`.
-fn split_map_entry(name: &str) -> Option<(&str, &str)> {
-    MAPS.into_iter().find_map(|map| Some((map, name.strip_prefix(map)?.strip_prefix('.')?)))
-}
-
 /// Joins the words of a command, quoted as a shell would need them. An empty command is written as `[]`.
 fn join_words(words: &[String]) -> String {
-    let is_plain = |word: &str| {
-        !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:=,@%+".contains(c))
-    };
-    let quote = |word: &String| {
-        if is_plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-    };
-    if words.is_empty() { "[]".to_owned() } else { words.iter().map(quote).collect::<Vec<_>>().join(" ") }
+    if words.is_empty() {
+        return "[]".to_owned();
+    }
+    Vec::from_iter(words.iter().map(|word| quote_word(word))).join(" ")
 }

@@ -1,18 +1,25 @@
 //! Writes the notes about a service in the plan of `wharf apply`, for example which tasks stay, which stop
 //! first, and why tasks share a node. `before` is the real state, and `after` the simulated state after the
 //! change.
+//!
+//! A note about a lasting fact appears only in the plan that brings the fact about, so that people keep
+//! reading notes. Warnings appear in each plan, until their cause is gone.
 
+use super::{Note, NoteKind, Severity, splits, standbys};
 use crate::{
     canary,
     image_updates::list_preceding_jobs,
     model::{
-        ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, Task, format_slot_volume_name,
+        ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task,
+        format_slot_volume_name,
     },
+    routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
     state::{State, services::canaries::list_versions_to_compare},
 };
 use std::{collections::BTreeSet, sync::Arc};
+use wharf_units::CommandLine;
 
 /// Largest number of mounts that a note names.
 const MAX_NAMED_MOUNTS: usize = 3;
@@ -24,34 +31,102 @@ pub(super) fn create_notes(
     after: &State,
     service: &Service,
     has_placements: bool,
-) -> Vec<String> {
-    if !service.spec.parameters.is_empty() {
-        let note = format!("it does not run now, but on request: wharf job start {}", service.name);
-        return [note].into_iter().chain(explain_sleepers(after, service)).collect();
+) -> Vec<Note> {
+    let mut notes = Vec::new();
+    let mut add = |severity, kind, texts: Vec<String>| {
+        notes.extend(texts.into_iter().map(|text| Note::new(severity, kind, &service.name, text)));
+    };
+    add(Severity::Danger, NoteKind::Data, Vec::from_iter(explain_left_volume(before, service)));
+    add(Severity::Warning, NoteKind::Network, routing::warn_about_update(before, after, service));
+    let explained = if service.spec.has_runs() {
+        explain_runs(before, after, service)
+    } else {
+        add(Severity::Danger, NoteKind::Data, Vec::from_iter(explain_scaled_writer(before, service)));
+        explain_tasks(before, after, service, has_placements)
+    };
+    for (kind, text) in explained {
+        add(Severity::Note, kind, Vec::from_iter(text));
     }
-    if service.spec.schedule.is_some() {
-        let note = match service.spec.active_schedule() {
-            Some(_) => "it does not run now, but at the times of its schedule",
-            None => "it is suspended",
-        };
-        return [note.to_owned()].into_iter().chain(explain_sleepers(after, service)).collect();
+    add(Severity::Note, NoteKind::Standby, standbys::create_notes(before, after, service));
+    if has_placements {
+        let text = explain_if_new(before, after, service, splits::explain_loopback_ports);
+        add(Severity::Note, NoteKind::Network, Vec::from_iter(text));
     }
-    let mut notes = Vec::from_iter(explain_canary(before, service));
-    notes.extend(explain_jobs(before, after, service));
-    notes.extend(explain_remaining_tasks(before, after, service));
-    let has_earlier_tasks = || before.tasks_of(service.id).next().is_some();
-    if has_placements && has_earlier_tasks() {
-        notes.extend(explain_data_stop(service).or_else(|| explain_resource_stop(before, after, service)));
+    notes
+}
+
+/// Returns the notes that concern several services of a stack together.
+pub(super) fn create_stack_notes(before: &State, after: &State, spec: &StackSpec) -> Vec<Note> {
+    let mut network_warnings = splits::create_warnings(after, &spec.name);
+    let network_notes = routing::create_notes(after, spec, &mut network_warnings);
+    let groups = [
+        (Severity::Warning, NoteKind::Network, network_warnings),
+        (Severity::Warning, NoteKind::Standby, standbys::create_warnings(before, after, &spec.name)),
+        (Severity::Note, NoteKind::Network, network_notes),
+    ];
+    let notes = groups.into_iter().flat_map(|(severity, kind, texts)| {
+        texts.into_iter().map(move |(service, text)| Note { service, kind, severity, text })
+    });
+    notes.collect()
+}
+
+/// Returns the note that `explain` has on a service after the change, unless it had the same one before.
+fn explain_if_new(
+    before: &State,
+    after: &State,
+    service: &Service,
+    explain: impl Fn(&State, &Service) -> Option<String>,
+) -> Option<String> {
+    let text = explain(after, service)?;
+    let previous = before.service(service.id).and_then(|previous| explain(before, previous));
+    (previous.as_ref() != Some(&text)).then_some(text)
+}
+
+/// Returns the notes about a job that runs by a schedule or on request.
+fn explain_runs(before: &State, after: &State, job: &Service) -> Vec<(NoteKind, Option<String>)> {
+    let explain_start = |_: &State, job: &Service| {
+        if !job.spec.parameters.is_empty() {
+            Some(format!("it does not run now, but on request: wharf job start {}", job.name))
+        } else if job.spec.active_schedule().is_some() {
+            Some("it does not run now, but at the times of its schedule".to_owned())
+        } else {
+            job.spec.schedule.as_ref().map(|_| "it is suspended".to_owned())
+        }
+    };
+    let explain_own_sleepers =
+        |state: &State, job: &Service| if job.spec.has_runs() { explain_sleepers(state, job) } else { None };
+    vec![
+        (NoteKind::Schedule, explain_if_new(before, after, job, explain_start)),
+        (NoteKind::Schedule, explain_if_new(before, after, job, explain_own_sleepers)),
+    ]
+}
+
+/// Returns the notes about the order and the nodes of a service's tasks.
+fn explain_tasks(
+    before: &State,
+    after: &State,
+    service: &Service,
+    has_placements: bool,
+) -> Vec<(NoteKind, Option<String>)> {
+    let mut notes = vec![
+        (NoteKind::Rollout, explain_canary(before, service)),
+        (NoteKind::Rollout, explain_jobs(before, after, service)),
+        (NoteKind::Rollout, explain_remaining_tasks(before, after, service)),
+    ];
+    if has_placements && before.tasks_of(service.id).next().is_some() {
+        let stop = explain_data_stop(service).or_else(|| explain_resource_stop(before, after, service));
+        notes.push((NoteKind::Rollout, stop));
     }
     if has_placements {
-        notes.extend(explain_directories(before, after, service));
+        let explain = |state: &State, service: &Service| explain_directories(before, state, service);
+        notes.push((NoteKind::Data, explain_if_new(before, after, service, explain)));
     }
-    if has_placements || service.unplaced.contains_key(&service.template_version) {
-        notes.extend(explain_image_volume(after, service));
+    // The plan that brought the image has named this volume. Now it may be why the task has no node.
+    if service.unplaced.contains_key(&service.template_version) {
+        notes.push((NoteKind::Data, explain_image_volume(after, service)));
     }
-    notes.extend(explain_scaled_writer(before, service));
     if has_placements && matches!(service.spec.mode, Mode::Replicated { .. }) {
-        notes.extend(explain_shared_nodes(after, service));
+        notes.push((NoteKind::Placement, explain_if_new(before, after, service, explain_shared_nodes)));
     }
     notes
 }
@@ -102,10 +177,8 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
     let mut jobs =
         list_preceding_jobs(before, previous_service).into_iter().filter_map(|job| after.service(job.id));
     let job = jobs.find(|job| old != new && job.spec.template.container.image == *old)?;
-    Some(format!(
-        "{0} keeps the old image, and does not run; to run it first: wharf update {0} --image {new}",
-        job.name
-    ))
+    let update = CommandLine::wharf(["update", job.name.to_string().as_str(), "--image", new.as_str()]);
+    Some(format!("{} keeps the old image, and does not run; to run it first: {update}", job.name))
 }
 
 /// Returns a note that names the services of the job's stack that sleep (scale to zero) while idle, and that
@@ -177,15 +250,21 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
     let mut volumes = service.list_all_image_volumes(&service.spec.template.container);
     let (name, mount) = volumes.find(|(_, mount)| matches!(mount.slot, Slot::Replica(_)))?;
     let node = after.volume(name)?.nodes.values().next()?;
-    let path = &mount.path;
-    Some(format!(
-        "the data in {path}, which its image declares, is in volume {name}, so its task waits if {node} is lost; if the data \
-         is disposable, add tmpfs: [{path}]"
-    ))
+    Some(format!("the data in {}, which its image declares, is in volume {name} on {node}", mount.path))
+}
+
+/// Returns the note about a `VOLUME` of a new image at `path`, where the Compose file mounts nothing. It does
+/// not advise a tmpfs, which would hide the image's files there, and lose the data of a database.
+#[must_use]
+pub fn describe_image_volume(path: &str) -> String {
+    format!(
+        "its image declares a volume at {path}, so the task stays on its node once it has written there; to back \
+         that data up, mount a named volume with x-wharf-backup there"
+    )
 }
 
 /// Returns a warning if a slot leaves its data behind, because a mount without a source comes or goes.
-pub(super) fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
+fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
     let previous = before.service(service.id).filter(|previous| before.follows_compose(previous))?;
     let (old, new) = (&previous.spec.template.container, &service.spec.template.container);
     let (old_paths, new_paths) = (previous.list_anonymous_paths(), service.list_anonymous_paths());

@@ -1,6 +1,7 @@
 //! Simulates the cluster on a copy of the state, to predict the effects of a change. The simulated agents do
 //! at once what they are asked.
 
+use super::chains::Chains;
 use crate::{
     command::{Command, Envelope, TaskReport},
     ids::{ServiceId, Timestamp},
@@ -21,7 +22,8 @@ const MAX_ROUNDS: usize = 1_000;
 /// Largest number of services for which [`MAX_ROUNDS`] is counted.
 const MAX_COUNTED_SERVICES: usize = 10;
 
-/// Returns the state after the command that `create` makes of `spec`, and everything that follows.
+/// Returns the state after the command that `create` makes of `spec`, and everything that follows. Returns
+/// `None` once `is_abandoned` says that nobody waits for the result.
 ///
 /// # Errors
 /// When the command is rejected.
@@ -29,20 +31,40 @@ pub(super) fn simulate(
     state: &State,
     spec: &StackSpec,
     create: impl Fn(StackSpec) -> Command,
-) -> Result<State, Rejection> {
-    let mut copy = state.clone();
-    let apply = create(limit_batches(spec));
-    let now = copy.now();
-    execute(&mut copy, now, apply)?;
-    let declared: BTreeSet<ServiceId> = copy.services_of(&spec.name).map(|service| service.id).collect();
-    let removing = copy.services().filter(|service| service.removing && *service.name.stack == spec.name);
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<Option<State>, Rejection> {
+    let mut applied = state.clone();
+    execute(&mut applied, state.now(), create(limit_batches(spec)))?;
+    let run = |chains: &Chains| {
+        let mut copy = applied.clone();
+        chains.cut(&mut copy);
+        run_stack(copy, &spec.name, is_abandoned)
+    };
+    let mut chains = Chains::find(&applied, &spec.name);
+    match run(&chains)? {
+        Some(after) if chains.join_blocked(&after) => run(&chains),
+        after => Ok(after),
+    }
+}
+
+/// Returns the state in which the changes of a stack have ended, or `None` if the simulation is abandoned.
+fn run_stack(
+    mut copy: State,
+    stack: &str,
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<Option<State>, Rejection> {
+    let declared: BTreeSet<ServiceId> = copy.services_of(stack).map(|service| service.id).collect();
+    let removing = copy.services().filter(|service| service.removing && *service.name.stack == *stack);
     let affected: BTreeSet<ServiceId> =
         declared.iter().copied().chain(removing.map(|service| service.id)).collect();
     loop {
-        run_until_stable(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared })?;
+        run_rounds(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared }, is_abandoned)?;
+        if is_abandoned() {
+            return Ok(None);
+        }
         // An update with canaries waits for a verdict on these first tasks. The simulation assumes that they
         // pass, unless they find no node, and then goes on.
-        let passed = copy.services_of(&spec.name).filter(|service| {
+        let passed = copy.services_of(stack).filter(|service| {
             service.runs_canary()
                 && !service.is_paused()
                 && !service.unplaced.contains_key(&service.template_version)
@@ -50,7 +72,7 @@ pub(super) fn simulate(
         let promotions: Vec<Command> =
             passed.map(|service| Command::PromoteRollout { service: service.name.clone() }).collect();
         if promotions.is_empty() {
-            return Ok(copy);
+            return Ok(Some(copy));
         }
         let now = copy.now();
         for command in promotions {
@@ -74,9 +96,21 @@ pub(super) struct SimulatedServices<'a> {
 /// # Errors
 /// When a following command is rejected.
 pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>) -> Result<(), Rejection> {
+    run_rounds(copy, services, /* is_abandoned */ &|| false)
+}
+
+/// Does the work of [`run_until_stable`], and ends early if the simulation is abandoned.
+fn run_rounds(
+    copy: &mut State,
+    services: SimulatedServices<'_>,
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<(), Rejection> {
     let mut now = copy.now();
     let mut reconciled = services.reconciled.clone();
     for _ in 0..MAX_ROUNDS * services.awaited.len().clamp(1, MAX_COUNTED_SERVICES) {
+        if is_abandoned() {
+            break;
+        }
         let changes = reconcile_without_job_runs(copy, &reconciled, now);
         let next_time = changes.later_reconciliations.iter().map(|(_, at)| *at).filter(|at| *at > now).min();
         let has_reconciled = !changes.commands.is_empty();

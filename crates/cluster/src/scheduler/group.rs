@@ -38,6 +38,9 @@ use std::{
 /// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is
 /// avoided.
 const MAX_FAILURES: usize = 5;
+/// Largest number of services for which the scheduler foresees and remembers placements around waits for
+/// dependencies. That only refines the ranks of nodes, and its cost grows with the square of this number.
+pub(super) const MAX_FORESEEN_SERVICES: usize = 64;
 /// Weight of a failure that happens before the program starts. Such a failure is more often caused by the
 /// node. `wharf apply` gives up after three attempts, so two such failures must be enough to avoid the node.
 const EARLY_FAILURE_WEIGHT: usize = 3;
@@ -324,6 +327,7 @@ impl<'a> Group<'a> {
         if self.has_replacements
             || self.service.spec.depends_on.is_empty()
             || self.state.has_affinities(self.service)
+            || self.state.services_of(&self.service.name.stack).nth(MAX_FORESEEN_SERVICES).is_some()
         {
             return changes;
         }

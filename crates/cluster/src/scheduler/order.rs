@@ -15,7 +15,7 @@
 use super::{
     Decisions,
     cluster_view::ClusterView,
-    group::{Group, GroupResult},
+    group::{Group, GroupResult, MAX_FORESEEN_SERVICES},
 };
 use crate::ids::TaskId;
 use std::{cmp::Reverse, collections::BTreeSet};
@@ -98,6 +98,7 @@ impl<'a, 'g> Attempt<'a, 'g> {
         let mut view = view.clone();
         let mut decisions = Decisions::default();
         let mut results = Vec::new();
+        let mut foreseen = 0;
         for group in groups {
             // Tasks that waited for other services (`depends_on`) go to the nodes that the plan of their
             // stack showed. So the nodes are ranked without the tasks that started or completed meanwhile.
@@ -108,12 +109,15 @@ impl<'a, 'g> Attempt<'a, 'g> {
                 GroupResult::Waiting if waiting == WaitingTasks::Reserve => {
                     group.reserve_nodes(&mut view);
                 }
-                GroupResult::Waiting => group.add_expected_tasks(&mut view),
+                GroupResult::Waiting if foreseen < MAX_FORESEEN_SERVICES => {
+                    foreseen += 1;
+                    group.add_expected_tasks(&mut view);
+                }
                 // The state still has a reason why these tasks had no node, which is obsolete now.
                 GroupResult::Placed if group.service.unplaced.contains_key(&group.version) => {
                     decisions.obsolete_reasons.push((group.service.id, group.version));
                 }
-                GroupResult::Placed | GroupResult::Unplaced => {}
+                GroupResult::Placed | GroupResult::Unplaced | GroupResult::Waiting => {}
                 GroupResult::LimitReached => decisions.is_incomplete = true,
             }
             view.show_changes(&changes);

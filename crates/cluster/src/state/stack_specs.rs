@@ -1,11 +1,15 @@
 //! Rebuilds the spec of a stack from its objects. Its releases store only what they have replaced.
 
-use super::State;
+use super::{State, domain::change};
 use crate::{
+    ids::ServiceId,
     level::Level,
     model::{FileSpec, NetworkSpec, ServiceSpec, Stack, StackSpec},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl State {
     /// Returns the specs of a stack's services. Runs (`wharf run`) belong to no Compose file.
@@ -13,6 +17,15 @@ impl State {
     pub fn list_declared_specs(&self, stack: &str) -> BTreeMap<String, ServiceSpec> {
         let declared = self.services_of(stack).filter(|service| !service.is_run());
         declared.map(|service| (service.name.service.to_string(), (*service.spec).clone())).collect()
+    }
+
+    /// Removes an entry of `depends_on` without any other effect. This is only for the copy of the state on
+    /// which a plan is simulated.
+    pub(crate) fn forget_dependency(&mut self, dependent: ServiceId, dependency: ServiceId) {
+        let Some(name) = self.service(dependency).map(|service| service.name.service.clone()) else { return };
+        change(&mut self.services, &dependent, |service| {
+            Arc::make_mut(&mut service.spec).depends_on.remove(&*name);
+        });
     }
 
     /// Returns the spec that gives a stack these services, and changes nothing else.

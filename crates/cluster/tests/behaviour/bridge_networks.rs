@@ -52,8 +52,8 @@ fn an_old_bridge_network_stays_until_it_gets_a_new_name() {
     assert_eq!(world.state.stack("shop").unwrap().version, version, "the same file changes nothing");
     assert_eq!(world.state.network("shop_app").unwrap().spec.driver, NetworkDriver::Bridge);
     assert!(world.state.find_split_network("shop").is_some());
-    let warnings = preview(&world.state, &create_stack(&world, "shop_app", None, 3)).unwrap().warnings;
-    assert!(warnings[0].1.ends_with("(name: shop_app_2)"), "{warnings:?}");
+    let warnings = preview(&world.state, &create_stack(&world, "shop_app", None, 3)).unwrap().notes;
+    assert!(warnings[0].text.ends_with("(name: shop_app_2)"), "{warnings:?}");
 
     let node_with_data = world.running("shop/db")[0].node;
     apply(&mut world, "shop_app_2", None, 3);

@@ -270,7 +270,7 @@ fn a_plan_says_that_a_migration_stays_behind() {
     let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
     let notes = preview(&world.state, &spec).unwrap().notes;
     assert!(
-        notes.iter().any(|(_, note)| note.ends_with("wharf update shop/migrate --image app:1@b")),
+        notes.iter().any(|note| note.text.ends_with("wharf update shop/migrate --image app:1@b")),
         "{notes:?}"
     );
 }

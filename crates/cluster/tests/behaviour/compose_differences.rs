@@ -11,18 +11,16 @@ use wharf_cluster::{
 
 fn describe(world: &World, web: &ServiceSpec) -> Vec<(String, String)> {
     let services = [("web".to_owned(), web.clone())].into();
-    describe_compose_differences(
-        &world.state,
-        &StackSpec { name: "shop".into(), services, ..StackSpec::default() },
-    )
+    let spec = StackSpec { name: "shop".into(), services, ..StackSpec::default() };
+    let notes = describe_compose_differences(&world.state, &spec);
+    notes.into_iter().map(|note| (note.service.to_string(), note.text)).collect()
 }
 
 #[test]
 fn a_difference_is_named_once() {
     let mut world = World::at_newest_level(1);
     let plain = replicated("web:1", 1);
-    let notes = describe(&world, &plain);
-    assert!(matches!(&notes[..], [(name, text)] if name == "shop" && text.contains("WHARF_")), "{notes:?}");
+    assert_eq!(describe(&world, &plain), [], "a new stack gets no general note");
     world.apply("shop", vec![("web", plain.clone())]).unwrap();
     assert_eq!(describe(&world, &plain), []);
 

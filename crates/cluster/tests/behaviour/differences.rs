@@ -1,10 +1,12 @@
 //! Differences between two specs, as text for users.
 
+use std::collections::BTreeSet;
 use wharf_cluster::{
+    diff::{Disclosure, diff_volumes},
     ids::Millis,
     model::{
-        FileKind, FileUse, HealthCheck, HealthTest, Mode, Mount, MountKind, NetworkUse, Order, Port,
-        PortMode, ServiceSpec,
+        BackupPolicy, FileKind, FileUse, HealthCheck, HealthTest, Hook, Mode, Mount, MountKind, NetworkUse,
+        Order, Port, PortMode, ServiceSpec, StandbyPolicy, VolumeSpec,
     },
     preview::diff_specs,
 };
@@ -160,4 +162,102 @@ fn quantities_are_formatted_as_in_compose_files() {
         let found: Vec<String> = diff_specs("shop", &from, &to).iter().map(ToString::to_string).collect();
         assert_eq!(found, [expected]);
     }
+}
+
+fn create_check(test: HealthTest) -> Option<HealthCheck> {
+    let time = Millis(0);
+    Some(HealthCheck {
+        test,
+        interval: time,
+        timeout: time,
+        retries: 0,
+        start_period: time,
+        start_interval: time,
+    })
+}
+
+#[test]
+fn values_that_may_be_passwords_are_shown_only_on_request() {
+    let create = |password: &str| {
+        let mut spec = ServiceSpec::default();
+        let entry = || [("KEY".to_owned(), password.to_owned())].into();
+        let words = || vec![password.to_owned()];
+        let hooks = || vec![Hook { command: words(), environment: entry(), ..Hook::default() }];
+        spec.labels = entry();
+        let container = &mut spec.template.container;
+        (container.environment, container.labels, container.annotations) = (entry(), entry(), entry());
+        container.logging.options = entry();
+        (container.command, container.entrypoint) = (Some(words()), Some(words()));
+        container.healthcheck = create_check(HealthTest::Shell(password.to_owned()));
+        let steps = &mut container.hooks;
+        (steps.pre_start, steps.post_start, steps.pre_stop) = (hooks(), hooks(), hooks());
+        spec
+    };
+    let (none, first, second) = (ServiceSpec::default(), create("made-up-1"), create("made-up-2"));
+    for (from, to, word) in
+        [(&none, &first, "added"), (&first, &second, "changed"), (&first, &none, "removed")]
+    {
+        let differences = diff_specs("shop", from, to);
+        assert_eq!(differences.len(), 11, "{differences:?}");
+        for difference in differences {
+            assert!(difference.clone().disclose(Disclosure::All).to_string().contains("made-up"));
+            let hidden = difference.disclose(Disclosure::Harmless);
+            assert_eq!(hidden.describe_change(), word);
+            assert!(!format!("{hidden:?}").contains("made-up"));
+        }
+    }
+}
+
+#[test]
+fn different_values_look_different() {
+    let long = "x".repeat(100);
+    let (one, two) = (format!("{long} one"), format!("{long} two"));
+    let lists: [&[&str]; 11] = [
+        &[],
+        &[""],
+        &["a b"],
+        &["a  b"],
+        &["a\nb"],
+        &["a", "b"],
+        &["a\\nb"],
+        &["0"],
+        &["false"],
+        &[&one],
+        &[&two],
+    ];
+    let mut texts = BTreeSet::new();
+    let mut add = |change: &dyn Fn(&mut ServiceSpec)| {
+        let text = describe_change(change).concat();
+        assert!(!text.contains('\n') && !text.starts_with("options"), "{text}");
+        assert!(texts.insert(text.clone()), "{text} is shown for two values");
+    };
+    for words in lists.map(|words| Vec::from_iter(words.iter().map(ToString::to_string))) {
+        add(&|to| to.template.container.command = Some(words.clone()));
+        if let [word] = &words[..] {
+            add(&|to| to.template.container.environment = [("A".to_owned(), word.clone())].into());
+            add(&|to| to.template.container.healthcheck = create_check(HealthTest::Shell(word.clone())));
+            add(&|to| to.template.container.healthcheck = create_check(HealthTest::Exec(words.clone())));
+        }
+    }
+}
+
+#[test]
+fn backups_and_standbys_have_differences() {
+    let create = |days: u32, seconds: u64| {
+        let backup = BackupPolicy { keep: [("daily".to_owned(), days)].into(), ..BackupPolicy::default() };
+        let standby = StandbyPolicy { max_loss: Millis(seconds * 1000) };
+        VolumeSpec { backup: Some(backup.into()), standby: Some(standby), ..VolumeSpec::default() }
+    };
+    let describe = |from: &VolumeSpec, to: &VolumeSpec| -> Vec<String> {
+        diff_volumes(from, to).iter().map(ToString::to_string).collect()
+    };
+    assert_eq!(
+        describe(&create(7, 10), &create(1, 90)),
+        ["x-wharf-backup.keep.daily: 7 -> 1", "x-wharf-standby.max_loss: 10s -> 1m30s"]
+    );
+    assert_eq!(
+        describe(&create(7, 10), &VolumeSpec::default()),
+        ["x-wharf-backup: removed", "x-wharf-standby: removed"]
+    );
+    assert_eq!(describe(&VolumeSpec::default(), &create(7, 10))[0], "x-wharf-backup: added");
 }

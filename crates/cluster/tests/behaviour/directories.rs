@@ -204,7 +204,7 @@ fn a_preview_names_the_node_of_the_data() {
     let notes = |world: &World, version| {
         let services = [("db".to_owned(), db(version, 1))].into();
         let stack = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-        preview(&world.state, &stack).unwrap().notes.into_iter().map(|(_, note)| note).collect::<Vec<_>>()
+        preview(&world.state, &stack).unwrap().notes.into_iter().map(|note| note.text).collect::<Vec<_>>()
     };
     assert_eq!(
         notes(&world, 1),
@@ -212,7 +212,7 @@ fn a_preview_names_the_node_of_the_data() {
     );
     apply(&mut world, db(1, 1));
     report_directories(&mut world, true);
-    assert_eq!(notes(&world, 2), ["the task stays on node-1, which has the data in /srv/db"]);
+    assert_eq!(notes(&world, 2), [""; 0], "an update does not repeat the note");
 }
 
 #[test]

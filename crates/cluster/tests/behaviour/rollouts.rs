@@ -407,7 +407,7 @@ fn tasks_that_conflict_with_their_successor_stop_first() {
             let services = [("web".to_owned(), spec("web:2"))].into();
             let stack = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
             let notes = preview(&world.state, &stack).unwrap().notes;
-            assert!(notes.iter().any(|(_, note)| note.contains(expected)), "{notes:?}");
+            assert!(notes.iter().any(|note| note.text.contains(expected)), "{notes:?}");
             apply(&mut world, spec("web:2"));
             assert_eq!(observe_rollout(&mut world), (2, 3), "one at a time");
             assert_eq!(get_rollout_state(&world), RolloutState::Completed, "{mode:?}");

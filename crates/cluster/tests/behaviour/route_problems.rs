@@ -45,7 +45,7 @@ fn list_closed(routing: &Routing) -> String {
 fn list_notes(world: &World, command: Command) -> String {
     let Command::ApplyStack { spec, .. } = command else { panic!("{command:?} has no stack") };
     let plan = preview(&world.state, &spec).unwrap();
-    plan.warnings.into_iter().chain(plan.notes).map(|(_, note)| note + "\n").collect()
+    plan.notes.into_iter().map(|note| note.text + "\n").collect()
 }
 
 #[test]

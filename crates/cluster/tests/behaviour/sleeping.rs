@@ -427,7 +427,7 @@ fn a_plan_wakes_what_its_tasks_need_and_names_what_a_job_does_not_wake() {
             .unwrap();
     assert_eq!(plan.unplaced, []);
     assert!(plan.placements.iter().any(|task| task.service.to_string() == WEB), "{plan:?}");
-    assert!(plan.notes.iter().any(|(_, note)| note.starts_with("its runs do not wake web;")), "{plan:?}");
+    assert!(plan.notes.iter().any(|note| note.text.starts_with("its runs do not wake web;")), "{plan:?}");
 }
 
 #[test]

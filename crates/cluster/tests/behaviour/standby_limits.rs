@@ -14,7 +14,7 @@ use wharf_cluster::{
     ids::{Millis, NodeId},
     level::Level,
     model::{NodeDescription, Run, StackSpec, StandbyPhase, StandbyPolicy, TRUST_LABEL, VolumeSpec},
-    preview::preview,
+    preview::{Severity, preview},
     standby::{Planner, Report, list_limits, stays_plain},
 };
 
@@ -56,8 +56,8 @@ fn read_limits(world: &World) -> String {
 }
 
 fn list_warnings(world: &World, spec: &StackSpec) -> String {
-    let warnings = preview(&world.state, spec).expect("the stack is valid").warnings;
-    warnings.into_iter().map(|(_, text)| text).collect()
+    let notes = preview(&world.state, spec).expect("the stack is valid").notes;
+    notes.into_iter().filter(|note| note.severity != Severity::Note).map(|note| note.text).collect()
 }
 
 #[test]

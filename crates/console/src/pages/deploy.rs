@@ -12,7 +12,7 @@ use wharf_client::project::StoredProject;
 use wharf_cluster::{access::Action, model::RolloutState};
 use wharf_proto::{
     plans::has_changes,
-    remarks::{Remark, list_remarks},
+    remarks::{Remark, RemarkKind, list_remarks},
     v1::{GetRequest, Kind, PlanStackResponse, Service},
 };
 
@@ -279,7 +279,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         list_remarks(plan).into_iter().partition(|remark| remark.kind.is_harmful());
     html! {
         @for remark in &harmful {
-            div .card .problem .warning {
+            div .card .problem .(if remark.kind == RemarkKind::Danger { "bad" } else { "warning" }) {
                 p { strong { (remark.heading) } }
                 p .reason { (remark.text) }
             }
@@ -290,11 +290,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                     (render_state(judge(&change.action), &change.action)) " " strong { (change.service) }
                     @if change.tasks > 0 { span .muted { " " (count(change.tasks, "task")) } }
                     @if matches!(&*change.action, "update" | "scale") {
-                        ul .differences {
-                            @for difference in &change.differences {
-                                li { (difference.replace(" -> ", " → ")) }
-                            }
-                        }
+                        (render_differences(&change.differences))
                     }
                 }
             }
@@ -302,6 +298,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
                 li {
                     (render_state(judge(&object.action), &object.action)) " " (object.kind) " "
                     strong { (object.name) }
+                    @if !object.differences.is_empty() { (render_differences(&object.differences)) }
                 }
             }
         }
@@ -315,6 +312,12 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
             }
         }
         @if !plan.placements.is_empty() { h3 { "Nodes of the new tasks" } (render_placements(plan)) }
+    }
+}
+
+fn render_differences(differences: &[String]) -> Markup {
+    html! {
+        ul .differences { @for difference in differences { li { (difference.replace(" -> ", " → ")) } } }
     }
 }
 

@@ -1,0 +1,76 @@
+//! Differences in messages. A message has them twice: as values, and as texts for released clients and for
+//! users' scripts. The texts are always made from the values.
+
+use crate::{
+    legacy_differences::parse_difference,
+    v1::{self, PlanStackResponse},
+};
+use std::fmt;
+use wharf_cluster::{diff::Difference, keywords::Keyword};
+
+pub use wharf_cluster::diff::{DifferenceKind, Disclosure};
+
+impl From<Difference> for v1::Difference {
+    fn from(difference: Difference) -> Self {
+        let Difference { setting, kind, before, after, is_sensitive } = difference;
+        v1::Difference { setting, kind: kind.keyword().to_owned(), before, after, is_sensitive }
+    }
+}
+
+impl From<&v1::Difference> for Difference {
+    fn from(difference: &v1::Difference) -> Self {
+        Difference {
+            setting: difference.setting.clone(),
+            kind: difference.read_kind(),
+            before: difference.before.clone(),
+            after: difference.after.clone(),
+            is_sensitive: difference.is_sensitive,
+        }
+    }
+}
+
+impl v1::Difference {
+    /// Returns the kind. A kind of a later version counts as a change.
+    #[must_use]
+    pub fn read_kind(&self) -> DifferenceKind {
+        DifferenceKind::from_keyword(&self.kind).unwrap_or(DifferenceKind::Changed)
+    }
+
+    /// Returns whether its values were left out, and would be shown on request.
+    #[must_use]
+    pub fn has_hidden_values(&self) -> bool {
+        self.is_sensitive && self.before.is_none() && self.after.is_none()
+    }
+}
+
+impl fmt::Display for v1::Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&Difference::from(self), f)
+    }
+}
+
+/// Removes the values that `disclosure` does not cover from `settings`, and replaces `texts` with the texts
+/// of the result. Released controllers send only texts, from which `settings` is filled first.
+pub fn disclose(settings: &mut Vec<v1::Difference>, texts: &mut Vec<String>, disclosure: Disclosure) {
+    if settings.is_empty() {
+        settings.extend(texts.iter().map(|text| v1::Difference::from(parse_difference(text))));
+    }
+    for difference in settings.iter_mut().filter(|difference| !disclosure.shows(difference.is_sensitive)) {
+        difference.before = None;
+        difference.after = None;
+    }
+    settings.dedup();
+    *texts = settings.iter().map(ToString::to_string).collect();
+}
+
+impl PlanStackResponse {
+    /// Removes the values that `disclosure` does not cover from all differences, and writes their texts.
+    pub fn disclose(&mut self, disclosure: Disclosure) {
+        for change in &mut self.changes {
+            disclose(&mut change.settings, &mut change.differences, disclosure);
+        }
+        for object in &mut self.objects {
+            disclose(&mut object.settings, &mut object.differences, disclosure);
+        }
+    }
+}
