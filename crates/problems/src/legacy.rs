@@ -94,8 +94,13 @@ pub(crate) fn list_stored_commands(problem: &Problem) -> Vec<CommandLine> {
     if !problem.kind().is_none_or(can_quote_program) {
         return STORED_COMMANDS.iter().map(|arguments| create(arguments)).collect();
     }
-    let services = format!("{}/", problem.stack);
-    let mut commands = vec![create(&["rollout", "undo", &services]), create(&["update", &services])];
+    let (services, volumes) = (format!("{}/", problem.stack), format!("{}_", problem.stack));
+    let mut commands = vec![create(&["rollout", "undo", &services])];
+    commands.extend(["restart", "update"].map(|verb| create(&[verb, &services])));
+    commands.extend(["restore", "rm", "use"].map(|verb| create(&["volume", verb, &volumes])));
+    if !problem.node.is_empty() {
+        commands.push(create(&["node", "rm", &problem.node]));
+    }
     match find_subject(problem) {
         Some(Subject::Volume(name)) => {
             commands.extend(["backup", "restore", "use"].map(|verb| create(&["volume", verb, name])));
@@ -116,6 +121,7 @@ fn can_quote_program(kind: Kind) -> bool {
             | Kind::CommitDelayed
             | Kind::ImageUpdateFailing
             | Kind::ServiceFailing
+            | Kind::ServiceWaiting
             | Kind::SlowStart
             | Kind::UpdateStopped
             | Kind::UpdateRolledBack

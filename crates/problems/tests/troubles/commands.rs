@@ -22,7 +22,7 @@ fn format_reason(kind: &str, reason: &str) -> String {
 #[test]
 fn the_output_of_a_program_gets_no_context() {
     let output = "shop/db.1 on a1: the wharf gate is shut; try wharf volume ls or wharf apply";
-    for kind in ["slow-start", "service-failing", "job-failed", "a-later-kind"] {
+    for kind in ["slow-start", "service-failing", "service-waiting", "job-failed", "a-later-kind"] {
         assert_eq!(format_reason(kind, output), output);
     }
     assert_eq!(
