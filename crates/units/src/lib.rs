@@ -1,13 +1,17 @@
 //! Small values in Docker's notation: sizes, durations, CPUs, signals, paths, patterns, and the registry in
 //! an image name. Compose files, Docker's API, the client and the agent read them with the same functions.
+//! `text` and `CommandLine` show what users have written in terminals, advice and logs.
 
+mod command_line;
 mod image_names;
 mod millis;
 mod paths;
 mod patterns;
 mod quantities;
 mod signals;
+pub mod text;
 
+pub use command_line::CommandLine;
 pub use image_names::explicit_registry;
 pub use millis::Millis;
 pub use paths::resolve_in_root;
