@@ -4,7 +4,6 @@
 use crate::{
     client::Client,
     failure::{Failure, Result},
-    output::sanitize,
     stored_files::read_text,
 };
 use std::{
@@ -25,7 +24,7 @@ pub(crate) async fn decrypt_stack(client: &Client, mut stack: Stack) -> Result<S
     let keys = Keys { identities, ..Keys::of_stack(&stack.spec.name) };
     let decrypted = client.decrypt_stack(&mut stack, &keys).await;
     for warning in decrypted.inspect_err(|_| print_failures(&failures))? {
-        eprintln!("warning: {}", sanitize(&warning));
+        eprintln!("warning: {warning}");
     }
     Ok(stack)
 }
@@ -72,7 +71,7 @@ impl UserKeys {
 
 fn print_failures(failures: &BTreeSet<String>) {
     for failure in failures {
-        eprintln!("warning: {}", sanitize(failure));
+        eprintln!("warning: {failure}");
     }
 }
 

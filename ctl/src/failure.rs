@@ -5,6 +5,7 @@ use wharf_client::{Error, ErrorKind};
 use wharf_identity::DialError;
 pub use wharf_proto::display::format_error;
 use wharf_proto::v1::Cause;
+use wharf_units::text::escape_value;
 
 /// Exit code if the command failed.
 pub const FAILED: u8 = 1;
@@ -55,7 +56,9 @@ impl Failure {
 
     /// Returns a function that describes a failed `action`, such as `read`, on a file.
     pub fn of_file<E: std::fmt::Display>(action: &str, path: &std::path::Path) -> impl FnOnce(E) -> Self {
-        move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+        move |error| {
+            Failure::failed(format!("cannot {action} {}: {error}", escape_value(&path.to_string_lossy())))
+        }
     }
 
     pub fn not_found(message: impl Into<String>) -> Self {

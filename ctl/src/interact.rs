@@ -14,7 +14,7 @@ use crate::{
     cli::DetachArgs,
     client::Client,
     failure::{Failure, Result},
-    output::sanitize,
+    output::advise_wharf,
 };
 use signals::SignalMode;
 use std::{future::pending, time::Duration};
@@ -181,7 +181,11 @@ impl Session {
                 let Session { sender, mut frames, .. } = self;
                 drop(sender);
                 while let Ok(Some(_)) = frames.next().await {}
-                eprintln!("detached from {}; to attach again: wharf attach {}", begun.task, begun.task);
+                eprintln!(
+                    "detached from {}; to attach again: {}",
+                    begun.task,
+                    advise_wharf(["attach", &begun.task])
+                );
                 Ok(())
             }
         }
@@ -211,7 +215,7 @@ async fn wait_for_start(frames: &mut Frames) -> std::result::Result<Start, Statu
         match receive(frames).await? {
             Frame::Begun(begun) => return Ok(Start::Begun(begun)),
             Frame::Ended(ended) => return Ok(Start::Ended(ended)),
-            Frame::Note(note) => eprintln!("wharf: {}", sanitize(&note)),
+            Frame::Note(note) => eprintln!("wharf: {note}"),
             _ => {}
         }
     }
@@ -229,7 +233,7 @@ async fn receive(frames: &mut Frames) -> std::result::Result<Frame, Status> {
 /// Prints the final message of a session, and converts its exit code.
 fn check_exit(ended: &Ended) -> Result<()> {
     if !ended.message.is_empty() {
-        eprintln!("wharf: {}", sanitize(&ended.message));
+        eprintln!("wharf: {}", ended.message);
     }
     if ended.code == 0 { Ok(()) } else { Err(Failure::exit(ended.code)) }
 }
@@ -244,7 +248,7 @@ async fn print_frames(frames: &mut Frames, consumed: &watch::Sender<u64>) -> Res
         match receive(frames).await? {
             Frame::Output(bytes) => write_output(std::io::stdout(), bytes).await?,
             Frame::ErrorOutput(bytes) => write_output(std::io::stderr(), bytes).await?,
-            Frame::Note(note) => eprintln!("wharf: {}", sanitize(&note)),
+            Frame::Note(note) => eprintln!("wharf: {note}"),
             Frame::Ended(ended) => return Ok(ended),
             Frame::Taken(total) => {
                 consumed.send_replace(total);

@@ -2,7 +2,8 @@
 //! check.
 
 // These replace the macros of the standard library, which panic when the reader has left, as after
-// `wharf build 2>&1 | head`.
+// `wharf build 2>&1 | head`. `eprintln!` also cleans its message, which may contain any user's text.
+// `eprint!` is for text that its caller has cleaned and laid out.
 macro_rules! eprint {
     ($($argument:tt)*) => {
         drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($argument)*)))
@@ -13,7 +14,7 @@ macro_rules! eprintln {
         eprint!("\n")
     };
     ($($argument:tt)*) => {
-        eprint!("{}\n", format_args!($($argument)*))
+        eprint!("{}\n", wharf_units::text::clean_message(&format!($($argument)*)))
     };
 }
 
@@ -43,8 +44,9 @@ use clap::{
     FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use std::process::ExitCode;
+use std::{ffi::OsString, process::ExitCode};
 use wharf_client::{contexts, watch};
+use wharf_units::text::escape_value;
 
 /// Returns the version. Only the scripts that build packages add the Git commit to it, so that a new commit
 /// does not cause a rebuild during development.
@@ -57,6 +59,9 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return print_usage_error(&error),
     };
+    if let Some(context) = &cli.context {
+        output::set_advice_context(context);
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -127,7 +132,16 @@ fn print_usage_error(error: &clap::Error) -> ExitCode {
         eprint!("{help}");
         return ExitCode::from(failure::USAGE);
     }
-    // Ignore a closed output, because the exit code also reports the error.
-    let _ = error.print();
+    // clap repeats a wrong argument as it is, so such a message is cleaned like all other errors.
+    let has_invisible = |argument: OsString| {
+        let argument = argument.to_string_lossy();
+        escape_value(&argument) != argument
+    };
+    if error.use_stderr() && std::env::args_os().any(has_invisible) {
+        eprintln!("{error}");
+    } else {
+        // Ignore a closed output, because the exit code also reports the error.
+        let _ = error.print();
+    }
     ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::USAGE))
 }

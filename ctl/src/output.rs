@@ -1,14 +1,20 @@
 //! Prints objects and other values as tables, JSON, YAML or names.
 
+mod advice;
+mod cells;
 mod fit;
 mod jobs;
+mod lines;
 mod rows;
 mod style;
 mod table;
 pub mod time;
 
+pub use advice::{advise, advise_wharf, find_advice_context, set_advice_context};
+pub use cells::measure;
 pub use fit::{find_terminal_width, fit_table};
 pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};
+pub use lines::{clean_lines, print_exact, print_json_line, print_line, print_name, print_sentence};
 pub use rows::{fit_rows, format_value, object_table};
 pub use style::{Ink, Style};
 pub use table::{Layout, Table};
@@ -28,21 +34,6 @@ use wharf_proto::v1::{Object, VolumeSpec, object};
 /// Returns whether to use colours: on a terminal, unless `NO_COLOR` is set.
 pub fn use_colours() -> bool {
     stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
-}
-
-/// Prints a line to standard output.
-///
-/// # Errors
-/// If standard output cannot be written.
-pub fn print_line(line: &str) -> Result<()> {
-    Ok(writeln!(stdout().lock(), "{line}")?)
-}
-
-/// Returns untrusted text on one line and without control characters, which could change the state of the
-/// terminal.
-pub fn sanitize(text: &str) -> String {
-    let visible: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    visible.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Converts an object to JSON.
@@ -91,7 +82,7 @@ pub fn print_objects(objects: &[Object], format: Format) -> Result<()> {
         }
         Format::Name => {
             for object in objects {
-                writeln!(out, "{}", object_name(object))?;
+                print_name(&object_name(object))?;
             }
         }
     }
@@ -108,7 +99,7 @@ pub fn print_value(value: &impl Serialize, format: Format) -> Result<()> {
     } else {
         serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?
     };
-    print_line(text.trim_end())
+    print_exact(text.trim_end())
 }
 
 /// Prints a list as a document, as names, or as a table. `create_row` returns the cells of an item, and its
@@ -127,7 +118,7 @@ pub fn print_list<T: Serialize>(
         Format::Name => items
             .iter()
             .flat_map(|item| create_row(item).into_iter().take(1))
-            .try_for_each(|name| print_line(&name)),
+            .try_for_each(|name| print_name(&name)),
         Format::Table | Format::Wide => {
             let mut table = Table::new(headers);
             for item in items {
@@ -178,15 +169,12 @@ impl ObjectPrinter {
     pub fn print_change(&mut self, object: &Object) -> Result<()> {
         match self.format {
             Format::Table | Format::Wide => self.print_rows(std::slice::from_ref(object)),
-            Format::Json => {
-                let text = serde_json::to_string(&to_message(object));
-                print_line(&text.map_err(|error| Failure::failed(error.to_string()))?)
-            }
+            Format::Json => print_json_line(&to_message(object)),
             Format::Yaml => {
                 print_line("---")?;
                 print_value(&to_message(object), Format::Yaml)
             }
-            Format::Name => print_line(&object_name(object)),
+            Format::Name => print_name(&object_name(object)),
         }
     }
 
@@ -196,7 +184,7 @@ impl ObjectPrinter {
     /// If standard output cannot be written.
     pub fn print_removal(&mut self, object: &Object) -> Result<()> {
         match self.format {
-            Format::Table | Format::Wide => print_line(&format!("{} was removed", object_name(object))),
+            Format::Table | Format::Wide => print_sentence(&format!("{} was removed", object_name(object))),
             Format::Json | Format::Yaml | Format::Name => Ok(()),
         }
     }

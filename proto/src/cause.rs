@@ -2,6 +2,7 @@
 //! need not parse the error message.
 
 use std::fmt::Display;
+use wharf_units::text::escape_value;
 
 use prost::Message;
 use tonic::{Status, metadata::MetadataValue};
@@ -39,5 +40,6 @@ impl Cause {
 /// Returns the status `NotFound` for a missing object, with its cause attached.
 #[must_use]
 pub fn missing_error(kind: impl Display, name: impl Display) -> Status {
-    Cause::missing(&kind, &name).attach(Status::not_found(format!("there is no {kind} {name}")))
+    let message = format!("there is no {kind} {}", escape_value(&name.to_string()));
+    Cause::missing(&kind, &name).attach(Status::not_found(message))
 }

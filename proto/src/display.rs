@@ -318,31 +318,6 @@ pub fn describe_routes(routes: &[Route], service: &Service) -> Vec<String> {
     routes.iter().filter(|route| route.service == service.name).map(describe).collect()
 }
 
-/// Removes the sequences with which programs control a terminal, such as colours and titles (ECMA-48).
-pub fn remove_escapes(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
-    let mut chars = text.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c != '\x1b' {
-            plain.push(c);
-            continue;
-        }
-        match chars.next() {
-            // A control sequence (CSI), such as a colour, ends with a character from `@` to `~`.
-            Some('[') => drop(chars.find(|c| ('@'..='~').contains(c))),
-            // A control string, such as a title, ends with a bell, another escape, or the line.
-            Some(']' | 'P' | 'X' | '^' | '_') => {
-                while chars.next_if(|c| !matches!(c, '\x07' | '\x1b' | '\n')).is_some() {}
-                chars.next_if_eq(&'\x07');
-            }
-            // Other sequences have intermediate characters, and then one final character.
-            Some(' '..='/') => drop(chars.find(|c| !(' '..='/').contains(c))),
-            _ => {}
-        }
-    }
-    plain
-}
-
 /// Formats an error with its causes, separated by colons. Many messages contain their cause, which is not
 /// repeated.
 #[must_use]

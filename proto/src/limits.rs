@@ -4,6 +4,7 @@
 use crate::convert::Invalid;
 use wharf_cluster::ids::Millis;
 use wharf_cluster::local_name::SEPARATOR;
+use wharf_units::text::escape_value;
 
 /// Longest name of a stack or service, in bytes.
 pub(crate) const MAX_NAME_LENGTH: usize = 63;
@@ -68,7 +69,8 @@ fn check_name_up_to(max_length: usize, field: &str, value: &str) -> Result<(), I
     reject_if(value.len() > max_length, field, format_args!("is longer than {max_length} characters"))?;
     if !value.starts_with(|c: char| c.is_ascii_alphanumeric()) || !value.chars().all(is_valid) {
         let reason = format!(
-            "\"{value}\" may only contain letters, digits, '-', '_' and '.', and must start with a letter or digit"
+            "\"{}\" may only contain letters, digits, '-', '_' and '.', and must start with a letter or digit",
+            escape_value(value)
         );
         return Err(Invalid::new(field, reason));
     }

@@ -6,9 +6,9 @@ mod collector;
 mod membership;
 mod users;
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Arc;
+use wharf_units::text::clean_message;
 
 use anyhow::{Context, Result, ensure};
 use clap::{CommandFactory, FromArgMatches};
@@ -29,11 +29,7 @@ use args::{Args, Command, ServeArgs};
 pub fn run_program(version: &'static str) -> ExitCode {
     let matches = Args::command().version(version).get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::new(&args.log))
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .init();
+    wharf_logging::start_log(tracing_subscriber::EnvFilter::new(&args.log));
     let runtime = match tokio::runtime::Runtime::new().context("cannot start the async runtime") {
         Ok(runtime) => runtime,
         Err(error) => return report_failure(&error),
@@ -55,7 +51,7 @@ pub fn run_program(version: &'static str) -> ExitCode {
 }
 
 fn report_failure(error: &anyhow::Error) -> ExitCode {
-    eprintln!("wharf-registry: {error:#}");
+    eprintln!("wharf-registry: {}", clean_message(&format!("{error:#}")));
     ExitCode::FAILURE
 }
 

@@ -1,6 +1,5 @@
 //! Entry point of `wharf-agent`.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -32,11 +31,7 @@ pub fn run_program(version: &'static str) -> anyhow::Result<()> {
     let matches = Cli::command().version(version).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
-    let colours = std::io::stderr().is_terminal();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours);
-    // The logger must not report a failed write on the same output, because that second failure would end the
-    // thread.
-    log.log_internal_errors(false).with_writer(std::io::stderr).init();
+    wharf_logging::start_log(filter);
     limit_arenas();
     // The agent starts its background processes by running this program with one of these hidden commands.
     match &cli.command {

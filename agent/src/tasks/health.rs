@@ -9,6 +9,7 @@ mod tracker;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
+use wharf_units::text::clean_output_line;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -176,9 +177,7 @@ fn add_hint(test: &HealthTest, failure: String) -> String {
 
 /// Formats output as one line. Only the end of a long output is returned.
 pub(crate) fn format_output(output: &[u8]) -> String {
-    let text = wharf_proto::display::remove_escapes(&String::from_utf8_lossy(output));
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let line: String = line.chars().filter(|c| !c.is_control()).collect();
+    let line = clean_output_line(&String::from_utf8_lossy(output));
     let skip = line.chars().count().saturating_sub(MAX_OUTPUT_CHARS);
     line.chars().skip(skip).collect()
 }

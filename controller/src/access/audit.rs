@@ -21,6 +21,7 @@ pub(crate) use interactions::{describe_interaction, describe_node_images, descri
 pub(crate) use queue::AuditQueue;
 
 use std::net::IpAddr;
+use wharf_units::text::escape_value;
 
 use tonic::{Code, Status, metadata::MetadataValue};
 
@@ -88,14 +89,12 @@ pub(crate) fn attribute(mut entry: AuditEntry, user: &str, address: IpAddr) -> A
 }
 
 /// Truncates a text to at most `bytes` at a character boundary, and then appends `…`, which adds three bytes.
-/// A text that fits gets no `…`. Also replaces each control character by `?`.
+/// A text that fits gets no `…`. Invisible characters are escaped first.
 fn limit(text: &mut String, bytes: usize) {
+    *text = escape_value(text);
     if text.len() > bytes {
         text.truncate((0..=bytes).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));
         text.push('…');
-    }
-    if text.contains(char::is_control) {
-        *text = text.replace(char::is_control, "?");
     }
 }
 
@@ -244,7 +243,7 @@ mod tests {
             ..describe("stack.remove", format!("a\n{}", "ä".repeat(5000)))
         };
         let entry = attribute(entry, "alice", "::ffff:127.0.0.2".parse().unwrap());
-        assert!(entry.object.starts_with("a?ä") && entry.object.len() < 300, "{}", entry.object);
+        assert!(entry.object.starts_with(r"a\nä") && entry.object.len() < 300, "{}", entry.object);
         assert_eq!((&*entry.user, &*entry.address), ("alice", "127.0.0.2"));
     }
 }

@@ -2,9 +2,10 @@
 //! then runs the controller or one of the commands for a stopped controller.
 
 use std::{
-    io::{BufWriter, IsTerminal, stderr, stdout},
+    io::{BufWriter, stdout},
     process::ExitCode,
 };
+use wharf_units::text::clean_message;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
@@ -33,7 +34,7 @@ pub fn run_program(version: &'static str) -> ExitCode {
     // `inspect` and `--recover` are run by hand, so they fail with 1.
     let is_offline = cli.inspect_options().is_some() || cli.recover_options().is_some();
     let Err(error) = execute(cli) else { return ExitCode::SUCCESS };
-    eprintln!("Error: {}", format_error(error.as_ref()));
+    eprintln!("Error: {}", clean_message(&format_error(error.as_ref())));
     ExitCode::from(if is_offline { 1 } else { find_exit_code(&error) })
 }
 
@@ -46,8 +47,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
         return Ok(crate::features::sources::run_source_parser()?);
     }
     let filter = EnvFilter::try_new(&cli.log).with_context(|| format!("--log {}", cli.log))?;
-    let colours = stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(stderr).init();
+    wharf_logging::start_log(filter);
     // Two threads are enough: Raft and its disk writer have threads of their own, and expensive decisions run
     // in the blocking pool.
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use wharf_units::text::escape_value;
 
 use crate::model::{Files, Group, Plan, Stack};
 
@@ -30,7 +31,7 @@ impl fmt::Display for Plan {
             }
             for line in block {
                 // Containers choose the names of their files, which must not control the terminal.
-                writeln!(f, "{}", line.replace(char::is_control, "?"))?;
+                writeln!(f, "{}", escape_value(line))?;
             }
         }
         Ok(())

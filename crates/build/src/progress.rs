@@ -1,6 +1,7 @@
 //! Formats the events of a build as text, in a format similar to BuildKit's.
 
 use std::collections::BTreeMap;
+use wharf_units::text::clean_output;
 
 use crate::events::Event;
 
@@ -17,10 +18,10 @@ impl PlainProgress {
     /// Returns the text for an event, which can be empty.
     pub fn format_event(&mut self, event: &Event) -> String {
         match event {
-            Event::Note(note) => format!("note: {}\n", remove_control_characters(note)),
+            Event::Note(note) => format!("note: {}\n", clean_step_line(note)),
             Event::Started { step, name, .. } => {
                 self.running.insert(*step, Vec::new());
-                self.switch_step(*step) + &format!("#{step} {}\n", remove_control_characters(name))
+                self.switch_step(*step) + &format!("#{step} {}\n", clean_step_line(name))
             }
             Event::Log { step, bytes } => {
                 let Some(unprinted) = self.running.get_mut(step) else { return String::new() };
@@ -31,10 +32,8 @@ impl PlainProgress {
                 };
                 let complete_lines: Vec<u8> = unprinted.drain(..=end).collect();
                 let text = String::from_utf8_lossy(&complete_lines).into_owned();
-                let prefixed_lines: String = text
-                    .lines()
-                    .map(|line| format!("#{step} {}\n", remove_control_characters(line)))
-                    .collect();
+                let prefixed_lines: String =
+                    text.lines().map(|line| format!("#{step} {}\n", clean_step_line(line))).collect();
                 self.switch_step(*step) + &prefixed_lines
             }
             Event::Done { step, cached, millis } => {
@@ -46,7 +45,7 @@ impl PlainProgress {
                 self.close_step(*step) + &outcome
             }
             Event::Failed { step, message } => {
-                self.close_step(*step) + &format!("#{step} ERROR: {}\n", remove_control_characters(message))
+                self.close_step(*step) + &format!("#{step} ERROR: {}\n", clean_step_line(message))
             }
         }
     }
@@ -67,18 +66,16 @@ impl PlainProgress {
         let unprinted = self.running.remove(&step).unwrap_or_default();
         let mut text = self.switch_step(step);
         if !unprinted.is_empty() {
-            text.push_str(&format!(
-                "#{step} {}\n",
-                remove_control_characters(&String::from_utf8_lossy(&unprinted))
-            ));
+            text.push_str(&format!("#{step} {}\n", clean_step_line(&String::from_utf8_lossy(&unprinted))));
         }
         text
     }
 }
 
-/// Removes control characters, which could control the terminal.
-pub fn remove_control_characters(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control() || *c == '\t').collect()
+/// Cleans a line of a step's output. It keeps its indentation, by which compilers point at errors.
+#[must_use]
+pub fn clean_step_line(line: &str) -> String {
+    clean_output(line).trim_end_matches('\n').replace('\n', " ")
 }
 
 #[cfg(test)]
@@ -101,7 +98,7 @@ mod tests {
         ] {
             text.push_str(&plain.format_event(&event));
         }
-        let wanted = "#1 [1/2] RUN x\n#1 a\n\n#2 [2/2] RUN x\n#2 CACHED\n\n#1 half[2J\n#1 DONE 1.2s\n";
+        let wanted = "#1 [1/2] RUN x\n#1 a\n\n#2 [2/2] RUN x\n#2 CACHED\n\n#1 half\n#1 DONE 1.2s\n";
         assert_eq!(text, wanted);
     }
 }

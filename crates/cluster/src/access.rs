@@ -38,7 +38,7 @@ pub use crate::model::{
     ROLE_LABEL, STACK_LABEL, STACK_LABELS, find_file_owner, find_labelled_stack, find_network_owner,
     find_owner, find_service_owner, find_volume_owner, mounts_socket,
 };
-pub use crate::text::quote;
+
 pub use actions::Action;
 pub use authors::record_author;
 pub(crate) use authors::{check_late_entry, check_late_volume, credit_template, may_labels_control};

@@ -1,7 +1,9 @@
-//! Deserialization of shared texts, and quotes for shells.
+//! Deserialization of shared texts, and advice that the state can store.
 
+use crate::level::Level;
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
+use wharf_units::CommandLine;
 
 /// Deserializes a string that is usually empty, such as the message of a task. Empty strings share one
 /// allocation.
@@ -10,12 +12,9 @@ pub(crate) fn deserialize_shared<'de, D: Deserializer<'de>>(deserializer: D) -> 
     Ok(if text.is_empty() { Arc::default() } else { text })
 }
 
-/// Quotes a word for a shell. Admins copy the commands in errors and remedies, and users and nodes choose
-/// their words.
-#[must_use]
-pub fn quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace(char::is_control, "?").replace('\'', r"'\''"))
+/// Returns the command that creates a network, whose name may have spaces. The state stores refusals, so all
+/// controllers must write the same text.
+pub(crate) fn advise_network_creation(level: Level, name: &str) -> String {
+    let command = CommandLine::wharf(["network", "create", name]);
+    if level >= Level::NINTH { command.to_string() } else { command.words().join(" ") }
 }

@@ -1,6 +1,7 @@
 //! Errors and warnings about Compose files, with their positions and hints.
 
 use std::fmt;
+use wharf_units::text::escape_value;
 
 /// Severity of a [`Diagnostic`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,18 +43,18 @@ pub struct Diagnostic {
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.file.is_empty() {
-            write!(f, "{}:", self.file)?;
+            write!(f, "{}:", escape_value(&self.file))?;
             if self.line > 0 {
                 write!(f, "{}:{}:", self.line, self.column)?;
             }
             f.write_str(" ")?;
         }
-        write!(f, "{}: {}", self.severity, self.message)?;
+        write!(f, "{}: {}", self.severity, escape_value(&self.message))?;
         if let Some(text) = &self.source_line {
             write_snippet(f, text, self.line, self.column)?;
         }
         if let Some(hint) = &self.hint {
-            write!(f, "\n  hint: {hint}")?;
+            write!(f, "\n  hint: {}", escape_value(hint))?;
         }
         Ok(())
     }
@@ -66,11 +67,14 @@ const SNIPPET_WIDTH: usize = 100;
 fn write_snippet(f: &mut fmt::Formatter<'_>, text: &str, line: usize, column: usize) -> fmt::Result {
     let caret = column.saturating_sub(1);
     let first = if caret < SNIPPET_WIDTH { 0 } else { caret - SNIPPET_WIDTH / 2 };
-    // Tabs would move the caret away from its character, and escape sequences could control the terminal.
-    let window: String =
-        text.chars().skip(first).take(SNIPPET_WIDTH).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    write!(f, "\n{line:>5} | {}", window.trim_end())?;
-    write!(f, "\n      | {:width$}^", "", width = caret - first)
+    // A tab or an escape would move the caret away from its character, so each part is measured as it is shown.
+    let show = |start: usize, count: usize| {
+        escape_value(&text.chars().skip(start).take(count).collect::<String>().replace('\t', " "))
+    };
+    let hidden = (caret - first).saturating_sub(text.chars().skip(first).count());
+    let width = show(first, caret - first).chars().count() + hidden;
+    write!(f, "\n{line:>5} | {}", show(first, SNIPPET_WIDTH).trim_end())?;
+    write!(f, "\n      | {:width$}^", "")
 }
 
 /// All errors and warnings about the files of a project, sorted by file and line.

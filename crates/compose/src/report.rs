@@ -1,6 +1,7 @@
 //! Positions in files, and the collection of errors and warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use wharf_units::text::escape_value;
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
 
@@ -109,7 +110,7 @@ impl Report {
     }
 
     pub(crate) fn warn(&mut self, pos: Pos, message: impl Into<String>, hint: Option<String>) {
-        let message = sanitise(&message.into());
+        let message = shorten(&message.into());
         if !self.is_new(pos, &message) {
             return;
         }
@@ -118,7 +119,7 @@ impl Report {
 
     /// Warns about `subject`, such as a key's path. Equal warnings about several subjects are combined.
     pub(crate) fn warn_about(&mut self, pos: Pos, subject: &str, message: &str, hint: Option<String>) {
-        let subject = sanitise(subject);
+        let subject = shorten(subject);
         let full_message = format!("{subject}: {message}");
         if !self.is_new(pos, &full_message) {
             return;
@@ -137,7 +138,7 @@ impl Report {
             return;
         }
         let index = self.warnings.len();
-        self.add_warning(pos, sanitise(&full_message), hint);
+        self.add_warning(pos, shorten(&full_message), hint);
         // Beyond the limit, `add_warning` does not store the warning, so there is no index to record.
         if index < MAX_FINDINGS {
             self.groups.insert(group_key, index);
@@ -193,7 +194,7 @@ impl Report {
     }
 
     fn add_error(&mut self, pos: Pos, message: &str, hint: Option<String>) {
-        let message = sanitise(message);
+        let message = shorten(message);
         if !self.is_new(pos, &message) {
             return;
         }
@@ -278,17 +279,12 @@ impl Finding {
     }
 }
 
-/// Replaces control characters, which could control the terminal, and truncates long messages.
-fn sanitise(message: &str) -> String {
-    let mut text: String = message
-        .chars()
-        .take(MAX_MESSAGE)
-        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
-        .collect();
-    if message.chars().nth(MAX_MESSAGE).is_some() {
-        text.push_str("...");
+/// Returns a message on one line and of limited length.
+fn shorten(message: &str) -> String {
+    match message.char_indices().nth(MAX_MESSAGE) {
+        Some((end, _)) => escape_value(&message[..end]) + "...",
+        None => escape_value(message),
     }
-    text
 }
 
 #[cfg(test)]

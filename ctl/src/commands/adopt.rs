@@ -25,13 +25,14 @@ use crate::{
     cli::Adopt,
     client::{Client, list_request},
     failure::{Failure, Result, UNREACHABLE},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use records::{Adoption, Stage};
 use std::time::Duration;
 use wharf_adopt::Choices;
 use wharf_cluster::model::NodeState;
 use wharf_proto::v1::{Kind, Node, adoption_request::Step};
+use wharf_units::text::escape_value;
 
 /// Time in which the stacks must work, unless `--timeout` is given. It is shorter than that of other
 /// commands, because the sites are down meanwhile.
@@ -57,7 +58,7 @@ pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Dur
     // Such a node may have what the others lack.
     let silence = (nodes.iter())
         .find(|other| node.is_none() && !answering.contains(&other.name))
-        .map(|other| format!("node {} does not answer; see: wharf status", other.name));
+        .map(|other| format!("node {} does not answer; see: {}", other.name, advise_wharf(["status"])));
     if args.undo {
         return way_back::undo(client, &selected, args, silence.as_deref(), wait_timeout).await;
     }
@@ -93,7 +94,9 @@ pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Dur
 fn find_ready_node<'a>(nodes: &'a [Node], name: &str) -> Result<&'a str> {
     match nodes.iter().find(|node| node.name == name || node.id == name) {
         Some(node) if node.state() == Some(NodeState::Ready) => Ok(&node.name),
-        Some(_) => Err(Failure::failed(format!("node {name} is not ready; see: wharf status"))),
+        Some(_) => {
+            Err(Failure::failed(format!("node {name} is not ready; see: {}", advise_wharf(["status"]))))
+        }
         None => Err(Failure::missing("node", name)),
     }
 }
@@ -120,13 +123,16 @@ async fn continue_all(
                     if list_stack_services(client, &spec.name).await?.is_empty() {
                         print_line(&format!(
                             "{name} runs nowhere, because its stack was removed; to run it on Wharf: wharf \
-                             apply; in Docker: wharf adopt --undo {name}",
-                            name = sanitize(&spec.name)
+                             apply; in Docker: {}",
+                            advise_wharf(["adopt", "--undo", &spec.name]),
+                            name = escape_value(&spec.name)
                         ))?;
                     }
                 }
             }
-            _ if only_plans => print_line(&format!("{names}: interrupted; to continue: wharf adopt"))?,
+            _ if only_plans => {
+                print_line(&format!("{names}: interrupted; to continue: {}", advise_wharf(["adopt"])))?
+            }
             Stage::Returning => {
                 eprintln!("{names}: continuing the return to Docker");
                 way_back::give_back(client, adoption, wait_timeout).await?;

@@ -2,6 +2,7 @@
 
 use crate::failure::{Failure, Result};
 use std::io::{IsTerminal, Write, stderr, stdin};
+use wharf_units::text::clean_message;
 
 /// Asks the user for confirmation, unless `yes` is set.
 ///
@@ -16,7 +17,7 @@ pub(crate) async fn confirm(question: &str, yes: bool) -> Result<()> {
             "{question} Confirm with --yes, as standard input is not a terminal"
         )));
     }
-    eprint!("{question} [y/N] ");
+    eprint!("{} [y/N] ", clean_message(question));
     stderr().flush()?;
     if matches!(read_line().await?.trim().to_lowercase().as_str(), "y" | "yes") {
         Ok(())

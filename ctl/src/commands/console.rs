@@ -23,7 +23,7 @@ use wharf_proto::v1::{CreateLinkRequest, console_api_client::ConsoleApiClient};
 use crate::{
     client::{Client, explain_unknown_call},
     failure::{Failure, Result, UNREACHABLE},
-    output::{print_line, sanitize},
+    output::{print_line, print_sentence},
 };
 use session::{Admission, Session};
 
@@ -45,12 +45,8 @@ pub(super) async fn print_link(client: &Client, user: Option<String>) -> Result<
             result.map_err(|status| explain_unknown_call(status, "has no links for the console yet"))
         })
         .await?;
-    eprintln!(
-        "This link logs one browser in as {}, within {} minutes:",
-        sanitize(&link.user),
-        link.seconds / 60
-    );
-    print_line(&sanitize(&link.url))
+    eprintln!("This link logs one browser in as {}, within {} minutes:", link.user, link.seconds / 60);
+    print_sentence(&link.url)
 }
 
 /// Serves the console until the user stops the command.

@@ -1,10 +1,11 @@
 //! Shows the progress of the move of a volume or a task.
 
-use crate::{client::is_transient, output::sanitize};
+use crate::client::is_transient;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{IsTerminal, stderr};
 use tonic::{Status, Streaming};
 use wharf_proto::v1::MoveVolumeProgress;
+use wharf_units::text::clean_output_line;
 
 /// Shows `progress` until the move of `subject` has ended. `list_command` is the command with which users can
 /// find out where the subject is, if the connection is lost.
@@ -60,9 +61,9 @@ impl MoveProgress {
             self.bar.set_length(progress.total);
             self.bar.set_position(progress.copied);
         } else if self.bar.is_hidden() {
-            eprintln!("{}", sanitize(&progress.note));
+            eprintln!("{}", progress.note);
         } else {
-            self.bar.set_message(sanitize(&progress.note));
+            self.bar.set_message(clean_output_line(&progress.note));
         }
     }
 }

@@ -12,6 +12,7 @@ use super::{Session, open_session, wait_for_start};
 use crate::{
     client::{Client, is_transient},
     failure::{Failure, Result},
+    output::advise_wharf,
 };
 
 /// Largest number of controllers with which the client tries to start the task.
@@ -55,7 +56,9 @@ pub(crate) async fn open_run_session(client: &Client, run: Run) -> Result<Sessio
         }
     }
     let mut failure = lost.unwrap_or_else(|| Failure::unreachable("no controller could start the task"));
-    failure.message +=
-        &format!("; {name} may still start without this client; to remove it, run: wharf rm service {name}");
+    failure.message += &format!(
+        "; {name} may still start without this client; to remove it, run: {}",
+        advise_wharf(["rm", "service", &name])
+    );
     Err(failure)
 }

@@ -2,7 +2,6 @@
 //! enters at the provider, and polls the provider until the login is complete.
 
 use super::provider::{Session, Tokens, describe_refusal, extract_tokens};
-use crate::output::sanitize;
 use anyhow::anyhow;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -28,7 +27,7 @@ pub(super) async fn log_in(session: &Session<'_>, url: &Url) -> anyhow::Result<T
             describe_refusal(&started)
         ));
     };
-    eprintln!("Open {} on any device, and confirm the code {}", sanitize(page), sanitize(user_code));
+    eprintln!("Open {page} on any device, and confirm the code {user_code}");
     let deadline = Instant::now()
         + Duration::from_secs(started["expires_in"].as_u64().unwrap_or(MAX_WAIT).min(MAX_WAIT));
     let mut interval = started["interval"].as_u64().unwrap_or(INTERVAL).clamp(1, MAX_WAIT);

@@ -2,16 +2,14 @@
 //! cluster. The cluster has a *provider* for each issuer and audience that it accepts.
 
 use super::{find_providers, read_variable};
-use crate::{
-    failure::{Failure, Result},
-    output::sanitize,
-};
+use crate::failure::{Failure, Result};
 use anyhow::Context;
 use wharf_identity::{
     LoginClient,
     oidc::{IdToken, ProviderClient},
 };
 use wharf_proto::v1::{IdentityToken, PublicProvider};
+use wharf_units::text::clean_message_line;
 
 /// Source of a job's identity tokens.
 pub enum JobTokens {
@@ -54,7 +52,7 @@ impl JobTokens {
             }
             let [issuer, audience] =
                 ["iss", "aud"].map(|claim| token.claims.get(claim).cloned().unwrap_or_default());
-            offered = sanitize(&format!("issuer {issuer} and audience {audience}"));
+            offered = clean_message_line(&format!("issuer {issuer} and audience {audience}"));
         }
         let accepted: Vec<String> = providers
             .iter()

@@ -2,10 +2,7 @@
 //! device flow, and makes the requests that both have in common. Errors refer to the provider as "it".
 
 use super::{browser, device, read_variable};
-use crate::{
-    failure::{Failure, Result},
-    output::sanitize,
-};
+use crate::failure::{Failure, Result};
 use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
@@ -15,6 +12,7 @@ use wharf_identity::{
     oidc::{ProviderClient, Reply, Url},
 };
 use wharf_proto::v1::{IdentityToken, PublicProvider};
+use wharf_units::text::clean_message_line;
 
 /// Way in which a person reaches the provider's page.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,7 +50,7 @@ pub async fn ask_person(provider: &PublicProvider, flow: Option<Flow>) -> Result
         Failure::failed(format!(
             "cannot log in at provider {}: {}",
             provider.name,
-            sanitize(&format!("{cause:#}"))
+            clean_message_line(&format!("{cause:#}"))
         ))
     })?;
     Ok(IdentityToken { provider: provider.name.clone(), token: id_token, access_token })

@@ -10,6 +10,10 @@
 //! A last column with sentences, such as `MESSAGE`, is wrapped instead, so the steps count it at its wrapped
 //! width.
 
+use super::{
+    cells::{measure, take_end, take_start},
+    table::clean_row,
+};
 use std::io::{IsTerminal, stdout};
 
 /// Width of the tables that people read, if standard output is not a terminal.
@@ -50,7 +54,7 @@ pub fn find_terminal_width() -> Option<usize> {
 /// Returns a table that fits into the terminal. Without a terminal, programs may read the table, so it keeps
 /// its columns.
 pub fn fit_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> super::Table {
-    let mut grid = Grid { headers, rows };
+    let mut grid = Grid::new(headers, rows);
     let Some(width) = find_terminal_width() else {
         return grid.into_table(/* wrapped_width */ None);
     };
@@ -59,6 +63,14 @@ pub fn fit_table(headers: Vec<&'static str>, rows: Vec<Vec<String>>) -> super::T
 }
 
 impl Grid {
+    /// Cleans the cells, because escapes change their width.
+    pub fn new(headers: Vec<&'static str>, mut rows: Vec<Vec<String>>) -> Self {
+        for row in &mut rows {
+            clean_row(&headers, row);
+        }
+        Grid { headers, rows }
+    }
+
     /// Returns the table. Texts in its last column are wrapped if they are longer than `wrapped_width`.
     pub fn into_table(self, wrapped_width: Option<usize>) -> super::Table {
         let mut table = super::Table::new(&self.headers);
@@ -91,11 +103,11 @@ impl Grid {
 
     /// Returns the width of the longest text in a column.
     fn column_width(&self, column: usize) -> usize {
-        let texts = self.rows.iter().map(|row| row[column].chars().count());
+        let texts = self.rows.iter().map(|row| measure(&row[column]));
         texts.chain([self.headers[column].len()]).max().unwrap_or(0)
     }
 
-    /// Returns how many characters the table is wider than `width`.
+    /// Returns how many cells the table is wider than `width`.
     fn find_excess(&self, width: usize) -> usize {
         let texts: usize = (0..self.headers.len()).map(|column| self.column_width(column)).sum();
         (texts + SPACING * self.headers.len().saturating_sub(1)).saturating_sub(width)
@@ -132,14 +144,14 @@ impl Grid {
             return 0;
         }
         let last = self.headers.len() - 1;
-        let narrowest = self.find_longest(last, |text| text.split(' ').max_by_key(|word| word.len()));
+        let narrowest = self.find_longest(last, |text| text.split(' ').max_by_key(|word| measure(word)));
         self.column_width(last).saturating_sub(narrowest.max(MIN_WRAPPED_WIDTH))
     }
 
     /// Returns the length of the longest word that `select` finds in a column, up to [`MAX_WORD_LENGTH`].
     fn find_longest(&self, column: usize, select: fn(&str) -> Option<&str>) -> usize {
         let words = self.rows.iter().filter_map(|row| select(&row[column]));
-        words.map(|word| word.chars().count()).max().unwrap_or(0).min(MAX_WORD_LENGTH)
+        words.map(measure).max().unwrap_or(0).min(MAX_WORD_LENGTH)
     }
 
     /// Removes columns from the right while the table is too wide, if `is_removable` is true for their header
@@ -210,17 +222,16 @@ fn strip_registry(image: &str) -> &str {
     }
 }
 
-/// Shortens a string to `max_length` characters, including an ellipsis. Omits its start if `keep_end` is set,
+/// Shortens a string to `max_length` cells, including an ellipsis. Omits its start if `keep_end` is set,
 /// and otherwise its end.
 fn shorten(text: &str, max_length: usize, keep_end: bool) -> String {
-    let length = text.chars().count();
-    if length <= max_length {
+    if measure(text) <= max_length {
         return text.to_owned();
     }
     if keep_end {
-        format!("…{}", text.chars().skip(length + 1 - max_length).collect::<String>())
+        format!("…{}", take_end(text, max_length - 1))
     } else {
-        format!("{}…", text.chars().take(max_length - 1).collect::<String>())
+        format!("{}…", take_start(text, max_length - 1))
     }
 }
 
@@ -269,6 +280,7 @@ mod tests {
         assert_eq!([&images.rows[0][1], &images.rows[1][1]], ["team/web:2", "nginx"]);
         assert_eq!(shorten("team/frontend:2026.12.1", 12, true), "…d:2026.12.1");
         assert_eq!(shorten("8080->80,8443->443", 12, false), "8080->80,84…");
+        assert_eq!(shorten("東京東京東京東京", 12, false), "東京東京東…");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! Times are in the time zone of the job's schedule.
 
 use super::{Table, fit_table};
+use crate::output::advise_wharf;
 use jiff::{Timestamp, tz::TimeZone};
 use std::time::Duration;
 use wharf_cluster::{model::ExecutionState, timetable::find_time_zone};
@@ -107,8 +108,10 @@ pub fn describe_schedule(job: &Service) -> String {
 /// Describes when a job with a schedule or with parameters runs next.
 pub fn describe_next_run(job: &Service) -> String {
     match job.next_run {
-        _ if !job.parameters().is_empty() => format!("to run it: wharf job start {}", job.name),
-        0 => format!("suspended; to resume it: wharf scale {}=1", job.name),
+        _ if !job.parameters().is_empty() => {
+            format!("to run it: {}", advise_wharf(["job", "start", &job.name]))
+        }
+        0 => format!("suspended; to resume it: {}", advise_wharf(["scale", &format!("{}=1", job.name)])),
         next => format!("next run at {}", format_time(job, next, FULL_TIME)),
     }
 }

@@ -68,7 +68,7 @@ fn create_grid(rows: impl IntoIterator<Item = Row>, wide: bool) -> Option<Grid> 
     let mut rows = rows.into_iter().peekable();
     let headers =
         rows.peek()?.0.iter().filter(|cell| wide || !cell.is_wide).map(|cell| cell.heading).collect();
-    Some(Grid { headers, rows: rows.map(|row| format_row(row, wide)).collect() })
+    Some(Grid::new(headers, rows.map(|row| format_row(row, wide)).collect()))
 }
 
 fn format_row(row: Row, wide: bool) -> Vec<String> {

@@ -1,7 +1,12 @@
 //! Colours and line wrapping for human-readable output. Output for scripts has neither.
 
-use super::{fit::find_terminal_width, use_colours};
+use super::{
+    cells::{measure, split_after_wide_letters},
+    fit::find_terminal_width,
+    use_colours,
+};
 use std::borrow::Cow;
+use wharf_units::text::{clean_message_line, clean_output};
 
 /// Look of a part of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +34,7 @@ impl Style {
 
     /// Returns whether a line is no wider than the terminal.
     pub fn fits(self, line: &str) -> bool {
-        self.width.is_none_or(|width| line.chars().count() <= width)
+        self.width.is_none_or(|width| measure(line) <= width)
     }
 
     pub fn paint(self, ink: Ink, text: &str) -> Cow<'_, str> {
@@ -46,25 +51,26 @@ impl Style {
         format!("\x1b[{code}m{text}\x1b[0m").into()
     }
 
-    /// Returns `start` and the words of the parts, with line breaks between words. Further lines begin with
-    /// `indent` spaces.
+    /// Returns `start` and the cleaned parts, with line breaks between words. Further lines begin with `indent`
+    /// spaces. The spaces within a part stay, because they may belong to a name.
     pub fn wrap(self, start: &str, indent: usize, parts: &[(Ink, &str)]) -> String {
         let mut text = start.to_owned();
-        let mut column = start.chars().count();
+        let mut column = measure(&clean_output(start));
         let mut is_first = true;
         for (ink, part) in parts {
+            let part = clean_message_line(part);
             let mut words = String::new();
-            for word in part.split_whitespace() {
-                let length = word.chars().count();
+            for (spaces, word) in self.split_words(part.trim_matches(' '), indent) {
+                let length = measure(word);
                 let gap = if is_first {
                     is_first = false;
                     String::new()
-                } else if self.width.is_some_and(|width| column + 1 + length > width) {
+                } else if self.width.is_some_and(|width| column + spaces + length > width) {
                     column = indent;
                     format!("\n{:indent$}", "")
                 } else {
-                    column += 1;
-                    " ".to_owned()
+                    column += spaces;
+                    " ".repeat(spaces)
                 };
                 // The gap before the first word of a part stays outside of its colour.
                 let before = if words.is_empty() { &mut text } else { &mut words };
@@ -75,5 +81,34 @@ impl Style {
             text.push_str(&self.paint(*ink, &words));
         }
         text
+    }
+
+    /// Returns the pieces of a text between which a line may end, each with the number of spaces before it.
+    fn split_words(self, text: &str, indent: usize) -> Vec<(usize, &str)> {
+        let mut pieces = Vec::new();
+        let mut spaces = 0;
+        for word in text.split(' ') {
+            spaces += 1;
+            if self.width.is_some_and(|width| indent + measure(word) > width) {
+                pieces
+                    .extend(split_after_wide_letters(word).map(|piece| (std::mem::take(&mut spaces), piece)));
+            } else if !word.is_empty() {
+                pieces.push((std::mem::take(&mut spaces), word));
+            }
+        }
+        pieces
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrapping_keeps_spaces_and_counts_cells() {
+        let wrap = |text| Style { width: Some(10), has_colours: false }.wrap("", 2, &[(Ink::Plain, text)]);
+        assert_eq!(wrap("a  b\nc"), "a  b\\nc");
+        assert_eq!(wrap("東京 東京 東京"), "東京 東京\n  東京");
+        assert_eq!(wrap("東京東京東京"), "東京東京東\n  京");
     }
 }

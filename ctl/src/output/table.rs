@@ -7,12 +7,15 @@
 use super::{
     Ink, Style, find_terminal_width,
     fit::{KEPT_COLUMNS, SPACING},
-    sanitize, use_colours,
+    measure, use_colours,
 };
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
+use wharf_units::text::{clean_message_line, clean_output_line};
 
 /// Start of the lines below a row.
 const NOTE_INDENT: &str = "    ";
+/// Columns that can quote the output of a program. All others have names and values.
+const OUTPUT_COLUMNS: [&str; 5] = ["MESSAGE", "PROBLEM", "REASON", "RESULT", "ERROR"];
 
 /// Table for the terminal. Cells for which the terminal is too narrow are printed below their row.
 pub struct Table {
@@ -69,9 +72,10 @@ impl Table {
         Table::new(&[])
     }
 
-    /// Adds a row. On a terminal, cells that hold a known state are coloured.
-    pub fn add_row(&mut self, cells: Vec<String>) {
-        self.rows.push(cells.into_iter().map(|text| sanitize(&text)).collect());
+    /// Adds a row, and cleans its cells. On a terminal, cells that hold a known state are coloured.
+    pub fn add_row(&mut self, mut cells: Vec<String>) {
+        clean_row(&self.headers, &mut cells);
+        self.rows.push(cells);
     }
 
     /// Sets a text for each row, which is printed below it. The table must have no wrapped column.
@@ -100,13 +104,14 @@ impl Table {
     /// priority, and narrow ones first among those with the same priority. A table that continues another
     /// table keeps its columns as far as they fit.
     fn choose_layout(&self) -> Layout {
-        let measure = |column: usize| {
+        let measure_column = |column: usize| {
             let texts = self.rows.iter().chain([&self.headers]).filter_map(|row| row.get(column));
-            texts.map(|text| text.chars().count()).max().unwrap_or(0)
+            texts.map(|text| measure(text)).max().unwrap_or(0)
         };
         if let Some(Layout(columns)) = &self.continued {
-            let mut layout =
-                Layout(columns.iter().map(|&(column, width)| (column, width.max(measure(column)))).collect());
+            let mut layout = Layout(
+                columns.iter().map(|&(column, width)| (column, width.max(measure_column(column)))).collect(),
+            );
             // Drop columns only from the right, so that the others stay below their headers.
             while layout.is_too_wide(self.terminal_width) {
                 layout.0.pop();
@@ -114,7 +119,7 @@ impl Table {
             return layout;
         }
         let count = self.rows.iter().chain([&self.headers]).map(Vec::len).max().unwrap_or(0);
-        let mut columns = Vec::from_iter((0..count).map(|column| (column, measure(column))));
+        let mut columns = Vec::from_iter((0..count).map(|column| (column, measure_column(column))));
         // The caller of `wrap_last_column` has already made the table fit.
         if self.wrapped_width.is_some() {
             return Layout(columns);
@@ -193,7 +198,7 @@ impl Table {
             let label = self.headers.get(column).map(|header| format!("{}:", header.to_lowercase()));
             (label.unwrap_or_default(), text.clone())
         });
-        let note = self.notes.get(index).map(|note| (String::new(), sanitize(note)));
+        let note = self.notes.get(index).map(|note| (String::new(), note.clone()));
         let notes = Vec::from_iter(labelled.chain(note).filter(|(_, text)| !text.is_empty()));
         if notes.is_empty() {
             return String::new();
@@ -204,6 +209,14 @@ impl Table {
                 .flat_map(|(label, text)| [(Ink::Faint, label.as_str()), (Ink::Plain, text.as_str())]),
         );
         Style::detect().wrap(NOTE_INDENT, NOTE_INDENT.len(), &parts) + "\n"
+    }
+}
+
+/// Turns each cell of a row into one line of visible characters.
+pub(super) fn clean_row(headers: &[impl AsRef<str>], cells: &mut [String]) {
+    for (column, cell) in cells.iter_mut().enumerate() {
+        let is_output = headers.get(column).is_some_and(|header| OUTPUT_COLUMNS.contains(&header.as_ref()));
+        *cell = if is_output { clean_output_line(cell) } else { clean_message_line(cell) };
     }
 }
 
@@ -291,9 +304,9 @@ a           failed   no such image
     }
 
     #[test]
-    fn control_characters_are_removed() {
-        let mut table = Table::without_headers();
-        row(&mut table, ["a\u{1b}[31mred", "two\nlines", "tab\there"]);
-        assert_eq!(table.render(), "a [31mred  two lines  tab here\n");
+    fn values_are_escaped_and_output_is_cleaned() {
+        let mut table = Table::new(&["NAME", "VALUE", "MESSAGE"]);
+        row(&mut table, ["東京  a", "a\n\u{202e}", "\x1b[31mred\x1b[K\nline"]);
+        assert_eq!(table.render(), "NAME     VALUE        MESSAGE\n東京  a  a\\n\\u{202e}  red line\n");
     }
 }

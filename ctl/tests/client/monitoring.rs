@@ -133,7 +133,7 @@ fn apply_fails_after_repeated_exits_and_prints_the_last_log_lines() {
     let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]);
     outcome.expect_failure(
         1,
-        &["shop/web.1 failed 3 times: exit code 3", "last lines of shop/web.1:\n    no [31mdatabase"],
+        &["shop/web.1 failed 3 times: exit code 3", "last lines of shop/web.1:\n    no database"],
     );
     // The shown lines are the logs of the latest attempt.
     let request = &cluster.script.log_requests.lock().unwrap()[0];

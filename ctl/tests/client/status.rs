@@ -15,13 +15,12 @@ fn the_client_finds_problems_itself_if_the_controllers_are_older() {
 
     cluster.script.set_objects(vec![node("a\u{1b}1", "down"), controller("c1", "leader")]);
     let outcome = cluster.run(&["status"]);
-    let expected = "\
-critical: Node a 1 is down (node-lost:a 1)
+    let expected = r#"critical: Node a\u{1b}1 is down (node-lost:a\u{1b}1)
     its agent is not connected
     On its machine, check: systemctl status wharf-agent
-    If the machine is gone: wharf node rm 'a?1'
+    If the machine is gone: wharf node rm "$(printf 'a\0331')"
 
-1 problem needs attention; ";
+1 problem needs attention; "#;
     assert!(outcome.code == 1 && outcome.err.is_empty() && outcome.out.starts_with(expected), "{outcome:#?}");
     let list: serde_json::Value = serde_json::from_str(&cluster.run(&["status", "-o", "json"]).out).unwrap();
     assert_eq!(list["problems"][0]["kind"], "node-lost");

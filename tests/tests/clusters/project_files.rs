@@ -182,7 +182,10 @@ fn check_download(shop: &Project<'_>) {
     let copy = shop.cluster.path("projects/copy");
     cluster.expect_refusal(&format!("--context anna download blog {copy}"), "deploy");
     let printed = cluster.run_ok(&["--context", "anna", "download", "shop", &copy]);
-    assert_contains(&printed, &["Wrote 7 files", &format!("wharf apply -p shop -f {copy}/compose.yaml")]);
+    assert_contains(
+        &printed,
+        &["Wrote 7 files", &format!("wharf --context anna apply -p shop -f {copy}/compose.yaml")],
+    );
     cluster.expect_refusal(&format!("download shop {copy}"), "exists already");
     let copy = Path::new(&copy);
     assert_eq!(fs::read_to_string(copy.join("conf/link")).unwrap(), "two");

@@ -13,6 +13,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("routes", ""),
     ("image", ""),
     ("traces", ""),
+    ("logging", ""),
     ("proxy", "routes"),
     ("cluster", "routes"),
     ("build", "image"),
@@ -30,10 +31,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("console", "client cluster compose identity problems proto"),
     (
         "controller",
-        "build client cluster codec compose console engine identity image metrics notify problems proto routes traces",
+        "build client cluster codec compose console engine identity image logging metrics notify problems proto routes traces",
     ),
-    ("agent", "adopt build cluster engine identity image metrics proto routes runtime"),
-    ("registry", "cluster identity image proto"),
+    ("agent", "adopt build cluster engine identity image logging metrics proto routes runtime"),
+    ("registry", "cluster identity image logging proto"),
     ("ctl", "adopt build client cluster codec compose identity image problems proto routes traces"),
     // `testkit` is only for tests: other crates may use it as a dev-dependency.
     ("testkit", "controller"),

@@ -5,6 +5,7 @@
 //! A provider is either for people or for *jobs* of a CI system, such as GitHub Actions.
 
 use std::collections::BTreeSet;
+use wharf_units::text::escape_value;
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -182,7 +183,7 @@ pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     format!("these claims have arrived: {}{note}", shorten(&shown.join(" "), MAX_DESCRIPTION_LENGTH))
 }
 
-/// Returns the start of a text, without control characters. `limit` applies to the percent-encoded length in
+/// Returns the start of a text, with invisible characters escaped. `limit` applies to the percent-encoded length in
 /// a gRPC header, where each byte of a non-ASCII character takes three.
 fn shorten(text: &str, limit: usize) -> String {
     let mut length = 0;
@@ -190,7 +191,7 @@ fn shorten(text: &str, limit: usize) -> String {
         length += if c.is_ascii() { 1 } else { 3 * c.len_utf8() };
         length <= limit
     };
-    let start: String = text.chars().filter(|c| !c.is_control()).take_while(fits).collect();
+    let start: String = escape_value(text).chars().take_while(fits).collect();
     if length > limit { format!("{start}...") } else { start }
 }
 

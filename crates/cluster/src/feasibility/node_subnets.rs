@@ -16,6 +16,7 @@ use crate::{
     level::Level,
     model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
     state::{NodeLoad, State},
+    text::advise_network_creation,
 };
 use imbl::OrdMap;
 use std::{
@@ -97,7 +98,8 @@ impl<'a> NodeSubnets<'a> {
     pub(crate) fn check_network(&self, name: &str, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         let Some(network) = self.networks.get(name) else {
             return Err(Reason::Network(format!(
-                "network {name} does not exist (to create it: wharf network create {name})"
+                "network {name} does not exist (to create it: {})",
+                advise_network_creation(self.state.level(), name)
             )));
         };
         if let Some(list) = network.conf_list().filter(|list| !node.description.has_conf_list(list)) {

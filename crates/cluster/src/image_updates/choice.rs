@@ -20,6 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+use wharf_units::text::escape_value;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Longest time by which an update may be older than the running image. Publishers still build an old line of
@@ -246,8 +247,7 @@ fn note_restraining_label(
     let mut variants =
         [running_variants, Some(new_variants)].into_iter().flatten().flat_map(BTreeMap::values);
     if let Some(label) = variants.find_map(|variant| find_restraining_label(&service.spec, &variant.labels)) {
-        findings.restraining_label =
-            label.chars().filter(|c| !c.is_control()).take(MAX_LABEL_LENGTH).collect();
+        findings.restraining_label = escape_value(label).chars().take(MAX_LABEL_LENGTH).collect();
     }
 }
 

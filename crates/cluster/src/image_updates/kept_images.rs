@@ -13,6 +13,7 @@ use crate::{
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeMap;
+use wharf_units::CommandLine;
 
 /// Messages for the user's plan, each with its service.
 type Notes = Vec<(ServiceName, String)>;
@@ -65,9 +66,8 @@ fn keep_images_with_reason<'a>(
         let image = &mut wanted.template.container.image;
         let Some(reason) = find_reason(state, service, &policy, image) else { continue };
         let name = &service.name;
-        let note = format!(
-            "it keeps its image, because {reason}; to take that of the file: wharf update {name} --image {image}"
-        );
+        let command = CommandLine::wharf(["update", &name.to_string(), "--image", image.as_str()]);
+        let note = format!("it keeps its image, because {reason}; to take that of the file: {command}");
         notes.push((name.clone(), note));
         let change = RefusedChange { running_image: current.clone(), file_image: image.clone() };
         keepers.entry(change).or_default().push(service);

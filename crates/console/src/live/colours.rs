@@ -2,7 +2,7 @@
 //! lines of several tasks are mixed.
 
 use maud::{Markup, html};
-use wharf_proto::display::remove_escapes;
+use wharf_units::text::clean_output;
 
 /// Largest number of changes of the colour in a line. The rest keeps the last one.
 const MAX_CHANGES: usize = 50;
@@ -67,9 +67,7 @@ impl TextStyle {
 
 /// Returns a text without escape sequences, and without the characters that browsers would show as boxes.
 pub(crate) fn make_plain(text: &str) -> String {
-    let mut text = remove_escapes(text);
-    text.retain(|c| c == '\t' || !c.is_control());
-    text
+    clean_output(text).replace('\n', "")
 }
 
 /// Renders a line as one part per style. `a ESC[31m b` becomes the plain text `a` and a red `b`.

@@ -6,6 +6,7 @@ use std::env;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use wharf_units::text::clean_output_line;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
@@ -159,7 +160,7 @@ fn parse_helper_output(output: &Output) -> Result<Option<Credentials>> {
     match message {
         NOT_FOUND => Ok(None),
         "" => bail!("{}", output.status),
-        message => bail!("{:.MAX_MESSAGE$}", message.replace(char::is_control, " ")),
+        message => bail!("{:.MAX_MESSAGE$}", clean_output_line(message)),
     }
 }
 

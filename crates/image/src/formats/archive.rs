@@ -11,6 +11,7 @@ pub(crate) mod writer;
 
 use std::io::{self, Read};
 use std::ops::Range;
+use wharf_units::text::escape_value;
 
 use thiserror::Error;
 
@@ -99,9 +100,9 @@ pub(crate) struct ArchiveReader<R> {
     is_finished: bool,
 }
 
-/// Returns a printable name of limited length for messages.
-pub(crate) fn printable_name(name: &[u8]) -> String {
-    name.iter().take(200).flat_map(|b| std::ascii::escape_default(*b)).map(char::from).collect()
+/// Returns the start of a name, for messages.
+pub(crate) fn shorten_name(name: &[u8]) -> String {
+    escape_value(&String::from_utf8_lossy(&name[..name.len().min(200)]))
 }
 
 impl<R: Read> ArchiveReader<R> {
@@ -179,7 +180,7 @@ impl<R: Read> ArchiveReader<R> {
             .or(pax.path.take())
             .or(long_name)
             .unwrap_or_else(|| header.path_bytes().into_owned());
-        self.last_name = printable_name(&path);
+        self.last_name = shorten_name(&path);
         let link = pax.link.take().or(long_link).unwrap_or_else(|| {
             header.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default()
         });

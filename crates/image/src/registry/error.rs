@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 use std::time::Duration;
+use wharf_units::text::clean_output_line;
 
 use reqwest::StatusCode;
 use thiserror::Error;
@@ -200,5 +201,5 @@ pub(super) fn parse_error_message(body: &[u8]) -> String {
         }
         Err(_) => String::new(),
     };
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect()
+    clean_output_line(&text).chars().take(200).collect()
 }

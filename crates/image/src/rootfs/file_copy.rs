@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use crate::formats::archive::{ArchiveError, printable_name};
+use crate::formats::archive::{ArchiveError, shorten_name};
 
 #[cfg(target_os = "linux")]
 pub use fill::fill_if_empty;
@@ -61,7 +61,7 @@ impl CopyError {
     #[allow(clippy::needless_pass_by_value, reason = "used with map_err")]
     pub(crate) fn file(name: &[u8], reason: impl ToString) -> Self {
         CopyError::File {
-            name: if name.is_empty() { "/".to_owned() } else { printable_name(name) },
+            name: if name.is_empty() { "/".to_owned() } else { shorten_name(name) },
             reason: reason.to_string(),
         }
     }

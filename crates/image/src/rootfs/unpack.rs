@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 use crate::filesystem::fs_error::FsError;
-use crate::formats::archive::{ArchiveError, ArchiveReader, printable_name};
+use crate::formats::archive::{ArchiveError, ArchiveReader, shorten_name};
 use crate::formats::compression::decompress;
 use crate::formats::digest::{Digest, Hasher, Hashing};
 #[cfg(target_os = "linux")]
@@ -77,7 +77,7 @@ pub enum UnpackError {
 
 impl UnpackError {
     pub(crate) fn entry(entry: &[u8], reason: impl Into<String>) -> Self {
-        UnpackError::BadEntry { entry: printable_name(entry), reason: reason.into() }
+        UnpackError::BadEntry { entry: shorten_name(entry), reason: reason.into() }
     }
 }
 

@@ -8,11 +8,12 @@ use crate::{
     client::Client,
     commands::{confirm, machine::account_rules},
     failure::{Failure, Result},
-    output::sanitize,
+    output::advise,
 };
 use std::io::{IsTerminal, stdin};
-use wharf_cluster::{access::quote, model::AddressRange};
+use wharf_cluster::model::AddressRange;
 use wharf_proto::v1::{Account, GetRightsRequest};
+use wharf_units::{CommandLine, text::quote_word};
 
 /// Kinds of permits that give nothing on a node or in another stack.
 const HARMLESS_PERMITS: [&str; 2] = ["host:", "backup:cluster"];
@@ -59,9 +60,9 @@ async fn offer_permits(client: &Client, name: &str, is_confirmed: bool) -> Resul
         .call(|mut api| async move { api.get_rights(request.clone()).await.map_err(explain_old_version) })
         .await?;
     for (stack, permit) in rights.missing_permits {
-        let words: Vec<String> = permit.allowed.iter().map(|entry| quote(entry)).collect();
-        let words = sanitize(&words.join(" "));
-        let shown = sanitize(&quote(&stack));
+        let words = permit.allowed.iter().map(|entry| quote_word(entry)).collect::<Vec<_>>().join(" ");
+        let shown = quote_word(&stack);
+        let command = advise(&CommandLine::wharf(["permit", "add", &stack]).args(&permit.allowed));
         eprintln!("Stack {shown} uses {words}, so {name} cannot apply it without permits.");
         let is_harmless = |entry: &String| HARMLESS_PERMITS.iter().any(|kind| entry.starts_with(*kind));
         if !permit.allowed.iter().all(is_harmless) {
@@ -72,14 +73,11 @@ async fn offer_permits(client: &Client, name: &str, is_confirmed: bool) -> Resul
         let question = format!("Add these permits, for all users of {shown}?");
         if is_confirmed || (stdin().is_terminal() && confirm(&question, /* yes */ false).await.is_ok()) {
             let line = permits::add(client, stack, &permit.allowed).await.map_err(|failure| {
-                Failure::failed(format!(
-                    "{}; to try again: wharf permit add {shown} {words}",
-                    failure.message
-                ))
+                Failure::failed(format!("{}; to try again: {command}", failure.message))
             })?;
-            eprintln!("{}", sanitize(&line));
+            eprintln!("{line}");
         } else {
-            eprintln!("To add them: wharf permit add {shown} {words}");
+            eprintln!("To add them: {command}");
         }
     }
     Ok(())

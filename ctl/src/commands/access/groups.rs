@@ -5,7 +5,7 @@ use crate::{
     cli::GroupCommand,
     client::Client,
     failure::{Failure, Result},
-    output::print_line,
+    output::{advise_wharf, print_line},
 };
 use wharf_cluster::model::AccessKind;
 use wharf_proto::v1::{AccessRecord, Group, access_record::Value};
@@ -41,7 +41,10 @@ pub(crate) async fn run(client: &Client, command: GroupCommand) -> Result<()> {
         GroupCommand::Set { name, roles: changes } => {
             let record = records::find(client, AccessKind::Group, &name).await?;
             let record = record.ok_or_else(|| {
-                Failure::not_found(format!("there is no group {name}; to create it: wharf group add {name}"))
+                Failure::not_found(format!(
+                    "there is no group {name}; to create it: {}",
+                    advise_wharf(["group", "add", &name])
+                ))
             })?;
             let mut roles = get_roles(&record).to_vec();
             records::change_roles(&mut roles, &changes)?;

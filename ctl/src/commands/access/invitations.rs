@@ -13,7 +13,7 @@ use crate::{
     cli::{Admission, Expiry, GivenRoles, Invitation},
     client::{Client, into_controllers, into_stacks, list_request},
     failure::{Failure, Result, format_error},
-    output::{print_line, time::format_timestamp},
+    output::{advise_wharf, print_line, time::format_timestamp},
 };
 use std::{
     net::SocketAddr,
@@ -67,8 +67,9 @@ pub(super) async fn reset_user(client: &Client, invitation: Invitation) -> Resul
     let (record, user) = find_user(client, name).await?;
     if !user.provider.is_empty() {
         return Err(Failure::failed(format!(
-            "{name} logs in at provider {}; to end the certificates: wharf user rm {name}",
-            user.provider
+            "{name} logs in at provider {}; to end the certificates: {}",
+            user.provider,
+            advise_wharf(["user", "rm", name])
         )));
     }
     let now = time_after(Duration::ZERO);
@@ -105,8 +106,9 @@ async fn invite(
     };
     write_context(client, &name, code, &file).await.map_err(|failure| Failure {
         message: format!(
-            "user {name} is stored, but has no context: {}; to try again: wharf user reset {name}",
-            failure.message
+            "user {name} is stored, but has no context: {}; to try again: {}",
+            failure.message,
+            advise_wharf(["user", "reset", &name])
         ),
         ..failure
     })?;

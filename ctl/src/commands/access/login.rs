@@ -16,7 +16,7 @@ use crate::{
         CLUSTER_VARIABLE, Flow, GlobalOptions, JobTokens, ask_person, find_providers, list_addresses,
         read_variable,
     },
-    output::{print_line, sanitize},
+    output::print_line,
 };
 use std::{
     fs::File,
@@ -69,7 +69,7 @@ pub(super) async fn log_in(options: GlobalOptions<'_>, args: AuthLogin) -> Resul
     };
     let logged_in = client.authenticate(proof.clone()).await?;
     for warning in &logged_in.warnings {
-        eprintln!("warning: {}", sanitize(warning));
+        eprintln!("warning: {warning}");
     }
     // The wanted name may belong to a context of another cluster. Only the new certificate reveals that: the
     // CA in the URL does not identify a cluster, because CAs change. The code is used up by now, so the login

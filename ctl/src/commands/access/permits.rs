@@ -5,7 +5,7 @@ use crate::{
     cli::PermitCommand,
     client::Client,
     failure::{Failure, Result},
-    output::print_line,
+    output::{advise_wharf, print_line},
 };
 use wharf_cluster::{access::Privilege, model::AccessKind};
 use wharf_proto::v1::{AccessRecord, Permit, access_record::Value};
@@ -24,7 +24,10 @@ pub(crate) async fn run(client: &Client, command: PermitCommand) -> Result<()> {
         PermitCommand::Rm { stacks, allowed } => {
             let record = records::find(client, AccessKind::Permit, &stacks.to_string()).await?;
             let record = record.ok_or_else(|| {
-                Failure::not_found(format!("there is no permit for {stacks}; to list them: wharf permit ls"))
+                Failure::not_found(format!(
+                    "there is no permit for {stacks}; to list them: {}",
+                    advise_wharf(["permit", "ls"])
+                ))
             })?;
             // Without arguments, everything is removed.
             let removed = if allowed.is_empty() { get_allowed(&record).to_vec() } else { allowed };

@@ -6,13 +6,14 @@ use crate::{
     cli::{Format, ProviderCommand, ProviderSettings, RuleCommand},
     client::Client,
     failure::{Failure, Result},
-    output::{Table, print_line, print_value},
+    output::{Table, advise_wharf, print_line, print_value},
 };
 use std::{collections::BTreeMap, time::Duration};
 use wharf_cluster::ids::{Millis, to_millis};
 use wharf_cluster::model::{AccessKind, GITHUB_ISSUER};
 use wharf_identity::oidc::ProviderClient;
 use wharf_proto::v1::{AccessRecord, LoginRule, Provider, access_record::Value};
+use wharf_units::text::quote_word;
 
 /// Duration of a person's login: a working day.
 const PERSON_LIFETIME: Millis = Millis::from_hours(8);
@@ -90,13 +91,16 @@ async fn add(client: &Client, settings: ProviderSettings, for_jobs: bool) -> Res
     let audience = provider.client_id.clone();
     store(client, AccessRecord { name: name.clone(), ..AccessRecord::default() }, provider, check_issuer)
         .await?;
-    print_line(&format!("provider {name} added; next, give roles with: wharf auth rule add {name}"))?;
+    print_line(&format!(
+        "provider {name} added; next, give roles with: {}",
+        advise_wharf(["auth", "rule", "add", &name])
+    ))?;
     if for_jobs {
         print_line(&format!(
             "jobs need a token for the audience {audience}, and the variable WHARF_CLUSTER={url}"
         ))
     } else {
-        print_line(&format!("people log in with: wharf auth login '{url}'"))
+        print_line(&format!("people log in with: wharf auth login {}", quote_word(&url.to_string())))
     }
 }
 
@@ -157,7 +161,8 @@ pub(super) async fn run_rule(client: &Client, command: RuleCommand) -> Result<()
             let (record, mut provider) = find(client, &name).await?;
             if !(1..=provider.rules.len()).contains(&number) {
                 return Err(Failure::not_found(format!(
-                    "provider {name} has no rule {number}; to list its rules: wharf auth rule ls {name}"
+                    "provider {name} has no rule {number}; to list its rules: {}",
+                    advise_wharf(["auth", "rule", "ls", &name])
                 )));
             }
             let rule = provider.rules.remove(number - 1);
@@ -196,7 +201,8 @@ async fn find(client: &Client, name: &str) -> Result<(AccessRecord, Provider)> {
     match record.value.take() {
         Some(Value::Provider(provider)) => Ok((record, provider)),
         _ => Err(Failure::not_found(format!(
-            "there is no provider {name}; to list the providers: wharf auth provider ls"
+            "there is no provider {name}; to list the providers: {}",
+            advise_wharf(["auth", "provider", "ls"])
         ))),
     }
 }

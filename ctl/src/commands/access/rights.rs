@@ -5,7 +5,7 @@ use crate::{
     cli::{CanI, Format},
     client::Client,
     failure::{Failure, Result},
-    output::{Table, print_line, print_value, sanitize, time::format_timestamp},
+    output::{Table, print_line, print_name, print_value, time::format_timestamp},
 };
 use wharf_cluster::access::{Action, Rights};
 use wharf_proto::{
@@ -28,7 +28,7 @@ pub(super) async fn print_identity(client: &Client, format: Format) -> Result<()
     let (identity, rights) = request_rights(client, "").await?;
     match format {
         Format::Json | Format::Yaml => print_value(&identity, format),
-        Format::Name => print_line(&sanitize(&identity.name)),
+        Format::Name => print_name(&identity.name),
         Format::Table | Format::Wide => {
             let mut table = Table::without_headers();
             let expires = identity.expires.map(format_timestamp).unwrap_or_default();

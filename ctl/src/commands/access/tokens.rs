@@ -11,7 +11,7 @@ use crate::{
     cli::{AccessTokenCommand, Expiry},
     client::Client,
     failure::{Failure, Result},
-    output::{print_line, time::format_timestamp},
+    output::{advise_wharf, print_line, time::format_timestamp},
 };
 use std::time::Duration;
 use wharf_cluster::model::{AccessKind, AccountKind, AddressRange};
@@ -26,7 +26,8 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
             }
             if find_token(client, &name).await?.is_some() {
                 return Err(Failure::conflict(format!(
-                    "token {name} exists already; to give it a new text: wharf auth token reset {name}"
+                    "token {name} exists already; to give it a new text: {}",
+                    advise_wharf(["auth", "token", "reset", &name])
                 )));
             }
             let mut account =
@@ -115,7 +116,10 @@ async fn find_token(client: &Client, name: &str) -> Result<Option<(AccessRecord,
 }
 
 fn describe_missing(name: &str) -> Failure {
-    Failure::not_found(format!("there is no token {name}; to list the tokens: wharf auth token ls"))
+    Failure::not_found(format!(
+        "there is no token {name}; to list the tokens: {}",
+        advise_wharf(["auth", "token", "ls"])
+    ))
 }
 
 fn get_token(record: &AccessRecord) -> Option<&Account> {

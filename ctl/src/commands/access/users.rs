@@ -8,7 +8,7 @@ use crate::{
     cli::UserCommand,
     client::Client,
     failure::{Failure, Result},
-    output::{print_line, time::format_timestamp},
+    output::{advise_wharf, print_line, time::format_timestamp},
 };
 use std::time::{Duration, UNIX_EPOCH};
 use wharf_cluster::{
@@ -81,7 +81,10 @@ pub(super) async fn find_user(client: &Client, name: &str) -> Result<(AccessReco
     let record = records::find(client, AccessKind::Account, name).await?;
     let found = record.and_then(|record| Some((record.clone(), get_user(&record)?.clone())));
     found.ok_or_else(|| {
-        Failure::not_found(format!("there is no user {name}; to list the users: wharf user ls"))
+        Failure::not_found(format!(
+            "there is no user {name}; to list the users: {}",
+            advise_wharf(["user", "ls"])
+        ))
     })
 }
 

@@ -13,7 +13,7 @@ use crate::{
         stacks::{image_names::resolve_image_names, pin},
     },
     failure::{Failure, Result},
-    output::{sanitize, service_image, strip_digest},
+    output::{service_image, strip_digest},
     registries::Registries,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,7 +184,7 @@ pub(super) async fn pin_stack(
             let pinned = format!("{}@{digest}", source.name);
             let warning =
                 format!("{name} is not the image that runs; before an apply, change it to {pinned}");
-            eprintln!("warning: service {}: {}", image.service, sanitize(&warning));
+            eprintln!("warning: service {}: {warning}", image.service);
             pinned
         };
     }

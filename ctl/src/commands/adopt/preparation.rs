@@ -11,7 +11,6 @@ use crate::{
     client::{Client, request_id},
     commands::image::nodes,
     failure::{Failure, Result, UNREACHABLE, USAGE},
-    output::sanitize,
 };
 use prost::Message;
 use std::{
@@ -137,7 +136,7 @@ async fn prepare_proxy(client: &Client, proxy: &Proxy) -> Result<()> {
             // Traefik keeps expired certificates of former sites.
             Err(failure) if failure.exit_code == USAGE => {
                 let text = format!("leaving out the certificate {}: {}", certificate.name, failure.message);
-                eprintln!("warning: {}", sanitize(&text));
+                eprintln!("warning: {text}");
             }
             result => result.map(drop)?,
         }

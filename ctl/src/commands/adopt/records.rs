@@ -5,7 +5,6 @@ use super::steps;
 use crate::{
     client::Client,
     failure::{Failure, Result, UNREACHABLE},
-    output::sanitize,
 };
 use futures::future::join_all;
 use prost::Message;
@@ -15,6 +14,7 @@ use wharf_proto::v1::{
     AdoptedProjects, AdoptionPhase, AdoptionRecord, CreateNetworkRequest, Node, StackSpec,
     adoption_reply::Reply, adoption_request::Step,
 };
+use wharf_units::text::escape_value;
 
 /// Content of a record's field `plan`. Later clients read it, so the numbers of its fields never change.
 /// All fields but `spec` are about the whole group, and are equal in its records.
@@ -116,7 +116,7 @@ impl Adoption {
     /// Returns the names of the projects, for a message.
     pub(super) fn describe(&self) -> String {
         let names = BTreeSet::from_iter(self.intent.places.iter().map(|place| place.name.as_str()));
-        sanitize(&Vec::from_iter(names).join(", "))
+        escape_value(&Vec::from_iter(names).join(", "))
     }
 
     /// Returns the stacks in the order in which they are applied.
@@ -134,7 +134,7 @@ impl Adoption {
             Some(node) => Err(Failure::failed(format!(
                 "{}: node {} has a part of this adoption, and does not answer; try again when it is ready",
                 self.describe(),
-                sanitize(node)
+                escape_value(node)
             ))),
         }
     }
@@ -203,7 +203,7 @@ fn assemble(by_node: BTreeMap<String, Vec<AdoptionRecord>>) -> Result<Vec<Adopti
             let place = Place { node: node.clone(), name: record.name.clone() };
             let intent = Intent::decode(record.plan.clone()).ok();
             let Some(mut intent) = intent.filter(|intent| intent.places.contains(&place)) else {
-                let name = sanitize(&record.name);
+                let name = escape_value(&record.name);
                 return Err(Failure::failed(format!(
                     "{node}: the record of the adoption of {name} is damaged"
                 )));

@@ -3,13 +3,14 @@
 use super::records::{Adoption, Part};
 use crate::{
     failure::{Failure, Result},
-    output::sanitize,
+    output::advise_wharf,
 };
 use std::path::Path;
 use wharf_cluster::model::{expand::may_expand_to, format_slot_volume_name};
 use wharf_proto::v1::{
     AdoptedVolume, AdoptionPhase, Mount, Service, ServiceSpec, Volume, VolumeMount, mount::Kind,
 };
+use wharf_units::text::clean_output_line;
 
 /// Length of the name that Docker gives an anonymous volume.
 const ANONYMOUS_NAME_LENGTH: usize = 64;
@@ -89,9 +90,9 @@ impl ReturnPlan<'_> {
                 "first"
             };
             return refuse(&format!(
-                "volume {name} is on {}, but Docker needs its data on {node}; {before} run: wharf volume \
-                 move {name} --to {node}",
-                home.node
+                "volume {name} is on {}, but Docker needs its data on {node}; {before} run: {}",
+                home.node,
+                advise_wharf(["volume", "move", &name, "--to", &node])
             ));
         }
         Ok(())
@@ -220,7 +221,7 @@ impl ReturnPlan<'_> {
 }
 
 fn refuse(reason: &str) -> Result<()> {
-    Err(Failure::failed(format!("{}\nnothing was changed", sanitize(reason))))
+    Err(Failure::failed(format!("{}\nnothing was changed", clean_output_line(reason))))
 }
 
 /// Returns whether Wharf's copy of a volume may be newer than Docker's.

@@ -5,7 +5,6 @@ use super::records::Part;
 use crate::{
     client::{Client, explain_unknown_call, is_transient},
     failure::{Failure, Result, UNREACHABLE},
-    output::sanitize,
 };
 use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
@@ -15,6 +14,7 @@ use wharf_proto::v1::{
     AdoptedProjects, AdoptionRequest, adoption_api_client::AdoptionApiClient, adoption_reply::Reply,
     adoption_request::Step,
 };
+use wharf_units::text::clean_output_line;
 
 /// Time for which a step is repeated after a lost connection. An agent restarts within it.
 const RETRY_TIME: Duration = Duration::from_secs(60);
@@ -27,7 +27,9 @@ pub(super) async fn run(client: &Client, node: &str, step: Step) -> Result<Vec<R
     loop {
         let failure = match run_once(client, &request).await {
             Ok(replies) => return Ok(replies),
-            Err(failure) => Failure { message: format!("{node}: {}", sanitize(&failure.message)), ..failure },
+            Err(failure) => {
+                Failure { message: format!("{node}: {}", clean_output_line(&failure.message)), ..failure }
+            }
         };
         let since = first_failure.unwrap_or_else(Instant::now);
         if failure.exit_code != UNREACHABLE || since.elapsed() > RETRY_TIME {
@@ -50,7 +52,7 @@ async fn run_once(client: &Client, request: &AdoptionRequest) -> Result<Vec<Repl
     let mut replies = Vec::new();
     while let Some(message) = stream.message().await.map_err(convert_status)? {
         match message.reply {
-            Some(Reply::Progress(line)) => eprintln!("{}: {}", request.node, sanitize(&line)),
+            Some(Reply::Progress(line)) => eprintln!("{}: {line}", request.node),
             other => replies.extend(other),
         }
     }

@@ -8,7 +8,6 @@ use crate::{
     client::Client,
     commands::cluster::proxy::fetch_proxy,
     failure::{Failure, Result},
-    output::sanitize,
 };
 use futures::future::try_join_all;
 use serde_json::Value;
@@ -109,7 +108,7 @@ async fn read_host(client: &Client, node: &Node, adoptions: &[Adoption]) -> Resu
 fn add_object(host: &mut Host, object: DockerObject) -> Result<()> {
     let DockerObject { kind, json, bytes, last_write, changes, .. } = object;
     let value: Value = serde_json::from_str(&json).map_err(|error| {
-        Failure::failed(sanitize(&format!("{}: Docker has sent an invalid {kind}: {error}", host.node)))
+        Failure::failed(format!("{}: Docker has sent an invalid {kind}: {error}", host.node))
     })?;
     let read = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
     match kind.as_str() {

@@ -19,7 +19,7 @@ use crate::{
         },
     },
     failure::{Failure, NOT_FOUND, Result, UNREACHABLE},
-    output::{print_line, sanitize, service_image},
+    output::{advise_wharf, print_line, service_image},
 };
 use std::{
     collections::BTreeSet,
@@ -32,6 +32,7 @@ use wharf_proto::{
     kinds::{NETWORKS, STACKS},
     v1::{AdoptionPhase, Kind, RemoveVolumeRequest, Service, StackSpec, Volume, adoption_request::Step},
 };
+use wharf_units::text::{clean_output_line, escape_value};
 
 /// Ports that a replaced proxy needs again.
 const WEB_PORTS: [u32; 2] = [80, 443];
@@ -55,7 +56,8 @@ pub(super) async fn undo(
     }
     if let Some(name) = unknown {
         return Err(Failure::not_found(format!(
-            "{name} is not adopted; to list the adopted projects: wharf adopt --undo --plan"
+            "{name} is not adopted; to list the adopted projects: {}",
+            advise_wharf(["adopt", "--undo", "--plan"])
         )));
     }
     if adoptions.is_empty() {
@@ -83,7 +85,7 @@ pub(super) async fn undo(
         print_line(&format!(
             "Take care: the images of removed services are unknown: {}. If one has had a newer image, \
              Docker's old program may damage the data.",
-            sanitize(&removed.join(", "))
+            escape_value(&removed.join(", "))
         ))?;
     }
     if args.plan {
@@ -124,7 +126,7 @@ fn describe_return(plan: &ReturnPlan<'_>) -> String {
             }
         }
     }
-    let lines = lines.iter().map(|line| format!("  {}", sanitize(line)));
+    let lines = lines.iter().map(|line| format!("  {}", clean_output_line(line)));
     Vec::from_iter(std::iter::once(heading).chain(lines)).join("\n")
 }
 
@@ -142,11 +144,12 @@ async fn check_images(client: &Client, adoption: &Adoption) -> Result<()> {
             if let Some(adopted) = find_adopted_image(spec, &service)
                 && ImageParts::split(adopted).digest != ImageParts::split(&present).digest
             {
-                return Err(Failure::failed(sanitize(&format!(
+                return Err(Failure::failed(format!(
                     "{name} has got another image, so Docker's old program would meet new data; if it can \
-                     read that, first run: wharf update {name} --image {adopted}",
+                     read that, first run: {}",
+                    advise_wharf(["update", &service.name, "--image", adopted]),
                     name = service.name
-                ))));
+                )));
             }
         }
     }
@@ -166,11 +169,14 @@ async fn check_ports(client: &Client, adoption: &Adoption, leaving: &[&Adoption]
     let routes = fetch_routes(client, /* stack */ "").await?.routes;
     let staying = routes.iter().find(|route| !leaving.iter().any(|other| other.has_project(&route.stack)));
     let (Some(holder), Some(route)) = (holder, staying) else { return Ok(()) };
-    Err(Failure::failed(sanitize(&format!(
-        "Docker's proxy needs the ports 80 and 443 of {}, which the route {}/{} keeps; remove that route, or \
-         first run: wharf proxy set --http-port 8080 --https-port 8443",
-        holder.name, route.stack, route.name
-    ))))
+    Err(Failure::failed(format!(
+        "Docker's proxy needs the ports 80 and 443 of {}, which the route {}/{} keeps; remove that route, \
+         or first run: {}",
+        holder.name,
+        route.stack,
+        route.name,
+        advise_wharf(["proxy", "set", "--http-port", "8080", "--https-port", "8443"])
+    )))
 }
 
 /// Removes the stacks, gives Docker's volumes their data, and starts the old containers.
@@ -207,7 +213,7 @@ pub(super) async fn give_back(client: &Client, adoption: &Adoption, wait_timeout
         Err(failure) => Err(failure),
     };
     if let Err(failure) = deleted {
-        eprintln!("warning: {}; to see what remains: wharf volume ls", failure.message);
+        eprintln!("warning: {}; to see what remains: {}", failure.message, advise_wharf(["volume", "ls"]));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::{
     cli::{Audit, AuditCommand, AuditFormat, AuditServer},
     client::{Client, is_transient, request_id},
     failure::{Failure, Result},
-    output::{Layout, Table, print_line, time::parse_time},
+    output::{Layout, Table, print_json_line, print_line, time::parse_time},
 };
 use std::{path::Path, time::Duration};
 use wharf_proto::v1::{
@@ -77,9 +77,7 @@ pub(crate) async fn run(client: &Client, args: Audit) -> Result<()> {
 }
 
 fn print_lines(entries: &[AuditEntry]) -> Result<()> {
-    entries.iter().try_for_each(|entry| {
-        print_line(&serde_json::to_string(entry).map_err(|error| Failure::failed(error.to_string()))?)
-    })
+    entries.iter().try_for_each(print_json_line)
 }
 
 /// Prints entries as rows. `layout` has the columns of the rows that were printed before. If it is `None`,

@@ -13,7 +13,7 @@ use crate::{
     commands::volume::follow_job,
     failure::{Failure, Result},
     output::{
-        Table, print_line, print_value, sanitize,
+        Table, print_line, print_sentence, print_value,
         time::{format_age, format_timestamp},
     },
 };
@@ -56,7 +56,7 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
         None => What::CreateBackup(NoArguments {}),
     };
     for backup in run_job(open_client()?, what).await? {
-        print_line(&sanitize(&format!("created backup {} of the cluster's state", backup.id)))?;
+        print_sentence(&format!("created backup {} of the cluster's state", backup.id))?;
     }
     if let Some(location) = &args.repository {
         print_line(&format!(

@@ -10,7 +10,7 @@ use crate::{
     client::{Client, request_id},
     commands::{confirm, queries::routes::fetch_certificates},
     failure::{Failure, Result},
-    output::{Table, print_line, print_value, time::format_age},
+    output::{Table, advise_wharf, print_line, print_value, time::format_age},
     stored_files::read_text,
 };
 use wharf_proto::v1::{
@@ -49,8 +49,9 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
             let request = SiteCertificateRequest { request_id: request_id(), name };
             client.call_proxy(async |mut api| api.renew_site_certificate(request.clone()).await).await?;
             print_line(&format!(
-                "the leader requests a certificate for {}; to see the result: wharf get certificates",
-                request.name
+                "the leader requests a certificate for {}; to see the result: {}",
+                request.name,
+                advise_wharf(["get", "certificates"])
             ))
         }
         CertificateCommand::Authority => match fetch_certificates(client).await?.authority.trim_end() {
@@ -71,11 +72,14 @@ pub(crate) async fn run(client: &Client, command: CertificateCommand) -> Result<
                 RevocableRole::Registry => "registry",
                 RevocableRole::User => {
                     return advise(&format!(
-                        "wharf user reset {name}, wharf user rm {name}, or wharf auth token rm {name}"
+                        "{}, {}, or {}",
+                        advise_wharf(["user", "reset", &name]),
+                        advise_wharf(["user", "rm", &name]),
+                        advise_wharf(["auth", "token", "rm", &name])
                     ));
                 }
-                RevocableRole::Agent => return advise(&format!("wharf node rm {name}")),
-                RevocableRole::Controller => return advise(&format!("wharf controller rm {name}")),
+                RevocableRole::Agent => return advise(&advise_wharf(["node", "rm", &name])),
+                RevocableRole::Controller => return advise(&advise_wharf(["controller", "rm", &name])),
             };
             confirm(&format!("Refuse all certificates of {role} {name} for ever?"), yes).await?;
             let request =

@@ -4,7 +4,7 @@
 //! addresses of a drained node from them by itself. This module only watches that.
 
 use super::proxy::fetch_proxy;
-use crate::{client::Client, failure::Result};
+use crate::{client::Client, failure::Result, output::advise_wharf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::DnsRecords;
@@ -42,7 +42,10 @@ impl<'a> Withdrawal<'a> {
             let are_all_stuck = remaining.iter().all(|records| !records.note.is_empty());
             if are_all_stuck || started.elapsed() >= timeout {
                 let reason = if note.is_empty() { "its records have not changed in time" } else { note };
-                eprintln!("warning: {host} still leads to {node}: {reason}; see: wharf proxy show");
+                eprintln!(
+                    "warning: {host} still leads to {node}: {reason}; see: {}",
+                    advise_wharf(["proxy", "show"])
+                );
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;

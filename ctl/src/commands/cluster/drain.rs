@@ -8,12 +8,13 @@ use crate::{
     client::{Client, explain_unknown_call},
     commands::{confirm, tasks::moves, volume::move_together},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_sentence},
 };
 use std::io::{IsTerminal, stderr, stdin};
 use wharf_proto::v1::{
     DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task::Fate,
 };
+use wharf_units::text::clean_output_line;
 
 /// Drain of one node, with the options of the command.
 pub(crate) struct Drain<'a> {
@@ -39,7 +40,7 @@ impl Drain<'_> {
         let plan = self.request_plan(self.volumes).await?;
         let moves = plan.moves.iter().map(|planned| self.describe_move(planned));
         let tasks = plan.tasks.iter().map(|task| self.describe_task(task));
-        moves.chain(tasks).try_for_each(|line| print_line(&sanitize(&line)))
+        moves.chain(tasks).try_for_each(|line| print_sentence(&line))
     }
 
     /// Asks a user at a terminal before the drain strands tasks. Scripts are not asked.
@@ -57,10 +58,13 @@ impl Drain<'_> {
             return Ok(());
         }
         for task in &tasks {
-            eprintln!("{}", sanitize(&self.describe_task(task)));
+            eprintln!("{}", self.describe_task(task));
         }
         let node = self.node;
-        eprintln!("to move their volumes first, if they have any: wharf node drain {node} --volumes");
+        eprintln!(
+            "to move their volumes first, if they have any: {}",
+            advise_wharf(["node", "drain", &node, "--volumes"])
+        );
         confirm(&format!("Drain {node}, and leave these tasks down?"), /* yes */ false).await
     }
 
@@ -83,7 +87,7 @@ impl Drain<'_> {
         let may_move_volumes = false;
         let tasks = self.request_plan(may_move_volumes).await?.tasks;
         let stranded = tasks.iter().filter_map(|task| match &task.fate {
-            Some(Fate::Stranded(reason)) => Some(format!("\n  {}: {}", task.name, sanitize(reason))),
+            Some(Fate::Stranded(reason)) => Some(format!("\n  {}: {}", task.name, clean_output_line(reason))),
             _ => None,
         });
         let stranded = stranded.collect::<Vec<_>>().concat();
@@ -94,11 +98,12 @@ impl Drain<'_> {
         let offer = if self.volumes {
             String::new()
         } else {
-            format!("to move volumes too: wharf node drain {node} --volumes\n")
+            format!("to move volumes too: {}\n", advise_wharf(["node", "drain", &node, "--volumes"]))
         };
         Err(Failure::failed(format!(
-            "{node} is not drained, because these tasks would not start elsewhere; they keep running:{stranded}\n{offer}to stop \
-             them anyway: wharf node drain {node}"
+            "{node} is not drained, because these tasks would not start elsewhere; they keep \
+             running:{stranded}\n{offer}to stop them anyway: {}",
+            advise_wharf(["node", "drain", &node])
         )))
     }
 

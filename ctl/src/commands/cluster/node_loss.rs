@@ -5,7 +5,7 @@ use crate::{
     cli::{Format, Switch},
     client::{Client, explain_unknown_call},
     failure::Result,
-    output::{Table, print_line, print_value, sanitize},
+    output::{Table, print_line, print_name, print_sentence, print_value},
 };
 use wharf_proto::v1::{NodeLossPlan, PlanNodeLossRequest};
 
@@ -22,11 +22,11 @@ pub(crate) async fn plan(client: &Client, nodes: &[String], format: Format) -> R
     match format {
         Format::Table | Format::Wide => {
             print_line(&describe_plan(&plan, &nodes.join(" and ")))?;
-            plan.notes.iter().try_for_each(|note| print_line(&sanitize(note)))
+            plan.notes.iter().try_for_each(|note| print_sentence(note))
         }
         Format::Json | Format::Yaml => print_value(&plan, format),
         Format::Name => {
-            plan.tasks.iter().filter(|task| task.stranded).try_for_each(|task| print_line(&task.name))
+            plan.tasks.iter().filter(|task| task.stranded).try_for_each(|task| print_name(&task.name))
         }
     }
 }
@@ -44,12 +44,7 @@ fn describe_plan(plan: &NodeLossPlan, nodes: &str) -> String {
             "" => "not needed",
             node => node,
         };
-        table.add_row(vec![
-            task.name.clone(),
-            task.node.clone(),
-            new_node.to_owned(),
-            sanitize(&task.reason),
-        ]);
+        table.add_row(vec![task.name.clone(), task.node.clone(), new_node.to_owned(), task.reason.clone()]);
     }
     let moved = count_tasks(plan.tasks.iter().filter(|task| !task.new_node.is_empty()).count());
     let result = match plan.tasks.iter().filter(|task| task.stranded).count() {

@@ -5,7 +5,7 @@ use crate::{
     cli::{AuditFormat, Format, ProxyCommand, ProxySettings},
     client::{Client, request_id},
     failure::Result,
-    output::{Table, print_line, print_value},
+    output::{Table, print_json_line, print_line, print_value},
     stored_files::read_text,
 };
 use serde_json::Value;
@@ -171,7 +171,7 @@ fn print_log(log: &ProxyLog, count: usize, format: AuditFormat) -> Result<()> {
     entries.sort_by(|one, other| one["StartUTC"].as_str().cmp(&other["StartUTC"].as_str()));
     let entries = &entries[entries.len().saturating_sub(count)..];
     if format == AuditFormat::Json {
-        return entries.iter().try_for_each(|entry| print_line(&entry.to_string()));
+        return entries.iter().try_for_each(print_json_line);
     }
     if entries.is_empty() {
         eprintln!("no requests found");

@@ -6,7 +6,7 @@ use crate::{
     commands::{confirm, tasks::moves::request_move},
     failure::{Failure, Result},
     names::{self, ResolvedName},
-    output::{Table, print_line, print_value, sanitize},
+    output::{Table, advise_wharf, print_line, print_value},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -16,6 +16,7 @@ use wharf_proto::v1::{
     BalanceSettings, PlanRebalanceRequest, RebalanceMove, RebalancePlan, RebalanceRequest, RebalancedNode,
     RebalancedService, SetBalanceRequest, Task, rebalance_progress::Stage,
 };
+use wharf_units::text::clean_output_line;
 
 /// Time for which a node must have been ready before automatic rebalancing moves tasks to it or from it.
 const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(300);
@@ -69,9 +70,10 @@ async fn resolve_names(client: &Client, given: &[String]) -> Result<Vec<String>>
     }
     let convert = |named| match named {
         ResolvedName::Stack(name) | ResolvedName::Service(name) => Ok(name),
-        ResolvedName::Task(name) => {
-            Err(Failure::usage(format!("{name} is a task; to move it: wharf move {name} --to NODE")))
-        }
+        ResolvedName::Task(name) => Err(Failure::usage(format!(
+            "{name} is a task; to move it: {}",
+            advise_wharf(["move", &name, "--to", "NODE"])
+        ))),
     };
     names::resolve(client, given).await?.into_iter().map(convert).collect()
 }
@@ -95,7 +97,7 @@ async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duratio
             *last_stage = stage;
             last_change = Instant::now();
             let RebalanceMove { name, to, .. } = step;
-            let reason = sanitize(&progress.reason);
+            let reason = clean_output_line(&progress.reason);
             match stage {
                 Stage::Waiting | Stage::Moving => {}
                 Stage::Done => print_line(&format!("task {name} is now on {to}"))?,
@@ -108,8 +110,10 @@ async fn replace(client: &Client, moves: &[RebalanceMove], wait_timeout: Duratio
         }
         if last_change.elapsed() > wait_timeout {
             return Err(Failure::failed(format!(
-                "no move has ended for {}; those that have begun go on, and no other one starts; to see them: wharf get tasks",
-                humantime::format_duration(wait_timeout)
+                "no move has ended for {}; those that have begun go on, and no other one starts; to see \
+                 them: {}",
+                humantime::format_duration(wait_timeout),
+                advise_wharf(["get", "tasks"])
             )));
         }
         sleep(POLL_INTERVAL).await;
@@ -128,7 +132,7 @@ async fn move_with_memory(client: &Client, moves: &[RebalanceMove]) -> Result<us
                 moved += 1;
                 print_line(&format!("task {} is now on {}", step.name, step.to))?;
             }
-            Err(refusal) => eprintln!("{}", sanitize(refusal.message())),
+            Err(refusal) => eprintln!("{}", refusal.message()),
         }
     }
     Ok(moved)
@@ -168,7 +172,7 @@ fn list_notes(plan: &RebalancePlan) -> Vec<String> {
         notes.push(format!("{} is down while its only task moves", service.name));
     }
     for (service, reason) in &plan.staying {
-        notes.push(format!("{service} stays: {}", sanitize(reason)));
+        notes.push(format!("{service} stays: {}", clean_output_line(reason)));
     }
     for node in plan.nodes.iter().filter(|node| node.stays_short) {
         notes.push(format!("node {} stays short of memory", node.name));

@@ -4,7 +4,7 @@
 use crate::{
     client::{Client, into_nodes, list_request, request_id},
     failure::Result,
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_sentence},
     registries::Registries,
 };
 use wharf_proto::v1::{GetRequest, Kind, RevokeCertificateRequest};
@@ -37,10 +37,11 @@ pub(super) async fn warn_if_registry_stays(client: &Client, node: &str) {
     for (address, id) in registries.list().flat_map(|registry| &registry.replica_identities) {
         if is_on_machine(address, &description.address) {
             let warning = format!(
-                "warning: the registry at {address} stays a member, and may change all images; to end that, run: \
-                 wharf certificate revoke registry {id}"
+                "warning: the registry at {address} stays a member, and may change all images; to end that, \
+                 run: {}",
+                advise_wharf(["certificate", "revoke", "registry", &id])
             );
-            eprintln!("{}", sanitize(&warning));
+            eprintln!("{warning}");
         }
     }
 }
@@ -55,10 +56,11 @@ pub(crate) async fn revoke_registry(client: &Client, id: &str, address: &str) ->
     let replicas = list_replicas(&registries);
     if let Some((other, _)) = replicas.iter().find(|replica| replica.1 == id && replica.0 != address) {
         let warning = format!(
-            "warning: registry {id} is not revoked, because the replica at {other} has this identity; when that has \
-             left, run: wharf certificate revoke registry {id}"
+            "warning: registry {id} is not revoked, because the replica at {other} has this identity; when \
+             that has left, run: {}",
+            advise_wharf(["certificate", "revoke", "registry", id])
         );
-        eprintln!("{}", sanitize(&warning));
+        eprintln!("{warning}");
         return Ok(());
     }
     let request = RevokeCertificateRequest {
@@ -68,5 +70,5 @@ pub(crate) async fn revoke_registry(client: &Client, id: &str, address: &str) ->
         force: true,
     };
     client.call_certificates(async |mut api| api.revoke_certificate(request.clone()).await).await?;
-    print_line(&sanitize(&format!("registry {id} revoked")))
+    print_sentence(&format!("registry {id} revoked"))
 }

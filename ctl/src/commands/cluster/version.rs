@@ -3,7 +3,7 @@
 use crate::{
     client::{Client, into_controllers, into_nodes, list_request},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{print_line, print_sentence},
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ pub(crate) async fn print_versions<'a>(
     let read = async { read_versions(open_client()?).await };
     let lines = timeout(given_timeout.unwrap_or(DEFAULT_TIMEOUT), read).await;
     match lines.unwrap_or_else(|_| Err(Failure::unreachable("no controller has answered in time"))) {
-        Ok(lines) => lines.iter().try_for_each(|line| print_line(&sanitize(line))),
+        Ok(lines) => lines.iter().try_for_each(|line| print_sentence(line)),
         Err(failure) => {
             eprintln!("the versions of the cluster are unknown: {}", failure.message);
             Ok(())

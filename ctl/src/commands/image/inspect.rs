@@ -9,7 +9,7 @@ use crate::{
     cli::{Format, InspectImage},
     client::Client,
     failure::{Failure, Result},
-    output::{self, Table, format_bytes, sanitize},
+    output::{self, Table, format_bytes},
 };
 use serde::Serialize;
 use std::io::{Write, stdout};
@@ -97,7 +97,7 @@ pub(crate) async fn inspect(client: Option<&Client>, args: InspectImage) -> Resu
     };
     match args.output {
         Some(Format::Json) => output::print_value(&details, Format::Json),
-        Some(Format::Name) => output::print_line(&details.name),
+        Some(Format::Name) => output::print_name(&details.name),
         _ => output::print_value(&details, Format::Yaml),
     }
 }
@@ -129,19 +129,14 @@ pub(crate) async fn history(client: Option<&Client>, args: InspectImage) -> Resu
         _ => {
             let mut table = Table::new(&["CREATED", "CREATED BY", "SIZE", "COMMENT"]);
             for entry in entries {
-                let command = sanitize(&entry.created_by);
+                let command = entry.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
                 // Long commands are cut, except in the wide table.
                 let command = match command.char_indices().nth(MAX_COMMAND_LENGTH) {
                     Some((end, _)) if format == Format::Table => format!("{}…", &command[..end]),
                     _ => command,
                 };
                 let size = entry.size.map_or_else(String::new, format_bytes);
-                table.add_row(vec![
-                    entry.created.unwrap_or_default(),
-                    command,
-                    size,
-                    sanitize(&entry.comment),
-                ]);
+                table.add_row(vec![entry.created.unwrap_or_default(), command, size, entry.comment.clone()]);
             }
             Ok(write!(stdout().lock(), "{}", table.render())?)
         }

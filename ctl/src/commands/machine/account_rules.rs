@@ -16,7 +16,6 @@ use crate::{
     client::Client,
     client_addresses::shares_machine,
     failure::{Failure, Result, UNREACHABLE},
-    output::sanitize,
 };
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -148,10 +147,7 @@ impl Change {
         let admitted = self.list_admitted(&machine.facts, &host);
         if remove_account_rules(&machine, &self.released).await? {
             let ranges = format_ranges(&self.released);
-            eprintln!(
-                "{}",
-                sanitize(&format!("{name}: removed the rules for {CONTROLLER_PORT} from {ranges}"))
-            );
+            eprintln!("{name}: removed the rules for {CONTROLLER_PORT} from {ranges}");
             machine.facts = Facts::read_all(&machine.shell, &[]).await?;
             needs.extend(admitted);
         }

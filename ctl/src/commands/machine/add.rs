@@ -40,7 +40,7 @@ use crate::{
     commands::confirm,
     failure::{Failure, Result},
     login::GlobalOptions,
-    output::{print_line, sanitize},
+    output::{print_line, print_sentence},
 };
 use ports::PortPlan;
 use tokio::time::{Instant, sleep};
@@ -350,7 +350,7 @@ impl Addition {
         };
         // Record the SSH destination, so that later commands find the machine by the name of its node.
         label_node(client, &proven, SSH_LABEL, shell.name.clone()).await?;
-        print_line(&sanitize(&format!("{}: node {} is ready", shell.name, node.name)))?;
+        print_sentence(&format!("{}: node {} is ready", shell.name, node.name))?;
         Ok(node)
     }
 }
@@ -377,5 +377,5 @@ async fn test_network(client: &Client, added: &[Node]) -> Result<()> {
     tested.extend(old_nodes.into_iter().filter(|node| probe::can_test(node)).take(TESTED_OLD_NODES));
     let outcome = probe::test_network(client, &tested).await?;
     reject_problems(&outcome.findings)?;
-    outcome.describe_success().map_or(Ok(()), |line| print_line(&sanitize(&line)))
+    outcome.describe_success().map_or(Ok(()), |line| print_sentence(&line))
 }

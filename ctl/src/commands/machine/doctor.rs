@@ -14,12 +14,13 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
     login::GlobalOptions,
-    output::{print_line, sanitize, time::now_millis},
+    output::{advise_wharf, print_line, time::now_millis},
     registries::{Registries, check_registry},
 };
 use std::{cmp::Reverse, collections::BTreeSet, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
 use wharf_client::{images::Reason, problems::list_problems};
 use wharf_proto::v1::{Node, ProxyDescription};
+use wharf_units::text::clean_message_line;
 
 /// Largest number of nodes whose network is tested.
 const MAX_TESTED_NODES: usize = 50;
@@ -97,7 +98,7 @@ impl Report {
         let problems = findings.iter().filter(|finding| finding.is_problem).count();
         self.problems += problems;
         let success = match success {
-            Some(text) if problems == 0 => Some(format!("ok: {}", sanitize(&text))),
+            Some(text) if problems == 0 => Some(format!("ok: {}", clean_message_line(&text))),
             _ => None,
         };
         for line in findings.into_iter().map(|finding| finding.to_string()).chain(success) {
@@ -208,8 +209,8 @@ impl Report {
                 _ => Finding::problem(
                     &place,
                     &format!(
-                        "{cause}; on its machine, check: systemctl status wharf-registry. If it is lost: wharf registry \
-                         replace {host} --machine NODE"
+                        "{cause}; on its machine, check: systemctl status wharf-registry. If it is lost: {}",
+                        advise_wharf(["registry", "replace", &host, "--machine", "NODE"])
                     ),
                 ),
             });

@@ -13,7 +13,7 @@
 use super::{PARALLEL_MACHINES, run_all, shell::Shell};
 use crate::{
     failure::{Failure, Result},
-    output::{sanitize, time::now_millis},
+    output::time::now_millis,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::{StreamExt, stream};
@@ -23,6 +23,7 @@ use std::{
     ops::RangeInclusive,
 };
 use wharf_identity::{Identity, Leaf};
+use wharf_units::text::escape_value;
 
 pub(super) const CONTROLLER: &str = "controller";
 pub(super) const AGENT: &str = "agent";
@@ -96,7 +97,7 @@ impl Facts {
     /// computer's clock, in seconds since the epoch.
     pub(super) fn parse(text: &str, period: &RangeInclusive<u64>) -> anyhow::Result<Self> {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
-        let values = pairs.map(|(name, value)| (sanitize(name), sanitize(value))).collect();
+        let values = pairs.map(|(name, value)| (escape_value(name), escape_value(value))).collect();
         let mut facts = Facts { values, ..Facts::default() };
         // The machine has read its clock within `period`, so only the distance from that period is surely an
         // error.

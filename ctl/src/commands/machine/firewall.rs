@@ -17,9 +17,8 @@ use super::{
     checks::Finding,
     facts::{AGENT, Facts, Machine},
     members::Members,
-    shell::quote,
 };
-use crate::{failure::Result, output::sanitize};
+use crate::failure::Result;
 use firewalld::{CONTAINER_LINKS, CONTAINER_ZONE, Zones};
 use ipnet::IpNet;
 use iptables::Rules;
@@ -29,6 +28,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 use wharf_proto::v1::ProxyDescription;
+use wharf_units::{CommandLine, text::clean_message_line};
 
 /// Source address that stands for anybody on the internet when rules are simulated. It is reserved for
 /// documentation, and no packet is sent to it.
@@ -161,7 +161,9 @@ impl<'a> Gaps<'a> {
 
     /// Returns the lines of the plan.
     pub(super) fn describe_plan(&self) -> Vec<String> {
-        let line = |rule| sanitize(&format!("{}: in {}, allow {rule}", self.name, self.describe_firewall()));
+        let line = |rule| {
+            clean_message_line(&format!("{}: in {}, allow {rule}", self.name, self.describe_firewall()))
+        };
         self.describe_rules().into_iter().map(line).collect()
     }
 
@@ -170,7 +172,7 @@ impl<'a> Gaps<'a> {
         // `save_rule` is a function of Wharf's script, which the user cannot run. `saving` asks for that step
         // in words.
         let commands = self.list_commands().into_iter().filter(|words| words[0] != "save_rule");
-        let commands: Vec<String> = commands.filter_map(|words| quote_words(&words).ok()).collect();
+        let commands: Vec<String> = commands.map(|words| CommandLine::new(words).to_string()).collect();
         let text = format!(
             "{} does not allow {}; run there: {}",
             self.describe_firewall(),
@@ -190,7 +192,7 @@ impl<'a> Gaps<'a> {
             return Ok(Vec::new());
         }
         let lines =
-            self.list_commands().iter().map(|words| quote_words(words)).collect::<Result<Vec<_>>>()?;
+            Vec::from_iter(self.list_commands().iter().map(|words| CommandLine::new(words).to_string()));
         let words: Vec<&str> = ["run_commands"].into_iter().chain(lines.iter().map(String::as_str)).collect();
         machine.shell.call(&words).await?;
         // Simulate the rules again, because an earlier rule that denies the packets can override a new one.
@@ -394,10 +396,6 @@ fn list_zone_options(source: &Source, address: IpAddr, ports: &[Port]) -> Vec<St
         format!("--add-rich-rule=rule {sender}port port={number} protocol={protocol} accept")
     };
     ports.iter().map(create).collect()
-}
-
-fn quote_words(words: &[String]) -> Result<String> {
-    quote(&words.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Returns whether `range` contains the address. `range` is an address, or a subnet such as `10.0.0.0/24`.

@@ -4,7 +4,6 @@
 use super::{
     members::{Members, fetch_node_token},
     release::{check_default_release, is_url},
-    shell::quote,
 };
 use crate::{
     cli::JoinCommand,
@@ -12,6 +11,7 @@ use crate::{
     failure::{Failure, Result},
     output::print_line,
 };
+use wharf_units::{CommandLine, text::quote_word};
 
 /// Path of the downloaded script. Only root can write to this directory, so no other user can replace the
 /// script.
@@ -29,14 +29,17 @@ pub(super) async fn print(client: &Client, args: &JoinCommand) -> Result<()> {
     let controllers = members.list_addresses().join(",");
     let script = format!("{release}/install.sh");
     let (download, script) = if is_url(release) {
-        (quote(&["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])? + " && ", DOWNLOADED_SCRIPT)
+        (
+            format!("{} && ", CommandLine::new(["curl", "-fsSL", "-o", DOWNLOADED_SCRIPT, &script])),
+            DOWNLOADED_SCRIPT,
+        )
     } else {
         (String::new(), script.as_str())
     };
     // The token is passed in a variable, because other users of the machine can see the arguments of a
     // process.
-    let token = quote(&[&fetch_node_token(client).await?])?;
-    let install = quote(&["bash", script, "--from", release, "--join", &controllers])?;
+    let token = quote_word(&fetch_node_token(client).await?);
+    let install = CommandLine::new(["bash", script, "--from", release, "--join", &controllers]);
     let command = format!("{download}WHARF_TOKEN={token} {install}");
     if args.cloud_init {
         // A JSON string is also a valid YAML string, so JSON does the quoting.

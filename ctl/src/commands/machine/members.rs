@@ -9,7 +9,7 @@ use crate::{
     client::{Client, into_controllers, into_nodes, list_request, request_id},
     commands::cluster::token,
     failure::{Failure, Result},
-    output::time::now_millis,
+    output::{advise_wharf, time::now_millis},
 };
 use wharf_cluster::trust::{is_labelled_trusted, is_trusted};
 use wharf_proto::v1::{
@@ -105,8 +105,9 @@ pub(super) async fn fetch_token(client: &Client, role: &str, receiver: &ProvenNo
     let is_any_labelled = nodes.iter().any(|node| is_labelled_trusted(&node.labels));
     if !nodes.iter().any(|node| node.id == receiver.id() && is_trusted(&node.labels, is_any_labelled)) {
         return Err(Failure::failed(format!(
-            "node {} is not trusted, so its machine gets no {role}; see: wharf get nodes",
-            receiver.id()
+            "node {} is not trusted, so its machine gets no {role}; see: {}",
+            receiver.id(),
+            advise_wharf(["get", "nodes"])
         )));
     }
     fetch_valid_token(client, role).await
@@ -117,7 +118,8 @@ async fn fetch_valid_token(client: &Client, role: &str) -> Result<String> {
     let response = token::fetch(client, role).await?;
     if response.expires.is_some_and(|expires| expires <= now_millis()) {
         return Err(Failure::failed(format!(
-            "the join token has expired; run: wharf token rotate --role {role}"
+            "the join token has expired; run: {}",
+            advise_wharf(["token", "rotate", "--role", role])
         )));
     }
     Ok(response.token)

@@ -3,7 +3,6 @@
 use crate::{
     client::{Client, list_request},
     failure::{Failure, Result},
-    output::sanitize,
 };
 use wharf_cluster::{exposure::list_exposures, model::ServiceName};
 use wharf_proto::{
@@ -11,6 +10,7 @@ use wharf_proto::{
     convert::{convert_port, parse_allowed_sources},
     v1::{Kind, Service},
 };
+use wharf_units::text::clean_output_line;
 
 /// Returns a line for each published port, and for each service that uses the ports of its nodes directly.
 ///
@@ -23,7 +23,7 @@ pub(super) async fn describe_open_ports(client: &Client) -> Result<Vec<String>> 
         let described = describe_service(service).map_err(|error| {
             Failure::failed(format!("cannot read the ports of {}: {error}", service.name))
         })?;
-        lines.extend(described.iter().map(|line| sanitize(line)));
+        lines.extend(described.iter().map(|line| clean_output_line(line)));
     }
     Ok(lines)
 }

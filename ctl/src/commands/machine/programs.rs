@@ -1,8 +1,9 @@
 //! Checks of `wharf doctor` for the programs of a machine: those that its features need, and a controller
 //! that lacks the settings of its unit.
 
-use super::{checks::Finding, facts::Facts, members::Members, shell::quote};
+use super::{checks::Finding, facts::Facts, members::Members};
 use wharf_proto::v1::Node;
+use wharf_units::text::quote_word;
 
 /// Returns a problem for each program that a node lacks although the cluster needs it. The controllers add
 /// these to the node's limitations.
@@ -24,7 +25,7 @@ pub(super) fn check_unit_settings(name: &str, facts: &Facts, members: Option<&Me
         None => (format!("{}:7400", facts.get("address")), ", check that this is the address that it had"),
     };
     let setting = format!("WHARF_CONTROLLER_ARGS=--advertise {address}");
-    let setting = quote(&[&setting]).unwrap_or_default();
+    let setting = quote_word(&setting);
     let text = format!(
         "wharf-controller does not run as a unit, so it stays down after a reboot; end it if it was started by \
          hand{doubt}, and run there: install -d -m 700 /etc/wharf && echo {setting} >/etc/wharf/controller.env && \

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     client::Client,
     failure::{Failure, Result},
-    output::sanitize,
+    output::advise_wharf,
 };
 use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
 
@@ -38,16 +38,17 @@ impl RegistryMachine {
             members.find_node(facts).zip(firewall::find_host(facts, &members, /* proxy */ None))
         else {
             return Err(Failure::failed(format!(
-                "{0} is not a node of this cluster; first run: wharf machine add {0}",
-                shell.name
+                "{} is not a node of this cluster; first run: {}",
+                shell.name,
+                advise_wharf(["machine", "add", &shell.name])
             )));
         };
         // Once any node is labelled as trusted, nodes without that label are no longer trusted.
         if !is_trusted(&node.labels, members.nodes.iter().any(|node| is_labelled_trusted(&node.labels))) {
             return Err(Failure::failed(format!(
-                "{}: its node is not trusted; to change that, run: wharf node label {} {TRUST_LABEL}=true",
+                "{}: its node is not trusted; to change that, run: {}",
                 shell.name,
-                sanitize(&node.name)
+                advise_wharf(["node", "label", &node.name, &format!("{TRUST_LABEL}=true")])
             )));
         }
         // The machine will get a join token for the registry, so it must first prove that it has this node's

@@ -6,7 +6,6 @@ use super::{members::Members, shell::Shell};
 use crate::{
     cli::PUBLISHED_RELEASE,
     failure::{Failure, Result},
-    output::sanitize,
 };
 use semver::Version;
 use std::{
@@ -14,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 use tokio::fs::File;
+use wharf_units::text::{clean_output_line, escape_value};
 
 pub(super) enum Release {
     /// Directory on this computer. Packages are sent through SSH.
@@ -53,7 +53,7 @@ fn check_version<'a>(release: &str, controllers: impl IntoIterator<Item = &'a st
                 if compare_versions(version, other).is_gt() { ", or run wharf upgrade first" } else { "" };
             Err(Failure::failed(format!(
                 "the cluster runs version {}, but this client installs {version}; name the cluster's release with --from{upgrade}",
-                sanitize(other)
+                escape_value(other)
             )))
         }
         _ => Ok(()),
@@ -77,7 +77,7 @@ impl Release {
             Failure::failed(format!(
                 "{}: \"{}\" names no package of deploy/package",
                 shell.name,
-                sanitize(&line)
+                clean_output_line(&line)
             ))
         })
     }

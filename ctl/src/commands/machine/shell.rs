@@ -4,10 +4,7 @@
 //! and no token appears in the process list.
 
 use super::sudo;
-use crate::{
-    failure::{Failure, Result},
-    output::sanitize,
-};
+use crate::failure::{Failure, Result};
 use std::{
     cell::{Cell, OnceCell},
     os::unix::net::UnixStream,
@@ -17,6 +14,10 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader},
     process::{Child, ChildStdin, ChildStdout, Command},
+};
+use wharf_units::{
+    CommandLine,
+    text::{clean_output_line, escape_value},
 };
 
 /// Shell functions sent with each call. The variable `only_functions` keeps `install.sh` from starting an
@@ -100,7 +101,7 @@ impl Shell {
         if destination.is_empty() || destination.starts_with('-') || !destination.chars().all(is_allowed) {
             return Err(Failure::usage(format!(
                 "\"{}\" is not a destination for ssh: write HOST, USER@HOST or ssh://USER@HOST:PORT",
-                sanitize(destination)
+                escape_value(destination)
             )));
         }
         // The usual temporary directory of macOS is too long for the path of a socket.
@@ -112,7 +113,7 @@ impl Shell {
     /// Calls a function, and returns its output. The first word is the function's name.
     /// Asks for the password of sudo if that is necessary.
     pub(super) async fn call(&self, words: &[&str]) -> Result<String> {
-        let script = create_script(words)?;
+        let script = create_script(words);
         let mut output = self.run_as_root(&script, tokio::io::empty()).await?;
         if self.lacks_password(&output) && sudo::can_ask() {
             self.find_password().await?;
@@ -128,13 +129,13 @@ impl Shell {
         words: &[&str],
         file: impl AsyncRead + Unpin,
     ) -> Result<String> {
-        self.read_output(&self.run_as_root(&create_script(words)?, file).await?)
+        self.read_output(&self.run_as_root(&create_script(words), file).await?)
     }
 
     /// Calls a function, and returns as soon as it has printed its first line. The function keeps running.
     pub(super) async fn start(&self, words: &[&str]) -> Result<RunningAction> {
         let (command, prefix) = sudo::start_shell(self.password.get());
-        let script = prefix + &create_script(words)?;
+        let script = prefix + &create_script(words);
         let (mut child, mut input) = self.spawn(command)?;
         if let (Ok(()), Some(output)) = (input.write_all(script.as_bytes()).await, child.stdout.take()) {
             let mut lines = BufReader::new(output).lines();
@@ -168,7 +169,7 @@ impl Shell {
         Failure::failed(format!(
             "{}: {}{}\nfor the full log, run there: journalctl -u wharf-{role}",
             self.name,
-            sanitize(problem),
+            clean_output_line(problem),
             indent(log.lines())
         ))
     }
@@ -281,7 +282,7 @@ impl Shell {
             // The scripts end with a line that has the cause and the next step. That line is shown first
             // here, so "above" becomes "below".
             _ => match lines.pop_if(|line| line.starts_with("error: ")) {
-                Some(line) => sanitize(line.trim_start_matches("error: ")).replace(" above", " below"),
+                Some(line) => clean_output_line(line.trim_start_matches("error: ")).replace(" above", " below"),
                 None if has_started => format!("a command has failed ({})", output.status),
                 None => format!("the login does not run the commands of Wharf ({})", output.status),
             },
@@ -294,19 +295,17 @@ impl Shell {
 /// Returns the script for a call: all functions, a command that prints `OUTPUT_MARK`, and the call itself.
 /// bash reads its input line by line, so the function can read whatever follows the last line. `exit` is in
 /// the same line, so that bash never runs that input as commands.
-fn create_script(words: &[&str]) -> Result<String> {
-    Ok(format!("{SCRIPT}printf %s '{OUTPUT_MARK}'\n{{ {}; exit; }}\n", quote(words)?))
-}
-
-/// Returns a command line in which the shell interprets none of the words.
-pub(super) fn quote(words: &[&str]) -> Result<String> {
-    shlex::try_join(words.iter().copied())
-        .map_err(|error| Failure::usage(format!("invalid argument: {error}")))
+fn create_script(words: &[&str]) -> String {
+    format!("{SCRIPT}printf %s '{OUTPUT_MARK}'\n{{ {}; exit; }}\n", CommandLine::new(words.iter().copied()))
 }
 
 /// Formats the output of a machine as quoted lines below a message.
 fn indent<'a>(lines: impl Iterator<Item = &'a str>) -> String {
-    lines.map(sanitize).filter(|line| !line.is_empty()).flat_map(|line| ["\n  | ".to_owned(), line]).collect()
+    lines
+        .map(clean_output_line)
+        .filter(|line| !line.is_empty())
+        .flat_map(|line| ["\n  | ".to_owned(), line])
+        .collect()
 }
 
 #[cfg(test)]
@@ -328,7 +327,7 @@ mod tests {
         let call = |words: &[&str], rest: &str| {
             let mut bash = std::process::Command::new("bash");
             let mut child = bash.arg("-s").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-            let script = create_script(words).unwrap() + rest;
+            let script = create_script(words) + rest;
             std::io::Write::write_all(&mut child.stdin.take().unwrap(), script.as_bytes()).unwrap();
             Shell::local().read_output(&child.wait_with_output().unwrap()).unwrap()
         };

@@ -25,7 +25,7 @@ use crate::{
     client::Client,
     commands::{cluster::backup, confirm},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use plan::Work;
 use wharf_cluster::model::NodeState;
@@ -164,11 +164,11 @@ async fn find_machines(members: &Members, args: &Upgrade) -> Result<Vec<Machine>
         .chain(list_missing_nodes(&machines).iter().map(|node| format!("node {}", node.name)))
         .collect();
     if !missing.is_empty() {
-        return Err(Failure::usage(sanitize(&format!(
+        return Err(Failure::usage(format!(
             "the machines of these members are unknown or skipped: {}; name each with --ssh USER@HOST. Only nodes without a \
              controller can be left out with --skip",
             missing.join(", ")
-        ))));
+        )));
     }
     Ok(machines)
 }
@@ -230,8 +230,10 @@ impl Step {
         match members.find_node(facts) {
             Some(node) if is_upgraded && node.state() != Some(NodeState::Ready) => {
                 Err(Failure::failed(format!(
-                    "{0}: its node is not ready with the new version; repair it (wharf doctor {0}), or go back to the previous release",
-                    shell.name
+                    "{}: its node is not ready with the new version; repair it ({}), or go back to the \
+                     previous release",
+                    shell.name,
+                    advise_wharf(["doctor", &shell.name])
                 )))
             }
             _ => Ok(()),

@@ -12,8 +12,8 @@ use crate::{
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
-        Ink, Style, advise_wharf, describe_schedule, fit_rows, fit_table, format_value, object_table,
-        run_table, service_image, time::format_timestamp,
+        Ink, Style, advise_wharf, clean_lines, describe_schedule, fit_rows, fit_table, format_value,
+        object_table, run_table, service_image, time::format_timestamp, use_colours,
     },
 };
 use std::io::{Write, stdout};
@@ -22,7 +22,7 @@ use wharf_proto::{
     kinds::{Described, Description, JOBS, KINDS, SERVICES, STACKS, TASKS},
     v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Route, Service, Stack},
 };
-use wharf_units::text::escape_value;
+use wharf_units::text::{clean_message_line, clean_output_line, escape_value};
 
 /// Maximum number of recent events that are shown.
 const MAX_EVENTS: usize = 10;
@@ -70,7 +70,7 @@ pub(crate) async fn describe(client: &Client, args: &Describe) -> Result<()> {
         _ => found.first().and_then(Object::message).map(format_details).ok_or_else(missing)?,
     };
     text.push_str(&format_recent_events(&into_events(client.get(&list_request(Kind::Event)).await?), &name));
-    write!(stdout().lock(), "{text}")?;
+    write!(stdout().lock(), "{}", clean_lines(&text, use_colours()))?;
     Ok(())
 }
 
@@ -104,7 +104,12 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
 
 /// Appends a line with a label, unless the value is empty.
 fn add_line(text: &mut String, label: &str, value: &str) {
-    let value = escape_value(value);
+    // The reason of a failure may quote the output of a program.
+    let value = if matches!(label, "Message" | "Error") {
+        clean_output_line(value)
+    } else {
+        clean_message_line(value)
+    };
     if !value.is_empty() {
         let start = format!("{:<LABEL_WIDTH$}", format!("{label}:"));
         text.push_str(&Style::detect().wrap(&start, LABEL_WIDTH, &[(Ink::Plain, &value)]));
@@ -181,8 +186,7 @@ fn format_settings(service: &Service) -> String {
     let style = Style::detect();
     for (name, values) in &settings {
         let label = format!("  {}:", escape_value(name));
-        let wrap =
-            |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, &escape_value(value))]) + "\n";
+        let wrap = |start: &str, value: &String| style.wrap(start, 6, &[(Ink::Plain, value)]) + "\n";
         // A single value follows its label. Several values get a line each.
         if let [value] = &values[..] {
             text += &wrap(&format!("{label} "), value);

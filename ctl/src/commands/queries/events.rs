@@ -5,7 +5,7 @@ use crate::{
     cli::{Events, Format},
     client::Client,
     failure::{Failure, Result},
-    output::time,
+    output::{advise_wharf, time},
 };
 use wharf_proto::v1::{Event, Kind, Object, object};
 
@@ -34,8 +34,9 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     let shown = selection.apply(found);
     if args.tail.is_none() && shown.len() < selected {
         eprintln!(
-            "the last {} of {selected} events; to show all, use: wharf events -n {selected}",
-            shown.len()
+            "the last {} of {selected} events; to show all, use: {}",
+            shown.len(),
+            advise_wharf(["events", "-n", &selected.to_string()])
         );
     }
     get::print_list(&shown, args.output)

@@ -7,11 +7,12 @@ use crate::{
     cli::{Format, Get},
     client::Client,
     failure::{Failure, Result},
-    output::{find_terminal_width, fit_rows, print_line, print_value, sanitize},
+    output::{find_terminal_width, fit_rows, print_line, print_name, print_value},
 };
 use wharf_problems::find_certificate_problems;
 use wharf_proto::kinds::{Described, ROUTES};
 use wharf_proto::v1::{ListRoutesRequest, ListSiteCertificatesRequest, Routes, SiteCertificates};
+use wharf_units::text::escape_value;
 
 /// Width at which problems are wrapped without a terminal.
 const PROBLEM_WIDTH: usize = 70;
@@ -44,7 +45,7 @@ async fn list_routes(client: &Client, stack: &str, args: &Get) -> Result<()> {
     print_list(&routes, args.output)?;
     if args.names.is_empty() {
         for problem in &problems {
-            eprintln!("warning: {}: {}", problem.service, sanitize(&problem.text));
+            eprintln!("warning: {}: {}", problem.service, problem.text);
         }
     }
     Ok(())
@@ -92,7 +93,7 @@ fn select<T: Described>(mut items: Vec<T>, names: &[String]) -> Result<Vec<T>> {
 fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> Result<()> {
     match format {
         Format::Json | Format::Yaml => print_value(&items, format),
-        Format::Name => items.iter().try_for_each(|item| print_line(&sanitize(&item.name()))),
+        Format::Name => items.iter().try_for_each(|item| print_name(&item.name())),
         Format::Table | Format::Wide if items.is_empty() => {
             eprintln!("no objects found");
             Ok(())
@@ -127,7 +128,7 @@ pub(crate) async fn print_stack_routes(client: &Client, stack: &str) -> Result<(
         url.starts_with("http:") && urls.contains(&(service, &url.replacen("http:", "https:", 1)))
     };
     for (service, url) in urls.iter().filter(|(service, url)| !has_https_twin(*service, url)) {
-        print_line(&format!("  {service:width$}  {}", sanitize(url)))?;
+        print_line(&format!("  {service:width$}  {}", escape_value(url)))?;
     }
     let certificates = fetch_certificates(client).await.unwrap_or_default().certificates;
     let used =
@@ -163,7 +164,7 @@ pub(crate) async fn warn_about_dependent_routes(client: &Client, stacks: &[&str]
         // The controller leaves out the name of a route that the user may not see.
         dependents.entry(name).or_default().insert(match helper.route.as_str() {
             "" => "some that you may not see".to_owned(),
-            route => format!("{}/{}", helper.route_stack, sanitize(route)),
+            route => format!("{}/{}", helper.route_stack, escape_value(route)),
         });
     }
     for (name, routes) in dependents {

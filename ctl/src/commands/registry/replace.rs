@@ -17,7 +17,7 @@ use crate::{
     commands::{confirm, login::parse_host, machine::registry::RegistryMachine},
     contexts::Contexts,
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{print_line, print_sentence},
     registries::{Registries, check_registry},
 };
 use std::time::Duration;
@@ -27,6 +27,7 @@ use wharf_proto::v1::{
     NodeImagesRequest, RefillRegistry, RegistryMirrors, SetRegistryRequest, node_images_reply::Reply,
     node_images_request::What,
 };
+use wharf_units::text::clean_output_line;
 
 /// Longest time until a registry answers that has just been started.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -149,7 +150,7 @@ async fn wait_for_answer(client: &Client, host: &str) -> Result<()> {
             Err(cause) => {
                 return Err(Failure::failed(format!(
                     "the cluster cannot reach {host}: {}; check wharf-registry and the firewalls, and repeat this command",
-                    sanitize(&cause.message)
+                    clean_output_line(&cause.message)
                 )));
             }
         }
@@ -164,11 +165,11 @@ async fn fill(client: &Client, lost: &str, new: &str) -> Result<usize> {
     let mut failures = 0;
     while let Some(reply) = replies.message().await? {
         match reply.reply {
-            Some(Reply::Copied(image)) => print_line(&sanitize(&format!("{}: pushed {image}", reply.node)))?,
+            Some(Reply::Copied(image)) => print_sentence(&format!("{}: pushed {image}", reply.node))?,
             // This reports an image that only a rollback would need, so it is not a failure.
-            Some(Reply::Progress(text)) => eprintln!("warning: cannot restore {}", sanitize(&text)),
+            Some(Reply::Progress(text)) => eprintln!("warning: cannot restore {text}"),
             Some(Reply::Error(text)) => {
-                eprintln!("error: cannot restore {}", sanitize(&text));
+                eprintln!("error: cannot restore {text}");
                 failures += 1;
             }
             _ => {}

@@ -6,13 +6,14 @@ use crate::{
     client::{Client, list_request, request_id},
     failure::{Failure, Result},
     names,
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
     watch::{Update, Watch},
 };
 use futures::StreamExt;
 use std::{pin::pin, time::Duration};
 use wharf_cluster::model::{ExecutionState, Values};
 use wharf_proto::v1::{CancelRunsRequest, GetRequest, JobRun, Kind, Service, StartRunRequest, object};
+use wharf_units::text::clean_message_line;
 
 /// Runs a subcommand. A queue can be long, so only a given `timeout` limits the wait for a run.
 ///
@@ -34,8 +35,9 @@ pub(crate) async fn run(client: &Client, command: JobCommand, timeout: Option<Du
             let Some(timeout) = timeout else { return result.await };
             tokio::time::timeout(timeout, result).await.map_err(|_| {
                 Failure::failed(format!(
-                    "run {number} of {job} has not ended after {}, and continues; to end it: wharf job cancel {job} {number}",
-                    humantime::format_duration(timeout)
+                    "run {number} of {job} has not ended after {}, and continues; to end it: {}",
+                    humantime::format_duration(timeout),
+                    advise_wharf(["job", "cancel", &job, &number.to_string()])
                 ))
             })?
         }
@@ -92,7 +94,7 @@ async fn follow_run(client: &Client, name: &str, number: u64) -> Result<()> {
         }
         job_id = Some(job.id.clone());
         let Some(run) = job.runs.iter().find(|run| run.number == number) else { break };
-        let line = sanitize(&format!("run {number} of {name}: {}", describe_run(&job, run)));
+        let line = clean_message_line(&format!("run {number} of {name}: {}", describe_run(&job, run)));
         match run.state() {
             Some(ExecutionState::Waiting | ExecutionState::Running | ExecutionState::Complete) => {}
             _ => return Err(Failure::failed(line)),
@@ -121,7 +123,7 @@ fn describe_run(job: &Service, run: &JobRun) -> String {
         _ => {}
     }
     if !run.find_task_with_log().is_empty() {
-        parts.push(format!("its output: wharf logs {}", run.find_task_with_log()));
+        parts.push(format!("its output: {}", advise_wharf(["logs", &run.find_task_with_log()])));
     }
     parts.retain(|part| !part.is_empty());
     parts.join("; ")

@@ -1,14 +1,16 @@
 //! `wharf restart`: replaces tasks by new ones of the same version, and restarts standalone containers
 //! (created by `docker run`), which keep their tasks.
 
-use crate::commands::stacks::follow::{self, Scope};
 use crate::{
     cli::Restart,
     client::{Client, into_services, into_tasks, list_request, request_id},
     failure::{Failure, Result},
     interact::open_session,
     names::{self, ResolvedName},
-    output::print_line,
+};
+use crate::{
+    commands::stacks::follow::{self, Scope},
+    output::{advise_wharf, print_line},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
@@ -71,8 +73,9 @@ pub(crate) async fn restart(client: &Client, args: Restart, wait_timeout: Durati
         let restarted = timeout(wait_timeout, restart_container(client, &container)).await;
         restarted.map_err(|_| {
             Failure::failed(format!(
-                "container {container} has not restarted after {}; to see its state, use: wharf describe service {container}",
-                humantime::format_duration(wait_timeout)
+                "container {container} has not restarted after {}; to see its state, use: {}",
+                humantime::format_duration(wait_timeout),
+                advise_wharf(["describe", "service", &container])
             ))
         })??;
         print_line(&format!("container {container} restarted"))?;

@@ -5,11 +5,12 @@ use crate::{
     cli::Download,
     client::{Client, list_request},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise, print_sentence},
 };
 use std::path::Path;
 use wharf_client::project::StoredProject;
 use wharf_proto::v1::{self, Kind};
+use wharf_units::CommandLine;
 
 /// Writes the project of a stack to a new directory, and prints how to apply it.
 ///
@@ -41,31 +42,26 @@ pub(crate) async fn download(client: &Client, args: &Download) -> Result<()> {
     let warnings = project.prepare_download(&environment.collect());
     project.save(directory).map_err(Failure::of_file("write", directory))?;
     for warning in warnings {
-        eprintln!("warning: {}", sanitize(&warning));
+        eprintln!("warning: {warning}");
     }
     let files = match project.files().count() {
         1 => "1 file".to_owned(),
         count => format!("{count} files"),
     };
-    print_line(&format!("Wrote {files} to {}. The stack was applied with:", directory.display()))?;
-    print_line(&sanitize(&format!("  {}", format_command(&project, stack, directory))))
+    print_sentence(&format!("Wrote {files} to {}. The stack was applied with:", directory.display()))?;
+    print_sentence(&format!("  {}", format_command(&project, stack, directory)))
 }
 
 /// Returns the command that applies the project in `directory`.
 fn format_command(project: &StoredProject, stack: &str, directory: &Path) -> String {
     let input = project.input(stack);
-    // Converts a path in the stored project to a quoted path in `directory`.
+    // Converts a path in the stored project to a path in `directory`.
     let locate = |path: &Path| {
-        quote(&directory.join(path.strip_prefix(project.root()).unwrap_or(path)).to_string_lossy())
+        directory.join(path.strip_prefix(project.root()).unwrap_or(path)).to_string_lossy().into_owned()
     };
-    let mut words = vec![format!("wharf apply -p {}", quote(stack))];
-    words.extend(input.files.iter().map(|file| format!("-f {}", locate(file))));
-    words.extend(input.env_files.iter().flatten().map(|file| format!("--env-file {}", locate(file))));
-    words.extend(input.profiles.iter().map(|profile| format!("--profile {}", quote(profile))));
-    words.join(" ")
-}
-
-fn quote(word: &str) -> String {
-    // Only a word with a NUL byte cannot be quoted, and no argument contains NUL.
-    shlex::try_quote(word).unwrap_or_default().into_owned()
+    let command = CommandLine::wharf(["apply", "-p", stack])
+        .args(input.files.iter().flat_map(|file| ["-f".to_owned(), locate(file)]))
+        .args(input.env_files.iter().flatten().flat_map(|file| ["--env-file".to_owned(), locate(file)]))
+        .args(input.profiles.iter().flat_map(|profile| ["--profile", profile]));
+    advise(&command)
 }

@@ -9,7 +9,6 @@ use crate::{
     client::Client,
     commands::confirm,
     failure::{Failure, Result},
-    output::sanitize,
     registries::Registries,
 };
 use std::{
@@ -21,6 +20,7 @@ use wharf_client::images::{
 };
 use wharf_compose::Project;
 use wharf_proto::v1::StackSpec;
+use wharf_units::text::clean_message_line;
 
 /// Adds a registry to each image name of the stack that has none, and returns the moves.
 ///
@@ -108,5 +108,5 @@ pub(crate) async fn confirm_moves(moves: &[ImageProblem], yes: bool) -> Result<(
 }
 
 fn describe_move(problem: &ImageProblem) -> String {
-    sanitize(&format!("service {}: {}", problem.service, problem.cause))
+    clean_message_line(&format!("service {}: {}", problem.service, problem.cause))
 }

@@ -3,11 +3,11 @@
 use crate::{
     cli::ComposeFileArgs,
     failure::{Failure, Result},
-    output::sanitize,
 };
 use std::path::PathBuf;
 use wharf_client::{apply::Stack, project::Loader};
 use wharf_compose::{DEFAULT_FILE_NAMES, LoadInput, Loaded};
+use wharf_units::text::escape_value;
 
 /// Loads the stack with the files of its project, and prints warnings.
 ///
@@ -43,7 +43,8 @@ fn load_with(loader: &Loader<'_>, files: &ComposeFileArgs) -> Result<(LoadInput,
         find_default_files(loader, &mut input)?;
     }
     let mut loaded = loader.load_project(&input).map_err(|diagnostics| {
-        eprintln!("{}", diagnostics.to_string().trim_end());
+        // Each diagnostic cleans its own text, and begins its own line.
+        eprint!("{}\n", diagnostics.to_string().trim_end());
         Failure::failed("the Compose file is invalid; nothing was changed")
     })?;
     loaded.warnings.extend(wharf_compose::convert::find_unknown_placeholders(&loaded.project));
@@ -61,7 +62,7 @@ fn find_default_files(loader: &Loader<'_>, input: &mut LoadInput) -> Result<()> 
     })?;
     let join_names = |files: &[PathBuf]| -> String {
         let name = |file: &PathBuf| {
-            sanitize(&file.strip_prefix(&input.working_dir).unwrap_or(file).to_string_lossy())
+            escape_value(&file.strip_prefix(&input.working_dir).unwrap_or(file).to_string_lossy())
         };
         files.iter().map(name).collect::<Vec<_>>().join(", ")
     };

@@ -5,6 +5,7 @@ use super::follow::{self, Scope, is_final};
 use crate::{
     client::{Client, into_tasks, list_request},
     failure::Result,
+    output::advise_wharf,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -53,7 +54,8 @@ pub(super) async fn wait_for_restarts(
         if Instant::now() >= deadline {
             eprintln!(
                 "warning: the tasks have not restarted yet; they will when their node has copied the data. \
-                 To follow it: wharf status {stack}"
+                 To follow it: {}",
+                advise_wharf(["status", stack])
             );
             return Ok(());
         }

@@ -6,8 +6,7 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
     interact::open_session,
-    names,
-    output::{self, sanitize},
+    names, output,
     registries::Registries,
 };
 use serde_json::json;
@@ -36,7 +35,7 @@ pub(crate) async fn commit(client: &Client, args: Commit) -> Result<()> {
     let mut committed = None;
     while let Some(frame) = session.next_frame().await? {
         match frame {
-            Frame::Note(note) => eprintln!("{}", sanitize(&note)),
+            Frame::Note(note) => eprintln!("{note}"),
             Frame::Committed(image) => committed = Some(image),
             _ => {}
         }
@@ -47,6 +46,6 @@ pub(crate) async fn commit(client: &Client, args: Commit) -> Result<()> {
             let fields = json!({ "name": name.to_string(), "digest": image.digest, "size": image.size });
             output::print_value(&fields, args.output)
         }
-        Format::Table | Format::Wide | Format::Name => output::print_line(&sanitize(&image.digest)),
+        Format::Table | Format::Wide | Format::Name => output::print_name(&image.digest),
     }
 }

@@ -269,7 +269,7 @@ async fn send_archive(
 }
 
 fn copy_failure(error: &CopyError) -> Failure {
-    Failure::failed(crate::output::sanitize(&error.to_string()))
+    Failure::failed(error.to_string())
 }
 
 #[cfg(test)]

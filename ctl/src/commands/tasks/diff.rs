@@ -5,11 +5,11 @@ use crate::{
     client::Client,
     failure::Result,
     interact::open_session,
-    names,
-    output::{self, sanitize},
+    names, output,
 };
 use serde_json::json;
 use wharf_proto::v1::{self, Interaction, interaction::What, server_frame::Frame};
+use wharf_units::text::escape_value;
 
 /// Lists the changes to a task's root file system.
 ///
@@ -26,9 +26,9 @@ pub(crate) async fn print_changes(client: &Client, args: &Diff) -> Result<()> {
             let path = String::from_utf8_lossy(&change.path).into_owned();
             match args.output {
                 Format::Json | Format::Yaml => all.push(json!({ "kind": change.kind, "path": path })),
-                Format::Name => output::print_line(&sanitize(&path))?,
+                Format::Name => output::print_name(&path)?,
                 Format::Table | Format::Wide => {
-                    output::print_line(&format!("{} {}", change.kind, sanitize(&path)))?;
+                    output::print_line(&format!("{} {}", change.kind, escape_value(&path)))?;
                 }
             }
         }

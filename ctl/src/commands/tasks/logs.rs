@@ -7,7 +7,7 @@ use crate::{
     client::Client,
     failure::{Failure, Result},
     names::{self, ResolvedName},
-    output::{sanitize, time, use_colours},
+    output::{time, use_colours},
 };
 use futures::{StreamExt, future::try_join_all, stream::select_all};
 use source::LogSource;
@@ -21,6 +21,7 @@ use wharf_proto::history::describe_missing_nodes;
 use wharf_proto::v1::{
     LogEntry, LogsRequest, RemovedLogs, RemovedLogsRequest, history_api_client::HistoryApiClient,
 };
+use wharf_units::text::clean_output_line;
 
 /// Maximum number of services and tasks whose logs are printed together. Each one needs a stream.
 const MAX_STREAMS: usize = 64;
@@ -160,7 +161,7 @@ async fn add_removed_services(
             );
         }
         if let Some(gap) = describe_missing_nodes(&removed.missing_nodes, "removed services") {
-            eprintln!("wharf: {name}: {}", sanitize(&gap));
+            eprintln!("wharf: {name}: {gap}");
         }
     }
     Ok(())
@@ -219,7 +220,7 @@ struct Printer {
 impl Printer {
     fn print(&self, entry: &LogEntry) -> Result<()> {
         if is_message(entry) {
-            let message = sanitize(&String::from_utf8_lossy(&entry.line));
+            let message = clean_output_line(&String::from_utf8_lossy(&entry.line));
             writeln!(stderr(), "wharf: {}: {message}", entry.task)?;
             return Ok(());
         }

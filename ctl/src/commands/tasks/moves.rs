@@ -12,7 +12,7 @@ use crate::{
     },
     failure::{Failure, Result},
     names::{self, ResolvedName},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use std::{
     io::{IsTerminal, stdin},
@@ -40,10 +40,13 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
         }
         if to.is_empty() || !stdin().is_terminal() {
             let to = if to.is_empty() { "NODE" } else { &to };
-            let offer = format!("to stop and start it instead: wharf move {name} --to {to} --restart");
+            let offer = format!(
+                "to stop and start it instead: {}",
+                advise_wharf(["move", name, "--to", &to, "--restart"])
+            );
             return Err(Failure::failed(format!("{}; {offer}", refusal.message())));
         }
-        eprintln!("{}", sanitize(refusal.message()));
+        eprintln!("{}", refusal.message());
         confirm(&format!("Stop {name}, and start it on {to} instead?"), /* yes */ false).await?;
     }
     let services = vec![task.service.clone()];
@@ -64,7 +67,7 @@ pub(in crate::commands) async fn move_all_from(client: &Client, node: &str) -> R
     for task in tasks.iter().filter(|task| task.is_starting_or_running() && task.slot != 0) {
         match request_move(client, task, "", /* restart */ false).await? {
             Ok(()) => print_new_node(client, task).await?,
-            Err(refusal) => eprintln!("{}", sanitize(refusal.message())),
+            Err(refusal) => eprintln!("{}", refusal.message()),
         }
     }
     Ok(())
@@ -84,7 +87,8 @@ async fn find_task(client: &Client, target: &str) -> Result<Task> {
     }
     match tasks.pop() {
         None => Err(Failure::failed(format!(
-            "{target} is not running; for the reason, use: wharf get tasks {target} --all"
+            "{target} is not running; for the reason, use: {}",
+            advise_wharf(["get", "tasks", target, "--all"])
         ))),
         Some(task) if tasks.is_empty() => Ok(task),
         Some(task) => Err(Failure::usage(format!(
@@ -116,7 +120,7 @@ pub(in crate::commands) async fn request_move(
     let progress =
         client.write(request, |mut api: Api, request| async move { api.move_task(request).await }).await?;
     let name = &task.name;
-    Ok(move_progress::follow(progress, &format!("task {name}"), &format!("wharf get tasks {name}")).await)
+    Ok(move_progress::follow(progress, &format!("task {name}"), &advise_wharf(["get", "tasks", name])).await)
 }
 
 async fn print_new_node(client: &Client, task: &Task) -> Result<()> {

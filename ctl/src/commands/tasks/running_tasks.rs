@@ -4,6 +4,7 @@ use crate::{
     client::{Client, into_tasks, list_request},
     failure::{Failure, Result},
     names::{self, ResolvedName},
+    output::advise_wharf,
 };
 use wharf_proto::v1::{GetRequest, Kind, Task};
 
@@ -32,7 +33,8 @@ pub(in crate::commands) async fn list_running_tasks_of(client: &Client, target: 
         let running = list_running_tasks(client, &request).await?;
         if running.is_empty() {
             without_tasks = Some(Failure::not_found(format!(
-                "no task of {kind} {name} is running; for the reason, use: wharf get tasks {name} --all"
+                "no task of {kind} {name} is running; for the reason, use: {}",
+                advise_wharf(["get", "tasks", &name, "--all"])
             )));
         }
         found.extend(running);

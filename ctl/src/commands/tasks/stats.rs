@@ -8,7 +8,7 @@ use crate::{
     client::{Client, list_request},
     failure::{Failure, Result},
     interact::{Session, open_session},
-    output::{self, Table, sanitize},
+    output::{self, Table},
 };
 use serde_json::json;
 use std::{
@@ -160,7 +160,7 @@ async fn send_samples(name: String, mut session: Session, sender: mpsc::Sender<R
             Ok(Some(_)) => continue,
             Ok(None) => Report::Ended { task: name.clone() },
             Err(failure) => {
-                eprintln!("wharf: {name}: {}", sanitize(&failure.message));
+                eprintln!("wharf: {name}: {}", failure.message);
                 Report::Ended { task: name.clone() }
             }
         };
@@ -183,7 +183,7 @@ fn print_document(name: &str, task: &TaskUsage, format: Format) -> Result<()> {
         output::print_line("---")?;
         return output::print_value(&document, format);
     }
-    output::print_line(&document.to_string())
+    output::print_json_line(&document)
 }
 
 fn render_table(usages: &BTreeMap<String, TaskUsage>) -> String {

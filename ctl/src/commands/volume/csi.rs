@@ -3,11 +3,12 @@
 use crate::{
     client::{Client, into_volumes, list_request},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wharf_proto::v1::{Kind, Object};
+use wharf_units::text::clean_message_line;
 
 /// Longest wait for a driver to delete a volume. The cluster keeps trying after the command has given up.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -17,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) fn print_messages(volumes: Vec<Object>) {
     for volume in into_volumes(volumes) {
         if let Some(csi) = volume.csi.filter(|csi| !csi.message.is_empty()) {
-            eprintln!("{}", sanitize(&format!("{}: {}", volume.name, csi.message)));
+            eprintln!("{}: {}", volume.name, csi.message);
         }
     }
 }
@@ -38,11 +39,12 @@ pub(super) async fn wait_until_deleted(client: &Client, mut names: Vec<&str>) ->
         else {
             break;
         };
-        let waiting = sanitize(&format!("volume {name} is still being removed: {}", csi.message));
+        let waiting = clean_message_line(&format!("volume {name} is still being removed: {}", csi.message));
         if Instant::now() > deadline {
             return Err(Failure::failed(format!(
-                "{waiting}; the cluster keeps trying; to forget the volume and leave its data in the driver: \
-                 wharf volume rm --force {name}"
+                "{waiting}; the cluster keeps trying; to forget the volume and leave its data in the \
+                 driver: {}",
+                advise_wharf(["volume", "rm", "--force", &name])
             )));
         }
         // `stuck` means that a call of the driver has failed or cannot be made. Show each reason once.

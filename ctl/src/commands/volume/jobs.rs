@@ -5,7 +5,7 @@ use crate::{
     cli::Format,
     client::{Api, Client},
     failure::{Failure, Result},
-    output::{Table, print_line, print_value, sanitize, time::format_age},
+    output::{Table, advise_wharf, print_line, print_name, print_value, time::format_age},
 };
 use std::time::Duration;
 use wharf_proto::v1::{NoArguments, RunningVolumeJob, VolumeJobRequest, volume_job_request::What};
@@ -19,12 +19,8 @@ async fn read_jobs(client: &Client) -> Result<Vec<RunningVolumeJob>> {
         let request = VolumeJobRequest { what: Some(What::ListJobs(NoArguments {})), ..Default::default() };
         api.run_volume_job(request).await
     };
-    let message = client
-        .call(call)
-        .await?
-        .message()
-        .await
-        .map_err(|status| Failure::failed(sanitize(status.message())))?;
+    let message =
+        client.call(call).await?.message().await.map_err(|status| Failure::failed(status.message()))?;
     Ok(message.ok_or_else(|| Failure::failed("lost the connection; try again"))?.jobs)
 }
 
@@ -32,7 +28,7 @@ pub(super) async fn list(client: &Client, format: Format) -> Result<()> {
     let jobs = read_jobs(client).await?;
     match format {
         Format::Json | Format::Yaml => print_value(&jobs, format),
-        Format::Name => jobs.iter().try_for_each(|job| print_line(&sanitize(&job.id))),
+        Format::Name => jobs.iter().try_for_each(|job| print_name(&job.id)),
         Format::Table | Format::Wide if jobs.is_empty() => {
             eprintln!("no snapshot, backup, restore or move is running");
             Ok(())
@@ -67,8 +63,10 @@ pub(super) async fn print_hints(client: &Client, names: &[String]) {
         let volumes = job.volumes.join(", ");
         let age = format_age(job.started);
         eprintln!(
-            "{}",
-            sanitize(&format!("{volumes}: {} {} began {age} ago (wharf volume jobs)", job.kind, job.id))
+            "{volumes}: {} {} began {age} ago ({})",
+            job.kind,
+            job.id,
+            advise_wharf(["volume", "jobs"])
         );
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         stacks::follow::{self, Scope},
     },
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -50,10 +50,7 @@ pub(super) async fn move_volume(
     let from = affected.iter().flat_map(|volume| &volume.homes).find(|home| home.node != to);
     let mut names = Vec::from_iter(followers.iter().map(|volume| volume.name.clone()));
     if !names.is_empty() {
-        eprintln!(
-            "{}",
-            sanitize(&format!("also moving {}, which tasks need together with {name}", names.join(", ")))
-        );
+        eprintln!("also moving {}, which tasks need together with {name}", names.join(", "));
     }
     // If an earlier run was interrupted after moving the named volume, only its followers remain.
     let has_arrived =
@@ -76,12 +73,12 @@ pub(crate) async fn move_together(client: &Client, names: &[String], from: &str,
         let Err(failure) = request_move(client, name, &names[index + 1..], to).await else { continue };
         let mut message = failure.message.clone();
         for moved in &names[..index] {
-            eprintln!("{}; moving volume {moved} back", sanitize(&failure.message));
+            eprintln!("{}; moving volume {moved} back", failure.message);
             if let Err(failure) = move_back(client, moved, names, from).await {
                 message = format!(
-                    "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: wharf volume move {moved} \
-                     --to {from}",
-                    failure.message
+                    "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: {}",
+                    failure.message,
+                    advise_wharf(["volume", "move", &moved, "--to", from])
                 );
             }
         }

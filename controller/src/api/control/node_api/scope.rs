@@ -13,6 +13,7 @@
 //! settings in `lifecycle`, which `is_standalone` checks.
 
 use std::{collections::BTreeSet, path::Path};
+use wharf_units::text::quote_word;
 
 use tonic::{Request, Status};
 
@@ -390,7 +391,8 @@ impl NodeScope {
         }
         if !is_own(state, self.0, name) {
             return Err(Status::permission_denied(format!(
-                "network {name} belongs to the cluster; to remove it: wharf network rm {name}"
+                "network {name} belongs to the cluster; to remove it: wharf network rm {}",
+                quote_word(name)
             )));
         }
         Ok(())
@@ -413,7 +415,7 @@ pub(super) fn check_new_network(request: &CreateNetworkRequest) -> Result<(), St
     if spec.driver != NetworkDriver::Bridge || request.name == INGRESS_NETWORK {
         return Err(Status::permission_denied(format!(
             "a node may only create networks with driver bridge; to create one for the cluster: wharf network create {}",
-            request.name
+            quote_word(&request.name)
         )));
     }
     Ok(())

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use reqwest::{StatusCode, Url};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
+use wharf_units::text::clean_output_line;
 
 use wharf_cluster::{
     model::{DeploymentState, SourceSpec},
@@ -260,7 +261,7 @@ pub(super) fn read_reason(body: &Value, token: &str) -> String {
     // A token can have the form `EMAIL:TOKEN`.
     let secret = token.rsplit(':').next().unwrap_or(token);
     let reason = if secret.is_empty() { reason } else { reason.replace(secret, "TOKEN") };
-    reason.replace(char::is_control, " ").chars().take(MAX_REASON_LENGTH).collect()
+    clean_output_line(&reason).chars().take(MAX_REASON_LENGTH).collect()
 }
 
 /// Returns what the forge shows. The reason of a failure is left out, because a repository can be public.

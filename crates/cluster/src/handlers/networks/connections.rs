@@ -17,6 +17,7 @@ use crate::{
     level::Level,
     model::{AuditEntry, NetworkMode, Node, RUN_STACK, Service, Task, TaskState, TaskTemplate},
     state::{Absence, Rejection, State},
+    text::advise_network_creation,
 };
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -61,7 +62,8 @@ pub(crate) fn connect<'a>(
         let connectable = find_connectable_task(state, task)?;
         let ConnectableTask { name, node, service, template, .. } = &connectable;
         let Some(existing) = state.network(network) else {
-            let message = format!("there is no network {network}; to create it: wharf network create {network}");
+            let command = advise_network_creation(state.level(), network);
+let message = format!("there is no network {network}; to create it: {command}");
             return Err(Rejection::NotFound(Absence::new(message, "network", network)));
         };
         // A network that was created at a node's Docker socket accepts only containers that were created

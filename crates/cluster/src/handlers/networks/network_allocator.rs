@@ -24,6 +24,7 @@ use crate::{
         local_name::{creating_node, may_join},
     },
     state::{Rejection, State, networks},
+    text::advise_network_creation,
 };
 use imbl::OrdMap;
 use std::{
@@ -98,7 +99,8 @@ impl<'a> NetworkAllocator<'a> {
             match existing {
                 None if wanted.external => {
                     return Err(Rejection::Precondition(format!(
-                        "external network {name} does not exist; to create it: wharf network create {name}"
+                        "external network {name} does not exist; to create it: {}",
+                        advise_network_creation(self.state.level(), name)
                     )));
                 }
                 Some(_) if wanted.external => {}
@@ -464,7 +466,8 @@ impl<'a> NetworkAllocator<'a> {
         let Some(network) = self.networks.get(name) else {
             return Err(Rejection::Precondition(format!(
                 "service {service} uses network {name}, which does not exist: declare it in the stack, or create it first \
-                 (wharf network create {name})"
+                 ({})",
+                advise_network_creation(self.state.level(), name)
             )));
         };
         check_local_network(self.state, service, name)?;

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::time::Instant;
+use wharf_units::text::clean_output_line;
 
 use nix::unistd::gethostname;
 use serde_json::{Value, json};
@@ -90,8 +91,7 @@ impl Loki {
         // status.
         let status = response.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)?.parse::<u16>().ok());
         let text = response.split_once("\r\n\r\n").map_or("", |(_, text)| text.trim());
-        let reason: String =
-            text.chars().take(MAX_REASON).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let reason: String = clean_output_line(text).chars().take(MAX_REASON).collect();
         match status {
             Some(200..=299) => Ok(()),
             Some(status @ (429 | 500..)) => Err(PushError::Retryable(format!("{status} {reason}"))),

@@ -4,7 +4,7 @@
 use super::{format_backups, read_key};
 use crate::{
     failure::{Failure, Result},
-    output::{sanitize, time::now_millis},
+    output::time::now_millis,
 };
 use serde::Deserialize;
 use std::{
@@ -17,6 +17,7 @@ use tokio::process::Command;
 use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
+use wharf_units::text::clean_output_line;
 
 /// Entry in the output of `restic snapshots --json`.
 #[derive(Deserialize)]
@@ -129,6 +130,6 @@ async fn run_restic(location: &str, key: &RepositoryKey, args: &[&str]) -> Resul
         return Ok(output.stdout);
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    let reason = sanitize(&errors.split_whitespace().collect::<Vec<_>>().join(" "));
+    let reason = clean_output_line(&errors);
     Err(Failure::failed(format!("cannot read the backups in {location}: {reason}")))
 }

@@ -12,6 +12,7 @@ use std::{fs, time::Duration};
 use tokio::time::sleep;
 use wharf_files::{Durability, write_atomically};
 use wharf_identity::{ClientContext, Credentials, SubjectName, fetch_docker_certificate};
+use wharf_units::text::quote_word;
 
 /// Port at which controllers serve the Docker Engine API, by default.
 const DOCKER_API_PORT: u16 = 2376;
@@ -67,7 +68,7 @@ pub(super) async fn create(
     ))?;
     print_line("For other clients, set these variables:")?;
     print_line(&format!("  export DOCKER_HOST=tcp://{address} DOCKER_TLS_VERIFY=1"))?;
-    print_line(&format!("  export DOCKER_CERT_PATH='{}'", certificates.display()))
+    print_line(&format!("  export DOCKER_CERT_PATH={}", quote_word(&certificates.to_string_lossy())))
 }
 
 /// Checks a name by the rules of `docker`.

@@ -9,7 +9,7 @@ use std::{
 };
 use wharf_build::{
     events::Event,
-    progress::{PlainProgress, remove_control_characters},
+    progress::{PlainProgress, clean_step_line},
 };
 
 /// Number of output lines of a failed step that are shown.
@@ -71,12 +71,12 @@ struct Step {
 impl LiveDisplay {
     fn show(&mut self, event: &Event) {
         match event {
-            Event::Note(note) => self.print(&format!("   {}", remove_control_characters(note))),
+            Event::Note(note) => self.print(&format!("   {}", clean_step_line(note))),
             Event::Started { step, name, .. } => {
                 let style = ProgressStyle::with_template(" {spinner} {wide_msg} {elapsed:>5}")
                     .unwrap_or_else(|_| ProgressStyle::default_spinner());
                 let bar = self.bars.add(ProgressBar::new_spinner().with_style(style));
-                let name = remove_control_characters(name);
+                let name = clean_step_line(name);
                 bar.set_message(name.clone());
                 bar.enable_steady_tick(Duration::from_millis(120));
                 self.running.insert(*step, Step { bar, name, lines: Vec::new(), partial_line: Vec::new() });
@@ -86,7 +86,7 @@ impl LiveDisplay {
                 step.partial_line.extend_from_slice(bytes);
                 while let Some(end) = step.partial_line.iter().position(|byte| *byte == b'\n') {
                     let line: Vec<u8> = step.partial_line.drain(..=end).collect();
-                    step.lines.push(remove_control_characters(&String::from_utf8_lossy(&line)));
+                    step.lines.push(clean_step_line(&String::from_utf8_lossy(&line)));
                 }
                 let excess = step.lines.len().saturating_sub(MAX_FAILURE_LINES);
                 step.lines.drain(..excess);
@@ -109,7 +109,7 @@ impl LiveDisplay {
                 for line in &step.lines {
                     self.print(&format!("   | {line}"));
                 }
-                self.print(&format!("   {}", remove_control_characters(message)));
+                self.print(&format!("   {}", clean_step_line(message)));
             }
         }
     }

@@ -14,7 +14,6 @@ use crate::{
     },
     contexts::Contexts,
     failure::Result,
-    output::sanitize,
 };
 use futures::{
     FutureExt,
@@ -22,6 +21,7 @@ use futures::{
 };
 use wharf_identity::{Role, fetch_certificate};
 use wharf_proto::v1::{Controller, Node};
+use wharf_units::text::escape_value;
 
 /// Stores the host to which `ssh` connects in a label of each machine's node, unless that host is the node's
 /// own address.
@@ -129,8 +129,8 @@ async fn find_working_address(
     });
     let found = select_ok(attempts).await.ok().map(|(address, _)| address);
     if found.is_none() {
-        let name = sanitize(&controller.name);
-        let addresses = sanitize(&addresses.join(" or "));
+        let name = escape_value(&controller.name);
+        let addresses = escape_value(&addresses.join(" or "));
         eprintln!(
             "warning: this computer does not reach controller {name}, and cannot use it when the others fail; open {addresses} \
              in the firewalls"

@@ -25,7 +25,7 @@ use crate::{
         },
     },
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line, print_sentence},
 };
 use tokio::time::{Instant, sleep};
 use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
@@ -183,8 +183,8 @@ fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String>
     let is_any_labelled = members.nodes.iter().any(|node| is_labelled_trusted(&node.labels));
     if let Some(node) = members.find_node(facts).filter(|node| !is_trusted(&node.labels, is_any_labelled)) {
         return Some(format!(
-            "{name}: its node is not trusted; to change that, run: wharf node label {} {TRUST_LABEL}=true",
-            sanitize(&node.name)
+            "{name}: its node is not trusted; to change that, run: {}",
+            advise_wharf(["node", "label", &node.name, &format!("{TRUST_LABEL}=true")])
         ));
     }
     if !description.translated_address.is_empty() {
@@ -218,10 +218,7 @@ async fn join(client: &Client, Machine { shell, facts }: &Machine) -> Result<()>
             // A demoted controller stays a learner on purpose, so there is nothing to wait for.
             Some(controller) if controller.demoted => return Ok(()),
             Some(controller) if controller.role != "learner" => {
-                return print_line(&sanitize(&format!(
-                    "{}: controller {} is a voter",
-                    shell.name, controller.name
-                )));
+                return print_sentence(&format!("{}: controller {} is a voter", shell.name, controller.name));
             }
             _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             _ => {

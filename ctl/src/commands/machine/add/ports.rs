@@ -26,6 +26,7 @@ use crate::{
         shell::RunningAction,
     },
     failure::Result,
+    output::advise_wharf,
 };
 use futures::future::join_all;
 use std::{
@@ -114,8 +115,10 @@ pub(super) async fn inspect_members(additions: &[Addition], members: Option<&Mem
             Ok(machine) => format!("{} is another machine", machine.shell.name),
             Err(failure) => failure.message,
         };
-        let text =
-            format!("its firewall was not checked; if it has one, see wharf doctor {}. {cause}", node.name);
+        let text = format!(
+            "its firewall was not checked; if it has one, see {}. {cause}",
+            advise_wharf(["doctor", &node.name])
+        );
         eprintln!("{}", Finding::warning(&format!("node {}", node.name), &text));
     }
     machines

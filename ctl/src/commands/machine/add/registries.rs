@@ -14,7 +14,7 @@ use crate::{
         registry::RegistryMachine,
     },
     failure::Result,
-    output::{print_line, sanitize},
+    output::{print_line, print_sentence},
     registries::Registries,
 };
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub(super) async fn add_standbys(client: &Client, destinations: &[String]) -> Re
     let deadline = Instant::now() + COPY_TIMEOUT;
     for (name, address) in started {
         let state = wait_for_copy(client, &address, deadline).await?;
-        print_line(&sanitize(&format!("{name}: the standby of registry {} {state}", registry.host)))?;
+        print_sentence(&format!("{name}: the standby of registry {} {state}", registry.host))?;
     }
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Removes the rules that admit the addresses of a user or token. They are the rules of Wharf that have only
 //! the controller's port, so the rules for an admin's computer at the same address stay.
 
-use super::{needs::CONTROLLER_PORT, quote_words, split_words};
+use super::{needs::CONTROLLER_PORT, split_words};
 use crate::{
     commands::machine::facts::{Facts, Machine},
     failure::Result,
 };
 use wharf_cluster::model::AddressRange;
+use wharf_units::CommandLine;
 
 const PORT: u16 = CONTROLLER_PORT.number;
 
@@ -16,7 +17,7 @@ pub(in crate::commands::machine) async fn remove_account_rules(
     ranges: &[AddressRange],
 ) -> Result<bool> {
     let commands = ranges.iter().flat_map(|range| list_commands(&machine.facts, *range));
-    let lines = commands.map(|words| quote_words(&words)).collect::<Result<Vec<_>>>()?;
+    let lines: Vec<String> = commands.map(|words| CommandLine::new(words).to_string()).collect();
     if lines.is_empty() {
         return Ok(false);
     }

@@ -4,7 +4,7 @@
 use super::{
     find_client,
     needs::{CONTROLLER_PORT, Host, IMAGE_PORT, Port, REGISTRY_PORT, TUNNEL_PORT, WIREGUARD_PORT},
-    quote_words, split_words,
+    split_words,
 };
 use crate::{
     commands::machine::{
@@ -15,6 +15,7 @@ use crate::{
     failure::Result,
 };
 use std::{collections::BTreeSet, net::Ipv4Addr};
+use wharf_units::CommandLine;
 
 /// The comment `wharf`, as ufw stores it.
 const UFW_COMMENT: &str = "comment=7768617266";
@@ -65,7 +66,7 @@ pub(in crate::commands::machine) async fn remove_rules(
 
 async fn remove_on(Machine { shell, facts }: &Machine, addresses: &BTreeSet<Ipv4Addr>) -> Result<()> {
     let commands = addresses.iter().flat_map(|address| list_commands(facts, *address));
-    let lines = commands.map(|words| quote_words(&words)).collect::<Result<Vec<_>>>()?;
+    let lines: Vec<String> = commands.map(|words| CommandLine::new(words).to_string()).collect();
     if lines.is_empty() {
         return Ok(());
     }

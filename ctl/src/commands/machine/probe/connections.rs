@@ -5,7 +5,7 @@
 //! that works. Otherwise it returns a finding that names the most likely cause.
 
 use super::{SERVER_PORT, Station, retry, session::run_script};
-use crate::{commands::machine::checks::Finding, failure::Result};
+use crate::{commands::machine::checks::Finding, failure::Result, output::advise_wharf};
 use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -126,10 +126,11 @@ impl Station<'_> {
         let reply = retry(fetch, |reply| reply.code == 0).await?;
         let answer = reply.to_text();
         let text = format!(
-            "its proxy does not serve a route to a task on {} ({}); let the firewalls accept port {port}/tcp and the proxy's \
-             connections to containers, and see: wharf proxy logs --problems",
+            "its proxy does not serve a route to a task on {} ({}); let the firewalls accept port \
+             {port}/tcp and the proxy's connections to containers, and see: {}",
             to.node.name,
-            answer.split_once("wget: ").map_or("no answer", |(_, error)| error.trim())
+            answer.split_once("wget: ").map_or("no answer", |(_, error)| error.trim()),
+            advise_wharf(["proxy", "logs", "--problems"])
         );
         Ok((reply.code != 0).then(|| self.report(&text)))
     }

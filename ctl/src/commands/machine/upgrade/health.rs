@@ -12,7 +12,7 @@ use crate::{
         members::Members,
     },
     failure::{Failure, Result},
-    output::sanitize,
+    output::advise_wharf,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -44,10 +44,13 @@ pub(super) async fn restart_guarded(client: &Client, machine: &Machine, call: &[
         .iter()
         .find(|task| task.state() == Some(TaskState::Failed) && was_running(task))
     {
-        Some(task) => Err(Failure::failed(sanitize(&format!(
-            "{}: task {} has failed during the restart ({}); see: wharf logs {1}",
-            machine.shell.name, task.name, task.message
-        )))),
+        Some(task) => Err(Failure::failed(format!(
+            "{}: task {} has failed during the restart ({}); see: {}",
+            machine.shell.name,
+            task.name,
+            task.message,
+            advise_wharf(["logs", &task.name])
+        ))),
         None => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! Progress of services on standard error: a bar for each service on a terminal, or else lines of text.
 
-use crate::output::{describe_next_run, sanitize};
+use crate::output::{advise_wharf, describe_next_run};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use std::{
     collections::BTreeMap,
@@ -10,6 +10,7 @@ use std::{
 use wharf_client::rollout::{Progress, ServiceStatus, count_reached};
 use wharf_cluster::model::Activity;
 use wharf_proto::v1::{Service, Task};
+use wharf_units::text::clean_output_line;
 
 /// Minimum time between two progress lines of a service.
 const MIN_LINE_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +87,8 @@ impl Display {
     /// line of its own.
     fn warn_about_check(&self, task: &Task) {
         let Task { name, message, .. } = task;
-        let line = sanitize(&format!("warning: {name} fails its health check, and goes on: {message}"));
+        let line =
+            format!("warning: {name} fails its health check, and goes on: {}", clean_output_line(message));
         match &self.bars {
             Some(bars) => bars.suspend(|| eprintln!("{line}")),
             None => eprintln!("{line}"),
@@ -124,7 +126,7 @@ fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool,
             _ => describe_next_run(service),
         },
         ServiceStatus::Done if awaits_promotion => {
-            format!("the update waits for: wharf rollout promote {}", service.name)
+            format!("the update waits for: {}", advise_wharf(["rollout", "promote", &service.name]))
         }
         ServiceStatus::Done if service.preempted > 0 => {
             format!("({} displaced by a service with a higher priority, without a node)", service.preempted)
@@ -132,7 +134,7 @@ fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool,
         ServiceStatus::Done if is_asleep => "asleep".to_owned(),
         ServiceStatus::Done => String::new(),
         ServiceStatus::Pending(reason) if is_asleep && reason.is_empty() => "falling asleep".to_owned(),
-        ServiceStatus::Pending(reason) => sanitize(reason),
+        ServiceStatus::Pending(reason) => clean_output_line(reason),
         // The error message has the reason.
         ServiceStatus::Failed(_) => "failed".to_owned(),
     }

@@ -1,12 +1,10 @@
 //! Last log lines of failed tasks, for error messages.
 
-use crate::{
-    client::{Api, Client},
-    output::sanitize,
-};
+use crate::client::{Api, Client};
 use std::time::Duration;
 use tokio::time::timeout;
 use wharf_proto::v1::{LogsRequest, Task};
+use wharf_units::text::clean_output_line;
 
 /// Maximum number of log lines that are shown for each task.
 const MAX_LINES: u64 = 10;
@@ -49,7 +47,10 @@ async fn read_log(client: &Client, task: &str) -> Vec<String> {
         // Messages of Wharf itself, such as an unreachable node, have the stream `wharf`.
         if entry.stream != "wharf" {
             lines.push(
-                sanitize(&String::from_utf8_lossy(&entry.line)).chars().take(MAX_LINE_LENGTH).collect(),
+                clean_output_line(&String::from_utf8_lossy(&entry.line))
+                    .chars()
+                    .take(MAX_LINE_LENGTH)
+                    .collect(),
             );
         }
     }

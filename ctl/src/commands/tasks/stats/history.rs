@@ -7,7 +7,7 @@ use crate::{
     cli::{Format, Stats},
     client::Client,
     failure::{Failure, Result},
-    output::{self, fit_table, sanitize, time},
+    output::{self, fit_table, time},
 };
 use wharf_client::{MAX_MESSAGE_BYTES, Transport};
 use wharf_proto::{
@@ -18,6 +18,7 @@ use wharf_proto::{
         history_api_client::HistoryApiClient,
     },
 };
+use wharf_units::text::quote_name;
 
 /// Largest number of rows in the table of one object.
 const MAX_ROWS: u32 = 30;
@@ -69,7 +70,7 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
         history = read_usage(client, &UsageRequest { points: MAX_ROWS, ..request }).await?;
     }
     if let Some(gap) = describe_missing_nodes(&history.missing_nodes, "measurements") {
-        eprintln!("wharf: {}", sanitize(&gap));
+        eprintln!("wharf: {gap}");
     }
     if history.truncated {
         eprintln!("wharf: this shows only {MAX_SERIES} {nouns}; name the ones that you need");
@@ -87,7 +88,9 @@ pub(super) async fn print_history(client: &Client, args: &Stats) -> Result<()> {
     }
     let text = match args.output {
         Format::Json | Format::Yaml => return output::print_value(&history, args.output),
-        Format::Name => history.series.iter().map(|series| format!("{}\n", sanitize(&series.name))).collect(),
+        Format::Name => {
+            history.series.iter().map(|series| format!("{}\n", quote_name(&series.name))).collect()
+        }
         Format::Table if history.series.len() > 1 => render_summary(kind, &history),
         Format::Table | Format::Wide => render_steps(kind, &history),
     };
@@ -193,7 +196,8 @@ mod tests {
             vec![UsageMark { at: 120_000, kind: RESTART.to_owned(), service: name.clone(), count: 2 }];
         let series = vec![UsageSeries { name, stack: "a".to_owned(), points }];
         let history = UsageHistory { series, marks, step: 60_000, ..UsageHistory::default() };
-        let last_row = |table: String| sanitize(table.lines().last().unwrap());
+        let last_row =
+            |table: String| table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(
             last_row(render_summary(Kind::Service, &history)),
             "a/b 100.0% 2KiB 0B 0B 0B 0B 150.0% 3KiB 2"
