@@ -360,7 +360,7 @@ impl ImageSource for FakeImages {
     }
 
     async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError> {
-        self.resolve(name).await
+        Ok(self.resolve(name).await?.digest)
     }
 
     async fn probe_tags(&self, _: &str) -> Result<Vec<String>, ImageError> {

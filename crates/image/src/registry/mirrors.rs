@@ -84,7 +84,13 @@ impl RegistryClient {
     /// itself is asked first, because a cache would download the manifest.
     pub async fn probe_digest(&self, name: &ImageName) -> Result<Digest, RegistryError> {
         let probe = |source: PullSource| async move {
-            let digest = self.resolve(&source.name, source.credentials.as_ref()).await?;
+            let credentials = source.credentials.as_ref();
+            // What the cache remembers may be older than the image that runs, so it must ask the registry.
+            let digest = if source.name.upstream().is_some() {
+                self.revalidate(&source.name, credentials).await
+            } else {
+                self.resolve(&source.name, credentials).await?
+            };
             digest.ok_or_else(|| RegistryError::Protocol {
                 registry: source.name.registry().to_owned(),
                 what: "it names no digest in its answer to a HEAD request".to_owned(),

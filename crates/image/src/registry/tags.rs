@@ -85,7 +85,11 @@ impl RegistryClient {
     }
 
     /// Makes the cache ask the registry about a tag. Returns `None` if either of them fails.
-    async fn revalidate(&self, cached: &ImageName, credentials: Option<&Credentials>) -> Option<Digest> {
+    pub(super) async fn revalidate(
+        &self,
+        cached: &ImageName,
+        credentials: Option<&Credentials>,
+    ) -> Option<Digest> {
         let mut spec = self.manifest_request(Method::HEAD, cached, &cached.manifest_reference()).await;
         spec.headers.push((header::CACHE_CONTROL, "no-cache".to_owned()));
         let response = self.http.send(cached, credentials, &spec).await.ok()?;
