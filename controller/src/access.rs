@@ -3,6 +3,7 @@
 //!
 //! * [`gate`]: identifies the caller of each gRPC call, and forwards the call to the leader if necessary
 //! * `call`: checks each command against roles, permits and quotas; `write_request`: idempotent writes
+//! * `requester`: the part of a call that checks and plans need
 //! * `views`: the objects that a client may read
 //! * `audit`, `traces`: record what clients do
 //! * `delegation`: a client with which the leader acts for a user
@@ -18,9 +19,11 @@ pub mod gate;
 pub(crate) mod holders;
 pub(crate) mod outgoing;
 pub(crate) mod renew;
+mod requester;
 mod traces;
 pub(crate) mod views;
 pub(crate) mod write_request;
 
 pub(crate) use call::{Call, ResponseStream, refuse};
+pub use requester::Requester;
 pub(crate) use write_request::write;

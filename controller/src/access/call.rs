@@ -14,7 +14,7 @@ use tonic::{Request, Status};
 
 use crate::{
     access::{
-        audit,
+        Requester, audit,
         delegation::Delegation,
         gate::{Actor, Caller},
         traces::TracedRequest,
@@ -26,13 +26,11 @@ use crate::{
     },
 };
 use wharf_cluster::{
-    access::{Refusal, Rights, SocketUpdate, assign_socket_account, record_author},
+    access::{Refusal, Rights, SocketUpdate},
     command::Command,
-    handlers::{check_command, check_quotas, derive_events},
+    handlers::derive_events,
     ids::RequestId,
     model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
-    preview::check_taken_ports,
-    routing::needs_ingress,
     state::State,
 };
 use wharf_traces::SpanContext;
@@ -117,12 +115,19 @@ impl Call {
         }
     }
 
+    /// Returns the client in the form that plans and checks need.
+    pub(crate) fn to_requester(&self) -> Requester<'_> {
+        Requester {
+            rights: self.rights(),
+            account: self.actor.account.as_deref(),
+            vault: &self.vault,
+            now: self.proposer.now(),
+        }
+    }
+
     /// Checks a command without proposing it.
     pub(crate) fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
-        check_command(state, self.rights(), command)
-            .and_then(|()| check_quotas(state, command))
-            .map_err(refuse)?;
-        check_taken_ports(state, self.rights(), command).map_err(|error| WriteError::Rejected(error).into())
+        self.to_requester().check(state, command)
     }
 
     /// Checks a command, proposes it, and waits until it is applied. A repeated request id returns the first
@@ -214,9 +219,7 @@ impl Call {
         audit::record_allowed(self, self.attribute(entry)).await
     }
 
-    /// Completes the new spec of a service: sets its author, whether its routes need the ingress network, and
-    /// the account as which its containers use Docker's socket. `networks` are the networks that its stack is
-    /// about to declare.
+    /// Completes the new spec of a service, as [`Requester::prepare_spec`] does.
     pub(crate) fn prepare_spec(
         &self,
         state: &State,
@@ -225,16 +228,6 @@ impl Call {
         networks: &BTreeMap<String, NetworkSpec>,
         update: SocketUpdate,
     ) -> Result<(), Status> {
-        let previous = name.and_then(|name| state.service_named(name)).map(|service| &*service.spec);
-        record_author(state, self.rights(), previous, spec, update);
-        spec.template.container.joins_ingress = needs_ingress(state, spec, networks);
-        let assigned = assign_socket_account(
-            state,
-            (self.actor.account.as_deref(), self.rights()),
-            previous,
-            spec,
-            update,
-        );
-        assigned.map_err(|refusal| Status::invalid_argument(refusal.0))
+        self.to_requester().prepare_spec(state, name, spec, networks, update)
     }
 }

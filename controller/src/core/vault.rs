@@ -44,7 +44,14 @@ impl Vault {
     /// # Errors
     /// When the file cannot be read.
     pub fn open(data_dir: &DataDir) -> Result<Self, VaultError> {
-        let path = data_dir.vault_key();
+        Self::open_file(data_dir.vault_key())
+    }
+
+    /// Opens the copy in a file, which need not exist.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn open_file(path: PathBuf) -> Result<Self, VaultError> {
         let key = VaultKey::load(&path)?;
         Ok(Vault { path, stored: RwLock::new(StoredKey { key, term: 0 }) })
     }

@@ -2,7 +2,7 @@
 //! have an update policy.
 //!
 //! For each service whose check is due, a `Job` asks the registry, records the result, and, if an update is
-//! due, backs up the volumes that need it and proposes the update. [`wharf_cluster::image_updates`] makes the
+//! due, backs up the volumes that need it, and plans and proposes it. [`wharf_cluster::image_updates`] makes the
 //! decisions. All results are replicated, so the next leader continues where this one has stopped.
 //!
 //! * `check`: asks a registry for new images
@@ -13,19 +13,25 @@ pub(crate) mod settings;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
+use anyhow::anyhow;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{AbortHandle, JoinSet},
 };
 
 use crate::{
-    access::audit,
+    access::{Requester, audit},
     core::{Core, propose::WriteError},
-    features::{registry_lookup::choose_nodes, volume_jobs},
+    features::{
+        plans::{Change, NodeImages, plan_change},
+        registry_lookup::choose_nodes,
+        volume_jobs,
+    },
     leader::{Feature, Loops, dispatcher::Sessions, spawn_outward},
 };
 use check::{AnswerCache, Check};
 use wharf_cluster::{
+    access::Rights,
     command::Command,
     image_updates::{
         create_check_result, create_update, find_due_image, find_policy, is_check_due,
@@ -34,6 +40,7 @@ use wharf_cluster::{
     model::{ImageCheckResult, Service},
     state::{Rejection, State},
 };
+use wharf_proto::remarks::list_remarks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of checks at the same time.
@@ -162,8 +169,34 @@ impl Job {
         }
         // This fails if the user who deployed the service could not make this change now.
         let Ok(command) = create_update(&state, &self.service, &image) else { return Ok(()) };
-        let entry = audit::attribute(command.describe(&state), AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
+        let change = Change::derive(&state, &self.service.name.stack, command.clone())?;
+        let remarks = match self.plan(&state, change).await {
+            Ok(remarks) => remarks,
+            Err(error) => return self.record(ImageCheckResult::Postponed(shorten(&error))).await,
+        };
+        // Nobody reads the plan before the update, so the audit log keeps what it has to say.
+        let mut entry = command.describe(&state);
+        if !remarks.is_empty() {
+            let separator = if entry.detail.is_empty() { "" } else { "; " };
+            entry.detail = format!("{}{separator}{remarks}", entry.detail);
+        }
+        let entry = audit::attribute(entry, AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
         core.proposer.propose_audited(/* request */ None, command, Some(Box::new(entry))).await.map(drop)
+    }
+
+    /// Makes the plan of an update, and returns its remarks as one line, the most harmful first.
+    async fn plan(&self, state: &State, change: Change) -> anyhow::Result<String> {
+        let core = &self.core;
+        // The rights of the services' authors have been checked before.
+        let rights = Rights::ADMIN;
+        let requester =
+            Requester { rights: &rights, account: None, vault: &core.vault, now: core.proposer.now() };
+        let images = NodeImages::for_leader(core, &rights);
+        let planned = plan_change(&requester, &images, state, change, /* show_values */ false).await;
+        let plan = planned.map_err(|status| anyhow!("its plan has failed: {}", status.message()))?;
+        let remarks =
+            list_remarks(&plan).into_iter().map(|remark| format!("{}: {}", remark.heading, remark.text));
+        Ok(Vec::from_iter(remarks).join("; ").chars().take(MAX_REASON_LENGTH).collect())
     }
 }
 

@@ -12,6 +12,7 @@
 //! * `node_paths`: finds the mounts that remain paths of a node; `source_contents`: finds the files for a
 //!   volume
 //! * `existing_data`, `uploads`: plan and receive the one-time upload of the data in such a path
+//! * `read_only_data`: refuses changes of a read-only path that was uploaded once
 //! * `in_place`: uses a directory that is already on a node, instead of uploading it
 //! * `mount_kinds`: decides about the other mounts, and about the mounts of older stacks
 //! * `legacy_mounts`: handles mounts in clusters that cannot store files yet
@@ -24,13 +25,14 @@ mod legacy_mounts;
 mod limits;
 mod mount_kinds;
 mod node_paths;
+mod read_only_data;
 mod source_contents;
 mod staging;
 mod uploads;
 mod versions;
 
 pub use contents::Contents;
-pub(crate) use limits::{check_service_files, check_stack_files};
+pub(crate) use limits::check_stack_files;
 pub use staging::StagedProject;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -45,7 +47,7 @@ use crate::{
 use wharf_cluster::{access::Action, command::Command, ids::NodeId, level::Level, state::State};
 use wharf_proto::{
     convert::check_name,
-    project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS, digest_chunk},
+    project::{CHUNK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_CHUNKS},
     v1::{
         LocateDirectoryRequest, LocateDirectoryResponse, Project, ReadProjectRequest, ReadProjectResponse,
         ReadTaskFilesRequest, ReadTaskFilesResponse, UploadDirectoryRequest, UploadDirectoryResponse,
@@ -108,14 +110,7 @@ impl ProjectApi for ProjectService {
         check_batch(chunks.len(), chunks.iter().map(bytes::Bytes::len).sum())?;
         let state = call.published.state();
         let contents = Contents::new(call.vault.key_for_new_data(&state)?, &state, &stack);
-        let mut missing = BTreeMap::new();
-        for chunk in &chunks {
-            let id = contents.compute_chunk_id(&digest_chunk(chunk));
-            if state.project_content(&stack, &id).is_none() {
-                let content = contents.seal(&id, chunk, Vec::new())?;
-                missing.insert(id, content);
-            }
-        }
+        let missing = contents.seal_missing_chunks(&chunks)?;
         if !missing.is_empty() {
             store(&call, Command::StoreProjectContents { stack: stack.clone(), contents: missing }).await?;
         }
@@ -214,7 +209,7 @@ fn check_batch(chunks: usize, bytes: usize) -> Result<(), Status> {
 
 /// Proposes a command that stores contents. It has no entry in the audit log, because only applying the stack
 /// has an effect.
-async fn store(call: &Call, command: Command) -> Result<(), Status> {
+pub(crate) async fn store(call: &Call, command: Command) -> Result<(), Status> {
     call.check(&call.published.state(), &command)?;
     call.proposer.propose(/* request */ None, command).await?;
     Ok(())

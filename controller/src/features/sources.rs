@@ -32,6 +32,7 @@ pub use parser::run_source_parser;
 pub(crate) use polls::request_poll;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, path::PathBuf, sync::Arc, time::Duration};
+use wharf_units::text::clean_output;
 
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::JoinSet};
@@ -149,8 +150,9 @@ impl From<wharf_client::Error> for AttemptError {
 
 /// Returns a text of a repository or its server in the form that the state stores: short, and without control
 /// characters.
-fn clean_text(text: &str, max_length: usize) -> String {
-    let mut kept = text.trim().chars().filter(|c| *c == '\n' || !c.is_control());
+fn shorten_text(text: &str, max_length: usize) -> String {
+    let text = clean_output(text);
+    let mut kept = text.trim().chars();
     let mut cleaned: String = kept.by_ref().take(max_length).collect();
     if kept.next().is_some() {
         cleaned.push('…');

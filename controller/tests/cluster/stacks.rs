@@ -201,3 +201,42 @@ async fn a_move_or_restore_that_would_part_nested_directories_is_refused() {
     assert!(refusal.message().contains("together with shop_dir.data--db"), "{refusal}");
     client.move_volume(create_move(&["shop_dir.data--db"])).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_request_with_an_intent_is_amended_but_each_gets_the_warnings() {
+    let cluster = Cluster::start(1).await;
+    let _agent = Agent::start(&cluster, "one").await;
+    let mut client = cluster.client(0).await;
+    let create_stack = |condition: &str| {
+        let mut spec = create_web_stack(1);
+        let template = spec.services.get_mut("web").unwrap().template.as_mut().unwrap();
+        condition.clone_into(&mut template.restart.as_mut().unwrap().condition);
+        spec
+    };
+    apply(&mut client, create_stack("any")).await.unwrap();
+
+    let mut spec = create_stack("on-failure");
+    let container =
+        spec.services.get_mut("web").unwrap().template.as_mut().unwrap().container.as_mut().unwrap();
+    let socket = "/var/run/docker.sock".to_owned();
+    let bind = v1::mount::Kind::Bind(v1::BindMount { source: socket.clone(), ..Default::default() });
+    container.mounts.push(v1::Mount { target: socket, kind: Some(bind), ..Default::default() });
+    let intent = v1::PlanIntent {
+        completing_services: vec!["web".to_owned()],
+        has_swarm_keys: true,
+        ..Default::default()
+    };
+    for intent in [None, Some(intent)] {
+        let has_intent = intent.is_some();
+        let request = v1::PlanStackRequest { spec: Some(spec.clone()), intent, ..Default::default() };
+        let plan = client.plan_stack(request).await.unwrap().into_inner();
+        assert!(
+            plan.notes.iter().any(|note| note.is_warning && note.text.contains("Docker's socket")),
+            "{plan:?}"
+        );
+        let changes_policy = plan.changes[0].differences.iter().any(|line| line.contains("restart_policy"));
+        assert_eq!(changes_policy, !has_intent, "{plan:?}");
+        let kept = plan.amendments.map(|amendments| amendments.always_restarting_services);
+        assert_eq!(kept, has_intent.then(|| vec!["web".to_owned()]));
+    }
+}

@@ -6,19 +6,16 @@
 
 use crate::{
     Client, Error, ErrorKind, Result,
-    data_images::list_outside_services,
     images::{self, CurrentImages, ImageProblem},
     objects::list_request,
+    plan::{PlannedStack, list_outside_services},
     project::{Loader, StoredProject},
     request_id,
     rollout::{self, Progress, RolloutError, Scope},
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, Project, convert};
-use wharf_proto::{
-    plans::add_notes,
-    v1::{ApplyStackRequest, Kind, PlanStackRequest, PlanStackResponse, Registry, StackSpec},
-};
+use wharf_proto::v1::{ApplyStackRequest, Kind, PlanIntent, PlanStackResponse, Registry, StackSpec};
 
 /// Name that the text of [`Stack::parse`] has in diagnostics.
 const FILE_NAME: &str = "compose.yaml";
@@ -55,13 +52,8 @@ pub struct Stack {
     pub spec: StackSpec,
     /// Parsed content of the Compose files.
     pub project: Project,
-    /// Names of the services that are not restarted after exit code 0, because they have neither a
-    /// restart policy nor Swarm's keys in `deploy`.
-    pub completing_services: Vec<String>,
-    /// True if any service has Swarm's keys in `deploy`.
-    pub has_swarm_keys: bool,
-    /// Names of the services whose image has no digest in the files, and is not built by the project.
-    pub outside_services: Vec<String>,
+    /// What the files ask for beyond the spec, for [`Client::plan_stack`]. Callers add the user's choices.
+    pub intent: PlanIntent,
     /// Warnings about the files.
     pub warnings: Vec<Diagnostic>,
 }
@@ -103,7 +95,9 @@ impl Stack {
         // The controller validates the spec with this conversion, so an invalid spec fails before it is sent.
         wharf_cluster::model::StackSpec::try_from(spec.clone())
             .map_err(|error| invalid(format!("{error}; nothing was changed")))?;
-        Ok(Stack { spec, project, completing_services, has_swarm_keys, outside_services, warnings })
+        let intent =
+            PlanIntent { completing_services, has_swarm_keys, outside_services, ..PlanIntent::default() };
+        Ok(Stack { spec, project, intent, warnings })
     }
 }
 
@@ -143,17 +137,13 @@ impl Client {
         for problem in &warnings {
             report(Step::Unpinned(problem));
         }
-        self.keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys).await?;
-        let mut image_notes =
-            self.keep_builds(&mut stack.spec, &stack.outside_services, /* has_built */ false).await?;
-        image_notes.extend(self.keep_data_images(&mut stack.spec, &stack.outside_services).await?);
-        let mut plan = self.plan_stack(&stack.spec, &stack.completing_services).await?;
-        plan.notes.extend(image_notes);
+        let PlannedStack { spec, plan } =
+            self.plan_stack(&stack.spec, &stack.intent, /* show_values */ false).await?;
         report(Step::Planned(&plan));
-        let scope = Scope::for_stack(&stack.spec);
+        let scope = Scope::for_stack(&spec);
         // The wait below needs the earlier state, to tell the effects of this change from older ones.
-        let before = rollout::record_state(self, &[&stack.spec.name]).await?;
-        self.apply_stack(stack.spec, plan.version).await?;
+        let before = rollout::record_state(self, &[&spec.name]).await?;
+        self.apply_stack(spec, plan.version).await?;
         let mut report = |progress: Progress<'_>| report(Step::Rollout(progress));
         rollout::wait_until_running(self, &scope, &before, timeout, &mut report).await
     }
@@ -174,27 +164,6 @@ impl Client {
             return Ok(registry_changes);
         }
         Ok(images::pin_images(images::list_unpinned(spec), &current, self).await)
-    }
-
-    /// Returns what applying a stack would change. For `completing_services`, see [`Stack`].
-    ///
-    /// # Errors
-    /// As [`Client::call`].
-    pub async fn plan_stack(
-        &self,
-        spec: &StackSpec,
-        completing_services: &[String],
-    ) -> Result<PlanStackResponse> {
-        // A plan needs only the digests of the project's files, so their contents (the chunks) are not sent.
-        let mut sent = spec.clone();
-        if let Some(project) = &mut sent.project {
-            project.chunks.clear();
-        }
-        let request = &PlanStackRequest { spec: Some(sent), ..PlanStackRequest::default() };
-        let mut plan = self.call(|mut api| async move { api.plan_stack(request.clone()).await }).await?;
-        add_notes(&mut plan, spec, completing_services);
-        plan.notes.extend(self.describe_restart_loops(spec, completing_services).await?);
-        Ok(plan)
     }
 
     /// Creates or updates a stack, if it still has the version of its plan. Uploads the files of its project

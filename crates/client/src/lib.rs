@@ -5,6 +5,7 @@
 //!   `wharf` knows
 //! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and
 //!   nodes
+//! * [`removals`]: what the removal of a node, a stack or volumes would lose
 //! * [`problems`]: what is wrong in the cluster
 //! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and
 //!   [`rollout`]
@@ -23,16 +24,17 @@ pub mod apply;
 mod client;
 pub mod contexts;
 mod controllers;
-mod data_images;
 pub mod decryption;
 mod error;
-mod image_volumes;
 pub mod images;
 mod legacy_levels;
-mod legacy_restart_policies;
+mod legacy_plans;
 pub mod objects;
+pub mod plan;
 pub mod problems;
 pub mod project;
+pub mod release_changes;
+pub mod removals;
 pub mod rollout;
 mod session;
 pub mod watch;

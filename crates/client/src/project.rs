@@ -9,6 +9,7 @@
 
 mod collect;
 mod data;
+mod data_digest;
 mod loader;
 mod scan;
 mod stored;
@@ -17,6 +18,7 @@ mod tree;
 mod upload;
 mod write_heuristics;
 
+pub use data_digest::add_data_digests;
 pub use loader::Loader;
 pub use stored::StoredProject;
 pub use tree::{Directory, FileTree, TreeEntry};

@@ -24,7 +24,7 @@ use maud::html;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Code, Status};
-use wharf_client::{Client, ErrorKind, decryption::Keys};
+use wharf_client::{Client, ErrorKind, decryption::Keys, plan::PlannedStack};
 use wharf_cluster::access::Action;
 use wharf_proto::v1::StackSpec;
 
@@ -51,19 +51,24 @@ pub(crate) async fn check(visitor: &Visitor, form: &Fields) -> Result<Reply> {
 
 /// Shows what the text would change. `registry` is the preferred registry for short image names.
 pub(crate) async fn plan(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
-    Ok(Reply::Show(show_plan(visitor, prepare(visitor, form, registry).await?).await?))
+    let mut draft = prepare(visitor, form, registry).await?;
+    Ok(Reply::Show(match request_plan(visitor, &mut draft).await? {
+        Some(planned) => show_plan(&draft.findings, &planned),
+        None => render_errors(&draft.findings),
+    }))
 }
 
 /// Applies the plan that the user has seen. If its result could be different now, shows the new plan
 /// instead.
 pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Result<Reply> {
-    let draft = prepare(visitor, form, registry).await?;
-    if draft.has_errors() {
+    let mut draft = prepare(visitor, form, registry).await?;
+    let Some(planned) = request_plan(visitor, &mut draft).await? else {
         return Ok(Reply::Show(render_errors(&draft.findings)));
-    }
-    // The cluster answers `Aborted` if the stack no longer has the version of the plan.
-    let changed_part = if hash_spec(&draft.spec) == form.get("fingerprint") {
-        let applied = visitor.client().apply_stack(draft.spec.clone(), parse_number(form, "version")?).await;
+    };
+    // The cluster answers `Aborted` if the stack no longer has the version of the plan that the user has seen.
+    let changed_part = if hash_spec(&planned.spec) == form.get("fingerprint") {
+        let applied =
+            visitor.client().apply_stack(planned.spec.clone(), parse_number(form, "version")?).await;
         match applied.map_err(Status::from) {
             Ok(()) => return Ok(Reply::Open(link("stack", "name", &draft.spec.name))),
             Err(status) if status.code() == Code::Aborted => "The stack",
@@ -75,7 +80,7 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     let notice = render_notice(Err(&format!(
         "{changed_part} has changed since the plan. Nothing was applied. Check the new plan."
     )));
-    Ok(Reply::Show(html! { (show_plan(visitor, draft).await?) (notice) }))
+    Ok(Reply::Show(html! { (show_plan(&draft.findings, &planned)) (notice) }))
 }
 
 /// Parses an edit. This costs the controller time without any call that the API could authorize, so the
@@ -112,37 +117,8 @@ async fn prepare(visitor: &Visitor, form: &Fields, registry: Option<&str>) -> Re
     if !draft.has_errors() {
         let findings = pin_images(visitor, &mut draft.spec, registry).await?;
         draft.findings.extend(findings);
-        // A service without a restart policy may now be considered done after exit code 0. Existing services
-        // keep restarting.
-        client
-            .keep_restart_policies(&mut draft.spec, &draft.completing_services, draft.has_swarm_keys)
-            .await?;
-    }
-    if !draft.has_errors() {
-        keep_data_images(&client, &mut draft).await?;
     }
     Ok(draft)
-}
-
-/// Lets services keep their images, because of their data or because the newer build was rolled back. Adds a
-/// finding for each. If the cluster refuses the spec, the reason is a finding, too.
-async fn keep_data_images(client: &Client, draft: &mut Draft) -> Result<()> {
-    let Draft { spec, outside_services, .. } = &mut *draft;
-    let kept = async {
-        let mut notes = client.keep_builds(spec, outside_services, /* has_built */ false).await?;
-        notes.extend(client.keep_data_images(spec, outside_services).await?);
-        Ok::<_, Status>(notes)
-    }
-    .await;
-    match kept {
-        Ok(notes) => {
-            let texts = notes.iter().map(|note| format!("service {}: {}", note.service, note.text));
-            draft.findings.extend(texts.map(Finding::warning));
-        }
-        Err(status) if status.code() == Code::Unavailable => return Err(status),
-        Err(status) => draft.findings.push(Finding::error(status.message())),
-    }
-    Ok(())
 }
 
 /// Replaces the spec of `draft` by one in which the files that SOPS has encrypted are decrypted with the
@@ -161,28 +137,25 @@ async fn decrypt(client: &Client, edit: Edit, draft: &mut Draft) -> Result<()> {
     Ok(())
 }
 
-/// Asks the cluster for the plan, and renders it. If the cluster refuses the spec, renders the reason as a
-/// finding.
-async fn show_plan(visitor: &Visitor, mut draft: Draft) -> Result<maud::Markup> {
+/// Asks the cluster for the plan. If the draft has errors or the cluster refuses it, returns `None`, and the
+/// reason is a finding.
+async fn request_plan(visitor: &Visitor, draft: &mut Draft) -> Result<Option<PlannedStack>> {
     if draft.has_errors() {
-        return Ok(render_errors(&draft.findings));
+        return Ok(None);
     }
-    let plan = match visitor
-        .client()
-        .plan_stack(&draft.spec, &draft.completing_services)
-        .await
-        .map_err(Status::from)
-    {
-        Ok(plan) => plan,
-        Err(status) if status.code() == Code::Unavailable => return Err(status),
+    let planned = visitor.client().plan_stack(&draft.spec, &draft.intent, /* show_values */ false).await;
+    match planned.map_err(Status::from) {
+        Ok(planned) => Ok(Some(planned)),
+        Err(status) if status.code() == Code::Unavailable => Err(status),
         Err(status) => {
             draft.findings.push(Finding::error(status.message()));
-            return Ok(render_errors(&draft.findings));
+            Ok(None)
         }
-    };
-    Ok(html! {
-        (render_findings(&draft.findings)) (render_plan(&draft.spec.name, &plan, &hash_spec(&draft.spec)))
-    })
+    }
+}
+
+fn show_plan(findings: &[Finding], PlannedStack { spec, plan }: &PlannedStack) -> maud::Markup {
+    html! { (render_findings(findings)) (render_plan(&spec.name, plan, &hash_spec(spec))) }
 }
 
 /// Renders the findings, and an empty element that removes the previous plan from the page.

@@ -112,6 +112,9 @@ pub enum StackCommand {
         /// Compose file; can be repeated, and later files override earlier ones
         #[arg(short = 'c', long = "compose-file", value_name = "FILE")]
         compose_files: Vec<PathBuf>,
+        /// Show the values of environment variables and other settings that may be secret
+        #[arg(long)]
+        show_values: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -162,7 +165,8 @@ impl Shortcut {
                 ServiceCommand::Scale(args) => Command::Scale(args),
                 ServiceCommand::Update(args) => Command::Update(args),
                 ServiceCommand::Rollback { service, detach } => {
-                    Command::Rollout(RolloutCommand::Undo { name: service, to: None, yes: false, detach })
+                    let (name, show_values) = (service, false);
+                    Command::Rollout(RolloutCommand::Undo { name, to: None, yes: false, detach, show_values })
                 }
                 ServiceCommand::Rm(args) => remove("service", args),
             },
@@ -172,14 +176,22 @@ impl Shortcut {
                 StackCommand::Services { stack } => {
                     Command::Get(Get { stack: Some(stack), ..Get::all(&SERVICES, Format::Table) })
                 }
-                StackCommand::Deploy { compose_files, yes, detach, stack } => {
+                StackCommand::Deploy { compose_files, show_values, yes, detach, stack } => {
                     let files = ComposeFileArgs {
                         compose_files,
                         project_name: Some(stack),
                         ..ComposeFileArgs::default()
                     };
                     let resolve_image = None;
-                    Command::Apply(Apply { files, plan: false, build: false, resolve_image, yes, detach })
+                    Command::Apply(Apply {
+                        files,
+                        plan: false,
+                        build: false,
+                        resolve_image,
+                        show_values,
+                        yes,
+                        detach,
+                    })
                 }
                 StackCommand::Rm(args) => remove("stack", args),
             },

@@ -71,6 +71,9 @@ Example:
         /// Name of the source, or of one of its previews
         #[arg(value_name = "SOURCE")]
         name: String,
+        /// Show the values of environment variables and other settings that may be secret
+        #[arg(long)]
+        show_values: bool,
     },
     /// Deploy the newest commit now
     ///
@@ -98,6 +101,9 @@ Example:
         /// Approve only if the plan is that of this commit
         #[arg(long, value_name = "ID")]
         commit: Option<String>,
+        /// Show the values of environment variables and other settings that may be secret
+        #[arg(long)]
+        show_values: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,

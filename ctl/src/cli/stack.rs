@@ -34,6 +34,9 @@ pub struct Apply {
     /// When to resolve image tags to digests; by default, services with data keep their digest
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", value_name = "WHEN")]
     pub resolve_image: Option<ResolveImage>,
+    /// Show the values of environment variables and other settings that may be secret
+    #[arg(long)]
+    pub show_values: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -69,6 +72,9 @@ pub struct Plan {
     /// When to resolve image tags to digests; by default, services with data keep their digest
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", value_name = "WHEN")]
     pub resolve_image: Option<ResolveImage>,
+    /// Show the values of environment variables and other settings that may be secret
+    #[arg(long)]
+    pub show_values: bool,
     /// Output format
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Format,
@@ -181,6 +187,9 @@ pub struct Update {
     /// When to resolve image tags to digests
     #[arg(long, env = "WHARF_RESOLVE_IMAGE", default_value = "always", value_name = "WHEN")]
     pub resolve_image: ResolveImage,
+    /// Show the values of environment variables and other settings that may be secret
+    #[arg(long)]
+    pub show_values: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -226,6 +235,9 @@ pub enum RolloutCommand {
         /// Output format
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
+        /// Show values that may be secret, such as those of environment variables
+        #[arg(long)]
+        show_values: bool,
     },
     /// Let an update continue after its canary
     ///
@@ -253,12 +265,15 @@ Examples:
         /// Release or version to return to [default: the last good release, or the previous version]
         #[arg(long, value_name = "NUMBER")]
         to: Option<u64>,
-        /// Do not prompt for confirmation
+        /// Do not prompt for confirmation, even if an earlier image starts on data that may have been converted
         #[arg(short, long)]
         yes: bool,
         /// Exit immediately instead of waiting until the rollback finishes
         #[arg(short, long)]
         detach: bool,
+        /// Show values that may be secret, such as those of environment variables
+        #[arg(long)]
+        show_values: bool,
     },
     /// Replace all tasks of a service without changing it
     #[command(after_help = "\

@@ -5,6 +5,7 @@
 //! stacks is a numbered *deployment*; the newest is the *wanted* one. The controllers do the work. The
 //! commands that cause a deployment then follow its progress, unless `--detach` is given.
 
+mod legacy;
 mod settings;
 
 use super::{confirm, queries, stacks::plan::print_plan};
@@ -12,7 +13,7 @@ use crate::{
     cli::{Describe, SourceCommand},
     client::{Client, explain_unknown_call, list_request, request_id},
     failure::{Failure, Result},
-    output::{print_line, sanitize},
+    output::{advise, advise_wharf, print_line},
 };
 use futures::StreamExt;
 use std::{collections::BTreeMap, pin::pin, time::Duration};
@@ -23,11 +24,16 @@ use wharf_client::{
 };
 use wharf_cluster::model::{DeploymentState, SourceSpec};
 use wharf_proto::{
+    differences::Disclosure,
     kinds::FromObject,
     v1::{
         ApproveSourceRequest, GetRequest, Kind, ReadSourceResponse, SetSourceRequest, Source,
         SourceDeployment, SourceRequest, SourceStack, source_api_client::SourceApiClient,
     },
+};
+use wharf_units::{
+    CommandLine,
+    text::{clean_message, clean_message_line, clean_output_line, escape_value},
 };
 
 /// Value of `min_number` with which the newest deployment is followed, whatever its number is.
@@ -52,7 +58,7 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
         SourceCommand::Ls { output } => {
             return queries::get::list(client, &list_request(Kind::Source), output).await;
         }
-        SourceCommand::Show { name } => return show(client, &name).await,
+        SourceCommand::Show { name, show_values } => return show(client, &name, show_values).await,
         SourceCommand::Rm { name } => return remove(client, name).await,
         SourceCommand::Add { name, url, settings } => {
             let current = SourceSpec { url, ..SourceSpec::default() };
@@ -66,8 +72,9 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
                 // The user could not add the deploy key before now, so an unreadable repository is not a
                 // failure.
                 eprintln!(
-                    "{}\nThe cluster keeps trying. To follow it: wharf get sources -w",
-                    sanitize(&source.error)
+                    "{}\nThe cluster keeps trying. To follow it: {}",
+                    source.error,
+                    advise_wharf(["get", "sources", "-w"])
                 );
                 return Ok(());
             }
@@ -108,8 +115,8 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             call_source_api(client, async |mut api| api.deploy_source(request.clone()).await).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
-        SourceCommand::Approve { name, commit, yes, detach } => {
-            approve(client, &name, commit.as_deref(), yes).await?;
+        SourceCommand::Approve { name, commit, show_values, yes, detach } => {
+            approve(client, &name, commit.as_deref(), show_values, yes).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }
     };
@@ -118,7 +125,9 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
         return Ok(());
     }
     let followed = tokio::time::timeout(wait_timeout, follow(client, &name, min_number)).await;
-    followed.map_err(|_| Failure::failed(format!("the deployment goes on; see: wharf source show {name}")))?
+    followed.map_err(|_| {
+        Failure::failed(format!("the deployment goes on; see: {}", advise_wharf(["source", "show", &name])))
+    })?
 }
 
 /// Connects to the controllers' API for sources, and runs `send` with it.
@@ -148,9 +157,14 @@ async fn fetch_source(client: &Client, stack: &str) -> Result<Source> {
         .ok_or_else(|| Failure::missing("source", stack))
 }
 
-async fn read_details(client: &Client, name: &str) -> Result<ReadSourceResponse> {
-    let request = SourceRequest { name: name.to_owned(), ..SourceRequest::default() };
-    call_source_api(client, async |mut api| api.read_source(request.clone()).await).await
+async fn read_details(client: &Client, name: &str, show_values: bool) -> Result<ReadSourceResponse> {
+    let request = SourceRequest { name: name.to_owned(), show_values, ..SourceRequest::default() };
+    let mut details = call_source_api(client, async |mut api| api.read_source(request.clone()).await).await?;
+    // A controller of feature level 8 sends all values, and only as text.
+    if let Some(plan) = &mut details.plan {
+        plan.disclose(if show_values { Disclosure::All } else { Disclosure::Harmless });
+    }
+    Ok(details)
 }
 
 fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a SourceStack> {
@@ -160,12 +174,7 @@ fn find_stack<'a>(source: &'a Source, name: &str) -> Option<&'a SourceStack> {
 fn describe_commit(deployment: &SourceDeployment) -> String {
     let SourceDeployment { author, subject, .. } = deployment;
     let rest = if author.is_empty() { String::new() } else { format!(" by {author}: {subject}") };
-    sanitize(&format!("{}{rest}", deployment.short_commit()))
-}
-
-/// Removes control characters from a text, but keeps its line breaks.
-fn sanitize_lines(text: &str) -> String {
-    text.lines().map(sanitize).collect::<Vec<_>>().join("\n")
+    clean_message_line(&format!("{}{rest}", deployment.short_commit()))
 }
 
 /// Returns the commit and its author for each deployment of a stack, by the time at which the deployment
@@ -201,7 +210,7 @@ fn print_deploy_key(source: &Source) -> Result<()> {
 
 /// Prints a source, the wanted deployment of the stack `name`, the keys, the webhook, and a plan that waits
 /// for approval.
-async fn show(client: &Client, name: &str) -> Result<()> {
+async fn show(client: &Client, name: &str, show_values: bool) -> Result<()> {
     let source = fetch_source(client, name).await?;
     queries::describe::describe(client, &Describe { words: vec!["source".to_owned(), source.name.clone()] })
         .await?;
@@ -215,11 +224,14 @@ async fn show(client: &Client, name: &str) -> Result<()> {
             .map(|change| format!("by hand: {change}"));
         let mut lines =
             wanted.changes.iter().cloned().chain(by_hand).chain(wanted.message.lines().map(str::to_owned));
-        lines.try_for_each(|line| print_line(&format!("  {}", sanitize(&line))))?;
+        lines.try_for_each(|line| print_line(&format!("  {}", clean_output_line(&line))))?;
     }
     print_deploy_key(&source)?;
-    source.host_keys.iter().try_for_each(|key| print_line(&format!("Key of a server: {}", sanitize(key))))?;
-    let details = match read_details(client, name).await {
+    source
+        .host_keys
+        .iter()
+        .try_for_each(|key| print_line(&format!("Key of a server: {}", escape_value(key))))?;
+    let details = match read_details(client, name, show_values).await {
         Ok(details) => details,
         Err(failure) => {
             eprintln!("The plan and the webhook are not shown: {}", failure.message);
@@ -229,7 +241,7 @@ async fn show(client: &Client, name: &str) -> Result<()> {
     if !details.webhook_secret.is_empty() {
         let url = match details.webhook_url.as_str() {
             "" => format!("https://CONTROLLER:7480/hooks/{}", source.name),
-            url => sanitize(url),
+            url => escape_value(url),
         };
         print_line(&format!("URL of the webhook: {url}"))?;
         print_line(&format!("Secret of the webhook: {}", details.webhook_secret))?;
@@ -237,10 +249,13 @@ async fn show(client: &Client, name: &str) -> Result<()> {
     // The forge is the service that hosts the repository, such as GitHub. The cluster reports deployments to
     // it.
     if !details.forge_error.is_empty() {
-        print_line(&format!("The forge lacks the status of a commit: {}", sanitize(&details.forge_error)))?;
+        print_line(&format!(
+            "The forge lacks the status of a commit: {}",
+            clean_output_line(&details.forge_error)
+        ))?;
     }
     if let Some(plan) = &details.plan {
-        print_line(&format!("\nThis plan waits for: wharf source approve {name}"))?;
+        print_line(&format!("\nThis plan waits for: {}", advise_wharf(["source", "approve", name])))?;
         print_plan(name, plan)?;
     }
     Ok(())
@@ -248,8 +263,14 @@ async fn show(client: &Client, name: &str) -> Result<()> {
 
 /// Shows the plan that waits for approval, and approves it after confirmation. If `commit` is given, the plan
 /// must be for a commit with this prefix.
-async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -> Result<()> {
-    let details = read_details(client, name).await?;
+async fn approve(
+    client: &Client,
+    name: &str,
+    commit: Option<&str>,
+    show_values: bool,
+    yes: bool,
+) -> Result<()> {
+    let details = read_details(client, name, show_values).await?;
     let source = fetch_source(client, name).await?;
     // The two requests may have seen different deployments, so check that the plan belongs to the wanted one.
     let waiting = find_stack(&source, name)
@@ -257,7 +278,8 @@ async fn approve(client: &Client, name: &str, commit: Option<&str>, yes: bool) -
         .filter(|wanted| wanted.number == details.deployment);
     let (Some(plan), Some(waiting)) = (&details.plan, waiting) else {
         return Err(Failure::conflict(format!(
-            "no plan of {name} waits for approval; see: wharf source show {name}"
+            "no plan of {name} waits for approval; see: {}",
+            advise_wharf(["source", "show", name])
         )));
     };
     if commit.is_some_and(|commit| commit.is_empty() || !waiting.commit.starts_with(commit)) {
@@ -287,7 +309,10 @@ async fn remove(client: &Client, name: String) -> Result<()> {
     let deployed_stacks = source.stacks.iter().filter(|stack| stack.deployments.iter().any(was_applied));
     let stacks: Vec<&str> = deployed_stacks.map(|stack| stack.name.as_str()).collect();
     if !stacks.is_empty() {
-        eprintln!("Its stacks keep running. To remove them: wharf down {}", stacks.join(" "));
+        eprintln!(
+            "Its stacks keep running. To remove them: {}",
+            advise(&CommandLine::wharf(["down"]).args(stacks))
+        );
     }
     Ok(())
 }
@@ -315,31 +340,32 @@ async fn follow(client: &Client, name: &str, min_number: u64) -> Result<()> {
             Update::Listed => continue,
         };
         if !source.error.is_empty() {
-            return Err(Failure::failed(sanitize(&source.error)));
+            return Err(Failure::failed(&source.error));
         }
         let wanted = find_stack(&source, name).and_then(SourceStack::wanted);
         let Some(wanted) = wanted.filter(|wanted| wanted.number >= min_number) else { continue };
         let commit = describe_commit(wanted);
-        let message = sanitize_lines(&wanted.message);
+        let message = clean_message(&wanted.message);
         let line = match wanted.state() {
             Some(DeploymentState::Failed | DeploymentState::RolledBack) => {
                 if find_stack(&source, name).is_some_and(repeats_failure) {
                     return print_line(&format!(
-                        "The stack stays as it is, because commit {} has failed before; to try it again: wharf \
-                         source deploy {name}",
-                        wanted.short_commit()
+                        "The stack stays as it is, because commit {} has failed before; to try it again: {}",
+                        wanted.short_commit(),
+                        advise_wharf(["source", "deploy", name])
                     ));
                 }
                 return Err(Failure::failed(format!("{} {commit}\n{message}", wanted.state)));
             }
             Some(DeploymentState::Waiting) => {
                 return print_line(&format!(
-                    "waiting {commit}\nTo see and apply its plan: wharf source approve {name}"
+                    "waiting {commit}\nTo see and apply its plan: {}",
+                    advise_wharf(["source", "approve", name])
                 ));
             }
             Some(DeploymentState::Deployed | DeploymentState::Unchanged) => {
-                for warning in wanted.changes.iter().filter(|line| line.starts_with("warning on ")) {
-                    eprintln!("{}", sanitize(warning));
+                for warning in legacy::list_warnings(wanted) {
+                    eprintln!("{warning}");
                 }
                 print_line(&format!("{} {commit}", wanted.state))?;
                 // It names builds that are held back.

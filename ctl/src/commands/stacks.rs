@@ -14,6 +14,7 @@ pub(super) mod image_names;
 mod permits;
 pub(super) mod pin;
 pub(super) mod plan;
+mod plan_style;
 pub(super) mod project;
 pub(super) mod published;
 pub(super) mod releases;

@@ -39,6 +39,7 @@ impl From<&Deployment> for v1::SourceDeployment {
             state: deployment.state.to_string(),
             message: deployment.message.clone(),
             changes: deployment.changes.clone(),
+            warnings: deployment.warnings.clone(),
             created: deployment.created.0,
             applied: deployment.applied.unwrap_or_default().0,
             since: deployment.since.0,

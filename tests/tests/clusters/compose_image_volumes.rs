@@ -67,7 +67,7 @@ fn the_data_at_a_path_of_the_image_belongs_to_its_slot() {
     let image = build_image(&cluster);
     let plan = cluster.apply(&create_stack(&image, 1, ""));
     let words = Vec::from_iter(plan.split_whitespace()).join(" ");
-    assert!(words.contains("tmpfs: [/srv/db]"), "{plan}");
+    assert!(words.contains("its image declares a volume at /srv/db"), "{plan}");
     check_older_agent(&mut cluster);
     check_crash(&cluster);
     check_update(&cluster, &image);

@@ -136,7 +136,7 @@ impl State {
             "ApplyService" => {
                 let request = decode::<v1::ApplyServiceRequest>(message)?;
                 let service = v1::Service { spec: request.spec, ..self.service() };
-                one(v1::ApplyServiceResponse { service: Some(service) }.encode_to_vec())
+                one(v1::ApplyServiceResponse { service: Some(service), plan: None }.encode_to_vec())
             }
             "RemoveService" => {
                 self.is_removed = true;

@@ -8,7 +8,7 @@ use wharf_cluster::{
     event::Event,
     model::{self, FormerPreview, SourceSecret},
     releases::find_rolled_back_build,
-    sources::list_changes_by_hand,
+    sources::{DeploymentMessage, list_changes_by_hand},
     state::State,
 };
 use wharf_problems::find_repeated_deployment;
@@ -31,13 +31,12 @@ impl View for v1::Source {
         self.stacks.retain(|stack| rights.allows(Action::Read, &stack.name));
         self.former_previews.retain(|former| rights.allows(Action::Read, &former.name));
         for stack in self.stacks.iter_mut().filter(|stack| !rights.allows(Action::ReadValues, &stack.name)) {
-            // A deployment's list of changes with its warnings, and its message from the second line on, can
+            // A deployment's list of changes with its warnings, and the details of its message, can
             // quote files and the output of builds. These may contain secrets, so they are removed.
             for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
                 deployment.changes.clear();
-                deployment
-                    .message
-                    .truncate(deployment.message.find('\n').unwrap_or(deployment.message.len()));
+                deployment.warnings.clear();
+                deployment.message = DeploymentMessage::decode(&deployment.message).summary.to_owned();
             }
         }
         rights.allows(Action::Read, &self.name)

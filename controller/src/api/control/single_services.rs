@@ -1,16 +1,21 @@
 //! Creates and changes single services, without the rest of their stacks.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use tonic::Status;
 
 use super::{
-    legacy_clients::{keep_allowed_sources, keep_pre_start},
-    stack_spec::check_local_volumes,
-    stacks::parse_service_name,
+    plan::plan_change, stack_spec::check_local_volumes, stacks::parse_service_name,
     visibility::convert_written_service,
 };
-use crate::{access::Call, core::propose::parse_request_id};
+use crate::{
+    access::{Call, audit},
+    core::propose::{WriteError, parse_request_id},
+    features::plans::{
+        Change,
+        legacy_clients::{keep_allowed_sources, keep_pre_start},
+    },
+};
 use wharf_cluster::{
     access::{SocketUpdate, find_operation},
     command::Command,
@@ -19,7 +24,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     convert::check_service_name,
-    v1::{ApplyServiceRequest, ApplyServiceResponse},
+    v1::{ApplyServiceRequest, ApplyServiceResponse, PlanStackResponse},
 };
 
 /// Creates a service, or changes it if it exists.
@@ -46,24 +51,56 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     // a change of that text would need `deploy`. So `find_operation` returns the stored spec with only the
     // scaling or restart applied. For any other change, `prepare_spec` records the author and the rights of a
     // mounted Docker socket.
-    if let Some(operated_spec) = find_operation(&state, &service, &spec)
+    let operated_spec = find_operation(&state, &service, &spec);
+    let is_operation = operated_spec.is_some();
+    if let Some(operated_spec) = operated_spec
         && !call.rights().is_admin()
     {
         spec = operated_spec;
     } else {
         call.prepare_spec(&state, Some(&service), &mut spec, &BTreeMap::new(), SocketUpdate::Partial)?;
     }
-    crate::features::projects::check_service_files(call, &state, &service, &spec)?;
-    let command =
-        Command::ApplyService { service, spec: spec.into(), expected_version: request.expected_version };
+    let (spec, expected_version) = (Arc::new(spec), request.expected_version);
+    let command = Command::ApplyService { service: service.clone(), spec: spec.clone(), expected_version };
+    // A repeated request would fail in the plan, because its first attempt has changed the version.
+    if let Some(outcome) = state.request_outcome(id) {
+        let reply = outcome.clone().map_err(WriteError::from)?;
+        return create_response(call, &reply, /* plan */ None);
+    }
+    // Like `wharf scale` and `wharf restart`, an operation has no plan.
+    let plan = if is_operation {
+        None
+    } else {
+        let change = Change::Service { name: service.clone(), spec, expected_version };
+        let planned = plan_change(call, &state, change, /* show_values */ false).await;
+        let plan = planned
+            .map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
+        Some(select_service(plan, &service.to_string()))
+    };
     let committed = call.propose(id, command).await?;
+    create_response(call, &committed.reply, plan)
+}
+
+fn create_response(
+    call: &Call,
+    reply: &Reply,
+    plan: Option<PlanStackResponse>,
+) -> Result<ApplyServiceResponse, Status> {
     let state = call.published.state();
-    let service = match committed.reply {
-        Reply::Service(id) => state.service(id),
+    let service = match reply {
+        Reply::Service(id) => state.service(*id),
         Reply::Done | Reply::Version(_) | Reply::Node(_) | Reply::Controller(_) | Reply::Run(_) => None,
     };
     let service = service.ok_or_else(|| Status::not_found("the service was removed meanwhile"))?;
-    Ok(ApplyServiceResponse { service: Some(convert_written_service(&state, call.rights(), service)?) })
+    Ok(ApplyServiceResponse { service: Some(convert_written_service(&state, call.rights(), service)?), plan })
+}
+
+/// Removes from a plan what it says about the other services of the stack.
+fn select_service(mut plan: PlanStackResponse, service: &str) -> PlanStackResponse {
+    plan.placements.retain(|placement| placement.service == service);
+    plan.unplaced.retain(|failure| failure.service == service);
+    plan.notes.retain(|note| note.service == service);
+    plan
 }
 
 /// Rejects changes of a service's dependencies on others, which can only be checked together with the whole

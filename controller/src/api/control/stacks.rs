@@ -5,12 +5,9 @@ use tonic::Status;
 use super::{restart::check_not_a_container, stack_spec};
 use crate::{
     access::{Call, audit, write_request::write},
-    features::projects::StagedProject,
+    features::{plans::prepare_application, projects},
 };
-use wharf_cluster::{
-    command::Command,
-    model::{RUN_STACK, ServiceName},
-};
+use wharf_cluster::{command::Command, model::ServiceName};
 use wharf_proto::v1::{
     ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
     RestartServiceRequest, ScaleServicesRequest, WriteResponse,
@@ -25,55 +22,27 @@ pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
 
 /// Creates or updates a stack, from a full spec or from changes to the stored spec.
 ///
-/// A full spec can include a *project*: the local files that its relative bind mounts use. The request only
-/// lists these files, whose contents the cluster stores in chunks. If chunks are missing, nothing is applied
-/// and the response lists them. The client uploads them and repeats the request.
-pub(super) async fn apply_stack(
-    call: &Call,
-    mut request: ApplyStackRequest,
-) -> Result<WriteResponse, Status> {
+/// If the cluster lacks chunks of the project's files, nothing is applied and the response lists them. The
+/// client uploads them and repeats the request.
+pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Result<WriteResponse, Status> {
     let state = call.published.state();
-    let has_full_spec = request.spec.is_some();
-    let project = StagedProject::take(call, &state, request.spec.as_mut())?;
-    // Fails if the stack would start without the existing data of one of its mounts.
-    project.check_uploads()?;
-    let mut spec = stack_spec::build_requested_spec(
-        call,
-        &state,
-        request.spec,
-        request.changes,
-        request.expected_version,
-    )?;
-    // A stack that was created before the name was reserved can still be changed.
-    if spec.name == RUN_STACK && state.stack(RUN_STACK).is_none() {
-        return Err(Status::invalid_argument(format!(
-            "name: {RUN_STACK:?} is reserved for the tasks of `wharf run`: choose another name (-p NAME)"
-        )));
-    }
-    let mut containers = spec.services.values().map(|service| &service.template.container);
+    let requester = call.to_requester();
+    let (request_id, expected_version) = (request.request_id.clone(), request.expected_version);
+    let mut application = prepare_application(&requester, &state, request)?;
+    let mut containers = application.spec.services.values().map(|service| &service.template.container);
     containers.try_for_each(|container| stack_spec::check_local_volumes(&state, container))?;
-    // The state stores full image names and encrypted secrets.
-    state.qualify_images(&mut spec);
-    if has_full_spec {
-        // The client's file must not undo automatic image updates.
-        wharf_cluster::image_updates::keep_followed_images(&state, &mut spec);
-    }
-    call.vault.encode_stack_contents(&state, &mut spec)?;
-    project.set_version(&mut spec);
-    let command = Command::ApplyStack { spec, expected_version: request.expected_version };
-    let missing_chunks = project.list_missing();
+    let missing_chunks = application.list_missing_chunks();
     if !missing_chunks.is_empty() {
-        // Check the command as if the upload were complete, so that a rejected stack causes no upload.
-        let checked = project.simulate_upload(call, &state).and_then(|state| call.check(&state, &command));
+        let command = Command::ApplyStack { spec: application.spec.clone(), expected_version };
+        let checked = application.check_before_upload(&requester, &state, &command);
         checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
     }
-    project.store_listings(call).await?;
-    // The pattern always matches: it borrows the spec that was moved into the command.
-    if let Command::ApplyStack { spec, .. } = &command {
-        crate::features::projects::check_stack_files(call, &call.published.state(), spec)?;
+    for command in application.take_store_commands() {
+        projects::store(call, command).await?;
     }
-    write(call, &request.request_id, command).await
+    application.check_files(&requester, &call.published.state())?;
+    write(call, &request_id, Command::ApplyStack { spec: application.spec, expected_version }).await
 }
 
 pub(super) async fn remove_stack(call: &Call, request: RemoveStackRequest) -> Result<WriteResponse, Status> {

@@ -3,14 +3,15 @@
 //!
 //! Ids and encryption depend on the stack's name, so nobody can find out whether another stack has a file.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
 use wharf_cluster::{model::ProjectContent, state::State};
 use wharf_identity::VaultKey;
-use wharf_proto::v1::ProjectListing;
+use wharf_proto::{project::digest_chunk, v1::ProjectListing};
 
 /// Access to the encrypted chunks and listings of one stack.
 pub struct Contents<'a> {
@@ -48,6 +49,25 @@ impl<'a> Contents<'a> {
         let data =
             data.map_err(|error| Status::internal(format!("cannot encrypt a file of the project: {error}")))?;
         Ok(Arc::new(ProjectContent { data: data.into(), size: plain.len() as u64, parts }))
+    }
+
+    /// Encrypts the chunks that the state lacks, and returns them by their ids.
+    ///
+    /// # Errors
+    /// If the encryption fails.
+    pub fn seal_missing_chunks(
+        &self,
+        chunks: &[Bytes],
+    ) -> Result<BTreeMap<Arc<str>, Arc<ProjectContent>>, Status> {
+        let mut missing = BTreeMap::new();
+        for chunk in chunks {
+            let id = self.compute_chunk_id(&digest_chunk(chunk));
+            if self.state.project_content(self.stack, &id).is_none() {
+                let content = self.seal(&id, chunk, Vec::new())?;
+                missing.insert(id, content);
+            }
+        }
+        Ok(missing)
     }
 
     /// Returns a chunk or a listing in its encrypted form.

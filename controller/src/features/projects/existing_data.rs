@@ -15,6 +15,7 @@ use tonic::Status;
 use super::{
     directories::locate_project,
     mount_kinds::{PreviousMounts, remove_dots},
+    read_only_data::Comparison,
     staging::{OfferedBind, Staging, describe_source_files, format_first_paths, refuse_lost_files},
 };
 use wharf_cluster::{
@@ -29,7 +30,8 @@ impl<'a> Staging<'a> {
     /// 1. The source's files were stored with the stack so far, and their changes would no longer arrive:
     ///    error.
     /// 2. The project is relocated: error.
-    /// 3. The volume has data already: nothing is uploaded, and the plan says so.
+    /// 3. The volume has data already: nothing is uploaded, and the plan says so. If the source is
+    ///    read-only and has changed: error.
     /// 4. The source is only a part of a volume, or a global service needs it on several nodes: error.
     /// 5. Otherwise, a one-time upload is planned.
     ///
@@ -80,7 +82,15 @@ impl<'a> Staging<'a> {
         let OfferedMount { source, reason, .. } = data;
         let cause = if reason.is_empty() { "it contains a database" } else { reason };
         if volume_has_data {
-            self.describe_skipped_upload(&offer.service, source, volume, cause, left_out);
+            if self.compare_read_only_data(spec, data, volume, cause, left_out.as_deref())?
+                == Comparison::Unchanged
+                && left_out.is_none()
+            {
+                let text = format!("{source} was uploaded once to volume {volume}, because {cause}");
+                self.staged.remind(&offer.service, text, "A change of its files cannot be deployed");
+            } else {
+                self.describe_skipped_upload(&offer.service, source, volume, cause, left_out);
+            }
             return Ok(());
         }
         let refuse = |remedy: &str| {
@@ -100,7 +110,7 @@ impl<'a> Staging<'a> {
         let later = left_out.map_or("Later changes on this machine do not reach it".to_owned(), |paths| {
             format!("Later changes on this machine reach it, except those of {paths}")
         });
-        self.staged.remind(&offer.service, format!("{source} is uploaded once, because {cause}. {later}"));
+        self.staged.remind(&offer.service, format!("{source} is uploaded once, because {cause}"), &later);
         let upload = PlannedUpload {
             source: source.clone(),
             path: bind.path.clone(),
@@ -125,16 +135,18 @@ impl<'a> Staging<'a> {
     ) {
         let has = format!("{source} has its data in volume {volume}");
         match left_out {
-            Some(paths) => self
-                .staged
-                .remind(service, format!("{has}. These parts on this machine do not reach it: {paths}")),
+            Some(paths) => self.staged.remind(
+                service,
+                has,
+                &format!("These parts on this machine do not reach it: {paths}"),
+            ),
             None => {
                 let text = format!(
                     "{has}. No file of this machine reaches it, because {cause}. If that is right, move \
                      this outdated copy out of the project, which leaves the volume as it is. To delete that data instead, with \
                      all that containers have written, and upload these files, remove the stack, and run: wharf volume rm {volume}"
                 );
-                self.staged.warn(service, text);
+                self.staged.warn_about_data(service, text);
             }
         }
     }
@@ -207,7 +219,7 @@ impl<'a> Staging<'a> {
                 let is_replaced = matches!(previous_kind, Some(MountKind::Directory(previous)) if previous.volume == *volume);
                 let has_same_name = Path::new(source).file_name() == Path::new(old_source).file_name();
                 if is_replaced || (is_new_volume && has_same_name) {
-                    self.staged.warn(
+                    self.staged.warn_about_data(
                         service,
                         format!(
                             "{source} does not get the data of {old_source}, which stays in volume {volume}"

@@ -11,7 +11,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::contents::Contents;
-use crate::{access::Call, core::propose::WriteError};
+use crate::{access::Requester, core::propose::WriteError};
 use wharf_cluster::{
     access::Action,
     model::{ServiceName, ServiceSpec, StackSpec},
@@ -76,22 +76,16 @@ pub(super) fn check_trees(project: &Project) -> Result<(), Status> {
 }
 
 /// Checks the files of all services of a stack. `state` must have their listings.
-pub(crate) fn check_stack_files(call: &Call, state: &State, spec: &StackSpec) -> Result<(), Status> {
+pub(crate) fn check_stack_files(
+    requester: &Requester<'_>,
+    state: &State,
+    spec: &StackSpec,
+) -> Result<(), Status> {
     // Many services may mount one version.
     let mut sizes = Sizes::new();
     spec.services.iter().try_for_each(|(name, service)| {
-        check_files(call, state, &ServiceName::new(&spec.name, name), service, &mut sizes)
+        check_files(requester, state, &ServiceName::new(&spec.name, name), service, &mut sizes)
     })
-}
-
-/// Checks the files of a service, whose spec may name any stored versions of its stack.
-pub(crate) fn check_service_files(
-    call: &Call,
-    state: &State,
-    name: &ServiceName,
-    spec: &ServiceSpec,
-) -> Result<(), Status> {
-    check_files(call, state, name, spec, &mut Sizes::new())
 }
 
 /// Cache of the size of each version.
@@ -99,7 +93,7 @@ type Sizes = BTreeMap<String, Size>;
 
 /// Checks the files that the container of a service mounts, unless the service has the same versions already.
 fn check_files(
-    call: &Call,
+    requester: &Requester<'_>,
     state: &State,
     name: &ServiceName,
     spec: &ServiceSpec,
@@ -110,7 +104,7 @@ fn check_files(
         |known: &ServiceSpec| known.template.container.project_versions().eq(container.project_versions());
     // Callers who may not deploy are refused later. They must not learn from an error here which files exist.
     if !container.uses_project_files()
-        || !call.rights().allows(Action::Deploy, &name.stack)
+        || !requester.rights.allows(Action::Deploy, &name.stack)
         || state.service_named(name).is_some_and(|known| is_unchanged(&known.spec))
     {
         return Ok(());
@@ -120,7 +114,7 @@ fn check_files(
     if container.project_versions().any(|version| state.project_content(&name.stack, version).is_none()) {
         return Err(WriteError::Rejected(reject_missing_files(&name.stack)).into());
     }
-    let contents = Contents::new(call.vault.key_for_stored_data(state)?, state, &name.stack);
+    let contents = Contents::new(requester.vault.key_for_stored_data(state)?, state, &name.stack);
     let mut total = Size::default();
     let mut counted = BTreeSet::new();
     for version in container.project_versions() {

@@ -10,7 +10,7 @@
 //! *Data* is content that cannot be stored with the stack, such as a database. A *source* is the relative
 //! path of a mount, such as `./data`. A *directory* is the volume of a writable source.
 //!
-//! Nothing is stored yet. The client uploads the missing chunks, and `store_listings` runs when the stack is
+//! Nothing is stored yet. The client uploads the missing chunks, and the listings are stored when the stack is
 //! applied. `Staging` holds the working data of these steps; other modules add methods to it.
 
 use std::{
@@ -26,11 +26,12 @@ use super::{
     versions::{NewContents, Versions, remove_details},
 };
 use crate::{
-    access::{Call, refuse},
+    access::{Requester, refuse},
     core::propose::WriteError,
 };
 use wharf_cluster::{
     command::{Command, Envelope},
+    diff::Difference,
     ids::Timestamp,
     level::Level,
     model::{MountKind, ProjectContent, ServiceName, StackSpec},
@@ -39,6 +40,7 @@ use wharf_cluster::{
 use wharf_proto::{
     convert::{check_name, check_text},
     project::join_paths,
+    remarks::NoteKind,
     v1::{
         self, OfferedMount, PlanStackResponse, PlannedNote, PlannedUpload, ProjectEntry, ProjectListing,
         ProjectMount, mount, offered_mount::Content, project_entry::Kind,
@@ -79,17 +81,23 @@ pub struct StagedProject {
     pub(super) copied_directories: BTreeMap<String, PlannedUpload>,
     /// Paths that are used in place, and that the client has to create.
     pub(super) missing_directories: BTreeSet<String>,
+    /// Read-only sources with data in a volume, whose offers lack a digest.
+    pub(super) undigested_sources: BTreeSet<String>,
     /// Changed files, by the full name of their service.
-    differences: BTreeMap<String, Vec<String>>,
+    differences: BTreeMap<String, Vec<v1::Difference>>,
 }
 
 impl StagedProject {
     /// Takes the project out of a requested spec, and replaces the relative bind mounts.
-    pub(crate) fn take(call: &Call, state: &State, spec: Option<&mut v1::StackSpec>) -> Result<Self, Status> {
+    pub(crate) fn take(
+        requester: &Requester<'_>,
+        state: &State,
+        spec: Option<&mut v1::StackSpec>,
+    ) -> Result<Self, Status> {
         let Some(spec) = spec else { return Ok(StagedProject::default()) };
         let Some(project) = spec.project.take() else { return Ok(StagedProject::default()) };
         // Check the permission first, because the errors below could reveal what the stack contains.
-        call.rights().check_creation(&spec.name).map_err(refuse)?;
+        requester.rights.check_creation(&spec.name).map_err(refuse)?;
         check_name("name", &spec.name)?;
         check_project(&project)?;
         let stack = spec.name.clone();
@@ -98,7 +106,7 @@ impl StagedProject {
             staged.leave_mounts(state, &project)?;
             return Ok(staged);
         }
-        let key = match call.vault.key_for_new_data(state) {
+        let key = match requester.vault.key_for_new_data(state) {
             Ok(key) => key,
             // A cluster that has lost its encryption key can still apply stacks without relative mounts, but
             // does not store their project. A new cluster (with an empty vault) gets the error instead,
@@ -111,7 +119,7 @@ impl StagedProject {
             }
             Err(status) => return Err(status),
         };
-        StagedProject::create(&Contents::new(key, state, &stack), &project, spec, call.proposer.now())
+        StagedProject::create(&Contents::new(key, state, &stack), &project, spec, requester.now)
     }
 
     /// Replaces the bind mounts of `spec` that a checked project offers. It uses neither a clock nor the
@@ -160,27 +168,27 @@ impl StagedProject {
 
     /// Returns the state as it will be after the upload, except for the bytes of the chunks. Fails if the
     /// upload would.
-    pub(crate) fn simulate_upload(&self, call: &Call, state: &State) -> Result<State, Status> {
+    pub(crate) fn simulate_upload(&self, requester: &Requester<'_>, state: &State) -> Result<State, Status> {
         let mut state = state.clone();
         let Some(command) = self.create_dry_upload() else { return Ok(state) };
-        call.check(&state, &command)?;
+        requester.check(&state, &command)?;
         let envelope = Envelope { at: state.now(), request: None, command, audit: None };
         state.execute(&envelope).0.map_err(WriteError::Rejected)?;
         Ok(state)
     }
 
-    /// Stores the listings, once the cluster has all chunks.
-    pub(crate) async fn store_listings(self, call: &Call) -> Result<(), Status> {
+    /// Returns the commands that store the listings, once the cluster has all chunks.
+    pub(crate) fn into_store_commands(self) -> Vec<Command> {
         let sizes = self.new.listings.into_iter().map(|(id, listing)| {
             let size = usize::try_from(listing.measure()).unwrap_or(usize::MAX);
             ((id, listing), size)
         });
-        let batches = wharf_proto::project::split_into_batches(sizes);
-        for batch in batches {
-            let contents = batch.into_iter().collect();
-            super::store(call, Command::StoreProjectContents { stack: self.stack.clone(), contents }).await?;
-        }
-        Ok(())
+        let batches = wharf_proto::project::split_into_batches(sizes).into_iter();
+        let commands = batches.map(|batch| Command::StoreProjectContents {
+            stack: self.stack.clone(),
+            contents: batch.into_iter().collect(),
+        });
+        commands.collect()
     }
 
     /// Adds the changed files and the meaning of the mounts to the services that a plan changes.
@@ -189,13 +197,14 @@ impl StagedProject {
         for change in
             plan.changes.iter_mut().filter(|change| matches!(change.action.as_str(), "create" | "update"))
         {
-            change.differences.extend(self.differences.remove(&change.service).unwrap_or_default());
+            change.settings.extend(self.differences.remove(&change.service).unwrap_or_default());
             changed.insert(change.service.clone());
         }
         plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
         plan.notes.extend(self.reminders);
         plan.copied_directories.extend(self.copied_directories.into_values());
         plan.missing_directories.extend(self.missing_directories);
+        plan.undigested_sources.extend(self.undigested_sources);
         for (service, upload) in self.uploads.into_values() {
             let node = choose_upload_node(state, plan, &service, &upload.volume);
             plan.uploads.push(PlannedUpload { node: node.unwrap_or_default(), ..upload });
@@ -215,33 +224,33 @@ impl StagedProject {
     }
 
     pub(super) fn add_note(&mut self, offer: &OfferedMount, text: String) {
-        self.notes.push(PlannedNote {
-            service: self.format_service_name(&offer.service),
-            text,
-            is_warning: false,
-        });
+        self.add_explained_note(offer, text, /* explanation */ "");
+    }
+
+    /// Adds a note with an explanation that the notes about other mounts may share.
+    pub(super) fn add_explained_note(&mut self, offer: &OfferedMount, fact: String, explanation: &str) {
+        let service = self.format_service_name(&offer.service);
+        self.notes.push(PlannedNote::note(NoteKind::Files, service, fact).explain(explanation));
     }
 
     /// Adds a note that the plan shows even if the service stays as it is.
-    pub(super) fn remind(&mut self, service: &str, text: String) {
-        self.reminders.push(PlannedNote {
-            service: self.format_service_name(service),
-            text,
-            is_warning: false,
-        });
+    pub(super) fn remind(&mut self, service: &str, fact: String, explanation: &str) {
+        let service = self.format_service_name(service);
+        self.reminders.push(PlannedNote::note(NoteKind::Files, service, fact).explain(explanation));
     }
 
     pub(super) fn warn(&mut self, service: &str, text: String) {
-        self.reminders.push(PlannedNote {
-            service: self.format_service_name(service),
-            text,
-            is_warning: true,
-        });
+        self.reminders.push(PlannedNote::warning(NoteKind::Files, self.format_service_name(service), text));
     }
 
-    pub(super) fn add_differences(&mut self, service: &str, lines: &[String]) {
+    /// Adds a warning about data that may be damaged or left behind.
+    pub(super) fn warn_about_data(&mut self, service: &str, text: String) {
+        self.reminders.push(PlannedNote::danger(NoteKind::Data, self.format_service_name(service), text));
+    }
+
+    pub(super) fn add_differences(&mut self, service: &str, differences: &[Difference]) {
         let service = self.format_service_name(service);
-        self.differences.entry(service).or_default().extend_from_slice(lines);
+        self.differences.entry(service).or_default().extend(differences.iter().cloned().map(Into::into));
     }
 }
 
@@ -390,6 +399,7 @@ impl<'a> Staging<'a> {
         let has_directories = self.add_mounts(spec, &past, binds)?;
         if let Some(layout) = &mut client_listing.layout {
             layout.has_directories = has_directories;
+            layout.uploaded_digests = self.collect_digests()?;
         }
         let whole = self.build_project_listing(client_listing)?;
         self.staged.version = Some(self.versions.add_listing(&whole)?);
@@ -499,8 +509,8 @@ impl<'a> Staging<'a> {
                 if let Some(version) = version {
                     container.initial_files.insert(offer.target.clone(), version);
                 }
-                if let Some(note) = note {
-                    self.staged.add_note(offer, note);
+                if let Some((fact, explanation)) = note {
+                    self.staged.add_explained_note(offer, fact, explanation);
                 }
                 Ok(MountOutcome::NodePath)
             }

@@ -18,6 +18,7 @@ use crate::{
 use wharf_cluster::{
     access::{Action, check_connection},
     command::SourceChange,
+    diff::Disclosure,
     ids::Millis,
     level::Level,
     model::{DeploymentState, Source, SourceSecret, SourceSpec},
@@ -111,7 +112,10 @@ impl SourceApi for SourceService {
         if let Some(waiting) = waiting
             && let Some(plan) = &waiting.plan
         {
-            response.plan = Some(call.vault.decrypt_plan(&state, name, plan)?);
+            let mut plan = call.vault.decrypt_plan(&state, name, plan)?;
+            // The caller may deploy the stack, and so may also read its values.
+            plan.disclose(if request.get_ref().show_values { Disclosure::All } else { Disclosure::Harmless });
+            response.plan = Some(plan);
             response.deployment = waiting.number;
         }
         // `name` may be a preview. The secret of the source is only for users who may deploy its main stack.

@@ -17,9 +17,9 @@ use std::{
 use walkdir::WalkDir;
 
 use super::{
-    AttemptError, clean_text,
+    AttemptError,
     git::{Git, Repository, Server},
-    run_blocking,
+    run_blocking, shorten_text,
 };
 use wharf_cluster::{
     model::{Commit, SourceSecret},
@@ -65,8 +65,8 @@ async fn download_project(git: &Git, commit: &mut Commit) -> Result<PathBuf, Att
         .run(&server, Some(&repository), &["log", "-1", "--format=%an%n%s", "HEAD", "--"], TIMEOUT)
         .await?;
     let mut lines = described.lines();
-    commit.author = clean_text(lines.next().unwrap_or_default(), MAX_AUTHOR_LENGTH);
-    commit.subject = clean_text(lines.next().unwrap_or_default(), MAX_SUBJECT_LENGTH);
+    commit.author = shorten_text(lines.next().unwrap_or_default(), MAX_AUTHOR_LENGTH);
+    commit.subject = shorten_text(lines.next().unwrap_or_default(), MAX_SUBJECT_LENGTH);
     let mut submodule_count = 0;
     download_submodules(git, &server, &repository, &mut submodule_count).await?;
     if spec.directory.is_empty() {

@@ -21,12 +21,13 @@ use super::{
     AttemptError, MAX_MESSAGE_LENGTH, SourceWork,
     builds::Builder,
     checkout::check_out,
-    clean_text, find_rights,
+    find_rights,
     git::Git,
     parser::load_project,
     project::{Checkout, ProjectRequest, change_spec},
     propose,
     shares::Share,
+    shorten_text,
 };
 use crate::{
     access::delegation::{Delegation, Preview, create_client},
@@ -36,20 +37,24 @@ use wharf_client::{
     Client, ErrorKind,
     apply::Stack,
     decryption::Keys,
-    images::{self, CurrentImages, Image, PreferredRegistry, ShortNames},
+    images::{self, CurrentImages, Image, PreferredRegistry, Reason, ShortNames},
+    plan::PlannedStack,
 };
 use wharf_cluster::{
     access::find_image_store,
     command::{Command, DeploymentStep, Preparation, SourceChange},
+    diff::Disclosure,
     keywords::Keyword,
+    level::Level,
     model::{Commit, Deployment, DeploymentState, PullPolicy, ServiceName, Source, SourceStack},
-    releases::find_rolled_back_build,
     sources::{plan_skip, separate_networks},
     state::State,
 };
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
+    legacy_restart_policies::keep_restart_policies,
     plans::has_changes,
+    remarks::NoteKind,
     v1::{self, PlanStackResponse},
 };
 
@@ -82,7 +87,7 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
         let attempt = Attempt { core: &core, source: &source, name: &name, stack, deployment };
         let mut commit = deployment.commit.clone();
         let Err(error) = attempt.deploy(&mut commit).await else { return };
-        let message = clean_text(&error.to_string(), MAX_MESSAGE_LENGTH);
+        let message = shorten_text(&error.to_string(), MAX_MESSAGE_LENGTH);
         // Record the error. `Delay` keeps the deployment in preparation, and `Refuse` ends it, which also
         // ends this loop. The same transient error is recorded only once.
         let step = match error {
@@ -151,14 +156,21 @@ impl Attempt<'_> {
         }
         check_repetition(self.name, self.stack, deployment, &prepared.fingerprint)?;
         // Step 3.
-        self.pin_images(&client, &mut stack.spec).await?;
-        let build_notes = self.keep_builds(&mut stack.spec);
-        let image_notes = client.keep_data_images(&mut stack.spec, &stack.outside_services).await;
-        let image_notes = image_notes.map_err(|error| self.classify_failed_plan(error))?;
-        let plan = client.plan_stack(&stack.spec, &stack.completing_services).await;
-        let mut plan = plan.map_err(|error| self.classify_failed_plan(error))?;
-        plan.notes.extend(build_notes.into_iter().chain(image_notes));
+        let image_warnings = self.pin_images(&client, &mut stack.spec).await?;
+        let intent = v1::PlanIntent {
+            takes_rolled_back_builds: deployment.is_requested,
+            commit: Some(deployment.commit.id.clone()),
+            ..stack.intent
+        };
+        // An approval is for the values too. The plan is stored encrypted.
+        let planned = client.plan_stack(&stack.spec, &intent, /* show_values */ true).await;
+        let PlannedStack { spec, mut plan } = planned.map_err(|error| self.classify_failed_plan(error))?;
+        plan.notes.extend(image_warnings);
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
+        if core.published.state().level() >= Level::DEPLOYMENT_WARNINGS {
+            let warnings = plan.notes.iter().filter(|note| note.is_warning).map(describe_note);
+            prepared.warnings = limit_lines(Vec::from_iter(warnings).iter());
+        }
         if source.spec.needs_approval && has_changes(&plan) && !self.is_approved(&plan)? {
             let plan = core
                 .vault
@@ -176,36 +188,7 @@ impl Attempt<'_> {
             SourceChange::Advance { stack: stack_name.clone(), number, step }.into()
         };
         let delegation = Delegation { enclose: Some(Box::new(enclose)), ..self.create_delegation(commit) };
-        Ok(create_client(core, &source.author, delegation).apply_stack(stack.spec, plan.version).await?)
-    }
-
-    /// Lets services keep their images in place of builds that were rolled back, unless a user has requested
-    /// this deployment. Returns warnings for the plan.
-    fn keep_builds(&self, spec: &mut v1::StackSpec) -> Vec<v1::PlannedNote> {
-        if self.deployment.is_requested {
-            return Vec::new();
-        }
-        let state = self.core.published.state();
-        let commit = Some(self.deployment.commit.id.as_str());
-        // The cluster itself chooses the image of a service that follows new images.
-        let followers = spec.services.iter().filter(|(_, service)| service.image_policy.is_some());
-        let followers: BTreeSet<String> = followers.map(|(name, _)| name.clone()).collect();
-        let mut notes = Vec::new();
-        for Image { service, container } in images::list_images(spec) {
-            let name = ServiceName::new(self.name, service);
-            if !followers.contains(service)
-                && let Some(build) = find_rolled_back_build(&state, &name, &container.image, commit)
-            {
-                container.image = build.present;
-                let text = format!(
-                    "the commit's build was rolled back in release {}, so the present one stays; to take it again: \
-                     wharf source deploy {}",
-                    build.release, self.name
-                );
-                notes.push(v1::PlannedNote { service: name.to_string(), text, is_warning: true });
-            }
-        }
-        notes
+        Ok(create_client(core, &source.author, delegation).apply_stack(spec, plan.version).await?)
     }
 
     /// Classifies the error of a plan. The refusal of a preview is transient while a commit of the main stack
@@ -270,13 +253,12 @@ impl Attempt<'_> {
             log,
         };
         let builds = builder.build_images(&mut stack).await?;
-        // This precedes the fingerprint, or a new default would make an unchanged stack look changed.
-        client
-            .keep_restart_policies(&mut stack.spec, &stack.completing_services, stack.has_swarm_keys)
-            .await?;
+        let mut compared_spec = stack.spec.clone();
+        // A new default of the restart policy must not make an unchanged stack look changed.
+        keep_restart_policies(&self.core.published.state(), &stack.spec, &stack.intent)
+            .amend(&mut compared_spec);
         // The text of the Compose files is not part of the fingerprint. Otherwise, a commit that only changes
         // a comment would be applied, and undo manual changes of the stack.
-        let mut compared_spec = stack.spec.clone();
         if let Some(project) = &mut compared_spec.project {
             project.listing = None;
             project.chunks = BTreeMap::new();
@@ -290,7 +272,10 @@ impl Attempt<'_> {
         }
         let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
         let changes = limit_lines(warnings.iter());
-        Ok((stack, Preparation { commit: commit.clone(), fingerprint, builds, changes }))
+        Ok((
+            stack,
+            Preparation { commit: commit.clone(), fingerprint, builds, changes, warnings: Vec::new() },
+        ))
     }
 
     /// Returns the images that need no new build, by the digests of their inputs:
@@ -313,8 +298,12 @@ impl Attempt<'_> {
     }
 
     /// Gives the images their registries and digests. An image whose name has not changed keeps its current
-    /// digest, unless a user has requested this deployment.
-    async fn pin_images(&self, client: &Client, spec: &mut v1::StackSpec) -> Result<(), AttemptError> {
+    /// digest, unless a user has requested this deployment. Returns warnings for the plan.
+    async fn pin_images(
+        &self,
+        client: &Client,
+        spec: &mut v1::StackSpec,
+    ) -> Result<Vec<v1::PlannedNote>, AttemptError> {
         let state = self.core.published.state();
         let current = CurrentImages::fetch(client, self.name).await?;
         let default_registry = state.default_registry();
@@ -342,13 +331,19 @@ impl Attempt<'_> {
             }
         }
         problems.extend(images::pin_images(unpinned, &current, client).await);
+        let (unconfirmed, problems): (Vec<_>, Vec<_>) =
+            problems.into_iter().partition(|problem| problem.cause.reason == Reason::Unconfirmed);
+        let warnings = unconfirmed.into_iter().map(|problem| {
+            let service = ServiceName::new(self.name, &problem.service);
+            v1::PlannedNote::warning(NoteKind::Image, service, problem.cause.to_string())
+        });
         // A problem is harmless if the service can keep its current image. Other problems are transient,
         // because a CI pipeline may still be building the image.
         match problems.into_iter().find(|problem| !problem.keeps_current) {
             Some(problem) => {
                 Err(AttemptError::Transient(format!("service {}: {}", problem.service, problem.cause)))
             }
-            None => Ok(()),
+            None => Ok(warnings.collect()),
         }
     }
 
@@ -357,7 +352,9 @@ impl Attempt<'_> {
     fn is_approved(&self, plan: &PlanStackResponse) -> Result<bool, AttemptError> {
         let Some(approved) = &self.deployment.plan else { return Ok(false) };
         let approved = self.core.vault.decrypt_plan(&self.core.published.state(), self.name, approved);
-        let approved = approved.map_err(wharf_client::Error::from)?;
+        let mut approved = approved.map_err(wharf_client::Error::from)?;
+        // A leader of feature level 8 has stored only the texts of the differences.
+        approved.disclose(Disclosure::All);
         let list_changes = |plan: &PlanStackResponse| -> Vec<v1::PlannedChange> {
             plan.changes.iter().map(|change| v1::PlannedChange { tasks: 0, ..change.clone() }).collect()
         };
@@ -369,8 +366,8 @@ impl Attempt<'_> {
 /// values: `update shop/web: image, environment`.
 fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
     let services = plan.changes.iter().filter(|change| change.action != "unchanged").map(|change| {
-        let mut settings: Vec<&str> =
-            change.differences.iter().filter_map(|text| Some(text.split_once(": ")?.0)).collect();
+        let mut settings =
+            Vec::from_iter(change.settings.iter().map(|difference| difference.setting.as_str()));
         settings.dedup();
         match change.action.as_str() {
             "update" | "scale" => format!("{} {}: {}", change.action, change.service, settings.join(", ")),
@@ -379,16 +376,17 @@ fn describe_plan(plan: &PlanStackResponse) -> Vec<String> {
     });
     let objects =
         plan.objects.iter().map(|object| format!("{} {} {}", object.action, object.kind, object.name));
-    let notes = plan.notes.iter().map(|note| {
-        format!("{} on {}: {}", if note.is_warning { "warning" } else { "note" }, note.service, note.text)
-    });
-    services.chain(objects).chain(notes).collect()
+    services.chain(objects).chain(plan.notes.iter().map(describe_note)).collect()
+}
+
+fn describe_note(note: &v1::PlannedNote) -> String {
+    format!("{} on {}: {}", if note.is_warning { "warning" } else { "note" }, note.service, note.text)
 }
 
 /// Shortens texts for the state: it keeps the beginning of the first line of the first `MAX_CHANGES` texts.
 fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
-    lines.map(|line| clean_text(line, MAX_CHANGE_LENGTH)).collect()
+    lines.map(|line| shorten_text(line, MAX_CHANGE_LENGTH)).collect()
 }
 
 /// Returns whether a commit adds or removes a `failure_action` that equals the default, which its fingerprint

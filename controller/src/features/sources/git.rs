@@ -28,7 +28,7 @@ use tokio::{
     process::Command,
 };
 
-use super::{AttemptError, SourceWork, clean_text, propose};
+use super::{AttemptError, SourceWork, propose, shorten_text};
 use crate::{access::outgoing, core::Core};
 use wharf_cluster::{
     command::SourceChange,
@@ -377,7 +377,7 @@ Ok(Ok(Exit::Failure { errors })) => Err(AttemptError::Transient(self.explain(rem
             };
             let lines = errors.lines().map(str::trim).filter(|line| !line.is_empty() && !is_filler(line));
             let lines: Vec<&str> = lines.map(|line| line.trim_start_matches("fatal: ")).take(3).collect();
-            clean_text(&lines.join("; ").replace(&*self.home.path().to_string_lossy(), ""), 400)
+            shorten_text(&lines.join("; ").replace(&*self.home.path().to_string_lossy(), ""), 400)
         };
         format!("cannot read {remote}: {reason}")
     }

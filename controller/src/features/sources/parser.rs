@@ -21,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{AttemptError, MAX_MESSAGE_LENGTH, clean_text, project::ProjectRequest, run_blocking};
+use super::{AttemptError, MAX_MESSAGE_LENGTH, project::ProjectRequest, run_blocking, shorten_text};
 use wharf_build::wire::BuildRequest;
 use wharf_client::apply::Stack;
 
@@ -73,7 +73,7 @@ pub fn run_source_parser() -> io::Result<()> {
         }
     };
     let mut output = io::stdout();
-    serde_json::to_writer(&mut output, &answer.map_err(|text| clean_text(&text, MAX_MESSAGE_LENGTH)))?;
+    serde_json::to_writer(&mut output, &answer.map_err(|text| shorten_text(&text, MAX_MESSAGE_LENGTH)))?;
     output.flush()
 }
 

@@ -13,7 +13,7 @@ use tokio::{
 use tonic::Status;
 
 use super::{
-    AttemptError, AuditedAction, MAX_MESSAGE_LENGTH, SourceWork, clean_text, find_rights, git::Git, propose,
+    AttemptError, AuditedAction, MAX_MESSAGE_LENGTH, SourceWork, find_rights, git::Git, propose, shorten_text,
 };
 use crate::core::{Core, propose::WriteError};
 use wharf_cluster::{
@@ -159,7 +159,7 @@ async fn record(
     source: &Source,
     listed: Result<Listing, AttemptError>,
 ) -> Result<(), WriteError> {
-    let listed = listed.map_err(|error| clean_text(&error.to_string(), MAX_MESSAGE_LENGTH));
+    let listed = listed.map_err(|error| shorten_text(&error.to_string(), MAX_MESSAGE_LENGTH));
     let Some(change) = plan_poll(&core.published.state(), source, listed) else { return Ok(()) };
     // The change removes the previews that it does not list. That needs an entry in the audit log.
     let gone: Vec<&str> = match &change {

@@ -187,8 +187,9 @@ impl Collection<'_> {
             env_files: env_files.iter().map(|path| to_relative(path)).collect(),
             profiles: origin.input.profiles.clone(),
             variables,
-            // The controllers set this field.
+            // The controllers set these fields.
             has_directories: false,
+            uploaded_digests: BTreeMap::new(),
         };
         let entries = self
             .entries
@@ -314,6 +315,7 @@ impl Collection<'_> {
                 reason,
                 content: content.into(),
                 node: String::new(),
+                digest: String::new(),
             };
             offers.push(Offer { mount: offer, source_path: path });
         }

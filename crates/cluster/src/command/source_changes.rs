@@ -62,6 +62,8 @@ pub struct Preparation {
     pub fingerprint: String,
     pub builds: BTreeMap<String, String>,
     pub changes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Transition of a deployment to its next state. It is rejected if the deployment's present state does not

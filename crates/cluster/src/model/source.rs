@@ -271,6 +271,9 @@ pub struct Deployment {
     pub message: String,
     /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
+    /// The warnings of its plan. (Since feature level 9.)
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Encrypted plan that waits for approval, or has been approved.
     pub plan: Option<Blob>,
     /// Keyed digest of all inputs that the commit gives the stack; empty until it is known. Commits with

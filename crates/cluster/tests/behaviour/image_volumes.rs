@@ -7,6 +7,7 @@ use crate::world::{
 use std::sync::Arc;
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
+    intent::list_data_images,
     level::Level,
     model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, StackSpec, Task},
     preview::preview,
@@ -115,7 +116,7 @@ fn with_anonymous_volume(replicas: u32) -> ServiceSpec {
 fn list_warnings(world: &World, spec: ServiceSpec) -> String {
     let services = [("db".to_owned(), spec)].into();
     let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-    format!("{:?}", preview(&world.state, &spec).expect("the spec is valid").warnings)
+    format!("{:?}", preview(&world.state, &spec).expect("the spec is valid").notes)
 }
 
 #[test]
@@ -248,7 +249,7 @@ fn only_an_image_volume_of_its_own_keeps_the_image_of_a_service() {
     let count_kept = |world: &World| {
         let services = [("db".to_owned(), replicated("db:1@new", 1))].into();
         let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-        preview(&world.state, &spec).unwrap().images_to_keep.len()
+        list_data_images(&world.state, &spec).len()
     };
     assert_eq!(count_kept(&world), 0);
     // The name of this volume gets a suffix.

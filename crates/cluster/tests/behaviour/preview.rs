@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
     ids::Millis,
+    intent::list_data_images,
     model::{
         CONTAINER_NAME_LABEL, FailureAction, FileSpec, Mode, NetworkSpec, NodeState, Order, PullPolicy,
         Schedule, ServiceName, ServiceSpec, StackSpec, UpdateConfig, VolumeSpec,
     },
-    preview::{Action, Difference, PlannedTask, Preview, Unplaced, preview},
+    preview::{Action, PlannedTask, Preview, Unplaced, preview},
     scheduler::explain_no_eligible_node,
     state::Rejection,
 };
@@ -107,13 +108,9 @@ fn previews_match_the_result_of_applying_a_stack() {
             ("web", Action::Update),
         ])
     );
-    let difference =
-        |setting: &str, change: &str| Difference { setting: setting.to_owned(), change: change.to_owned() };
     let web_change = second.changes.iter().find(|change| &*change.service.service == "web").unwrap();
-    assert_eq!(
-        web_change.fields,
-        [difference("environment.A", "1 added"), difference("image", "web:1 -> web:2"),]
-    );
+    let differences = Vec::from_iter(web_change.fields.iter().map(ToString::to_string));
+    assert_eq!(differences, ["environment.A: 1 added", "image: web:1 -> web:2"]);
 
     let web = modify(web, |spec| spec.mode = Mode::Replicated { replicas: 8 });
     let third = preview_and_apply(&mut world, &[("web", &web), ("agent", &agent)]);
@@ -242,7 +239,7 @@ fn an_unchanged_service_with_data_and_its_companions_should_keep_their_image() {
         let plain = replicated("db:1@new", 1);
         let web = replicated("web:1@new", 1);
         let services = [("db", db), ("worker", &plain), ("ahead", &plain), ("added", &plain), ("web", &web)];
-        let kept = preview(&world.state, &create_stack(&services)).unwrap().images_to_keep;
+        let kept = list_data_images(&world.state, &create_stack(&services));
         assert!(kept.values().all(|image| image == "db:1@old"), "{kept:?}");
         Vec::from_iter(kept.into_keys()).join(" ")
     };

@@ -6,6 +6,7 @@ use wharf_client::request_id;
 use wharf_cluster::{access::Action, model::RUN_STACK};
 use wharf_proto::{
     display::{service_image, strip_digest},
+    remarks::list_remarks,
     v1::{
         ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec, StartContainer,
         StopContainer, Task, interaction::What, server_frame::Frame,
@@ -139,8 +140,13 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
         wharf_client::images::list_images(&mut changes).pop().map(|found| found.container.image.clone());
     let mut text = match pinned.filter(|pinned| *pinned != current_image) {
         Some(pinned) => {
+            let plan = visitor.client().plan_changes(&changes, /* show_values */ false).await?;
             apply_changes(visitor, changes, version).await?;
-            format!("Updating {name} to {}.", strip_digest(&pinned))
+            let mut text = format!("Updating {name} to {}.", strip_digest(&pinned));
+            text.extend(
+                list_remarks(&plan).iter().map(|remark| format!(" {}: {}.", remark.heading, remark.text)),
+            );
+            text
         }
         None => format!("{name} has this image already."),
     };

@@ -3,7 +3,7 @@
 
 use prost::Message;
 use wharf_compose::{Diagnostic, Severity};
-use wharf_proto::v1::{Project, StackSpec};
+use wharf_proto::v1::{PlanIntent, Project, StackSpec};
 
 /// Input of the user, and the project that it changes.
 #[derive(Clone, Message)]
@@ -21,20 +21,13 @@ pub(super) struct Edit {
 pub(super) struct Draft {
     #[prost(message, required, tag = "1")]
     pub(super) spec: StackSpec,
-    /// See [`wharf_compose::Loaded::completing_services`].
-    #[prost(string, repeated, tag = "2")]
-    pub(super) completing_services: Vec<String>,
+    #[prost(message, required, tag = "2")]
+    pub(super) intent: PlanIntent,
     #[prost(message, repeated, tag = "3")]
     pub(super) findings: Vec<Finding>,
     /// True if SOPS has encrypted some of its files.
     #[prost(bool, tag = "4")]
     pub(super) needs_key: bool,
-    /// See [`wharf_compose::Loaded::has_swarm_keys`].
-    #[prost(bool, tag = "840")]
-    pub(super) has_swarm_keys: bool,
-    /// See [`wharf_client::apply::Stack::outside_services`].
-    #[prost(string, repeated, tag = "841")]
-    pub(super) outside_services: Vec<String>,
 }
 
 impl Draft {

@@ -50,14 +50,7 @@ pub(super) fn load_draft(edit: Edit) -> Result<Draft, Vec<Finding>> {
     if !needs_key {
         findings.extend(stack.describe_undecrypted_files().into_iter().map(Finding::warning));
     }
-    Ok(Draft {
-        spec: stack.spec,
-        completing_services: stack.completing_services,
-        findings,
-        needs_key,
-        has_swarm_keys: stack.has_swarm_keys,
-        outside_services: stack.outside_services,
-    })
+    Ok(Draft { spec: stack.spec, intent: stack.intent, findings, needs_key })
 }
 
 /// Returns the stack of the changed project, and the warnings. It uses these fields of the form:

@@ -10,7 +10,7 @@ use crate::{
     client::{Client, list_request},
     decryption::decrypt_stack,
     failure::{Failure, Result, UNREACHABLE},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
     registries::Registries,
 };
 use prost::Message;
@@ -23,6 +23,10 @@ use wharf_client::apply::Stack;
 use wharf_compose::{LoadInput, MountFrom, MountKind, Project};
 use wharf_proto::v1::{
     self, Kind, Network, NetworkSpec, PlanStackResponse, StackSpec, Volume, offered_mount::Meaning,
+};
+use wharf_units::{
+    CommandLine,
+    text::{clean_message_line, clean_output_line},
 };
 
 /// Largest stack with its files. A record holds 2 MiB, and has more than the stack.
@@ -87,7 +91,7 @@ pub(super) async fn create(
             match trial.try_group(group).await {
                 Ok(tried) => stacks.extend(tried),
                 Err(failure) if failure.exit_code == UNREACHABLE => return Err(failure),
-                Err(failure) => plan.refusals.push(sanitize(&failure.message)),
+                Err(failure) => plan.refusals.push(clean_output_line(&failure.message)),
             }
         }
     }
@@ -110,7 +114,8 @@ async fn list_taken_names(client: &Client, plan: &Plan, adoptions: &[Adoption]) 
         }
         for copy in stack.volumes.iter().filter(|copy| volumes.iter().any(|known| known.name == copy.name)) {
             refusals.push(format!(
-                "{name}: the cluster has a volume {volume}; if its data is not needed: wharf volume rm {volume}",
+                "{name}: the cluster has a volume {volume}; if its data is not needed: {}",
+                advise_wharf(["volume", "rm", &copy.name]),
                 volume = copy.name
             ));
         }
@@ -132,7 +137,7 @@ impl Trial<'_> {
             {
                 let stack = &mut group.stacks[position];
                 stack.files = Files::Written(std::mem::take(&mut stack.fallback));
-                stack.file_differences.push(sanitize(&failure.message));
+                stack.file_differences.push(clean_output_line(&failure.message));
                 result = self.try_stack(group, &group.stacks[position], &earlier).await;
             }
             let stack = &mut group.stacks[position];
@@ -162,7 +167,7 @@ impl Trial<'_> {
             sources.insert(service.clone(), self.finder.find(image).await?);
         }
         let Some((loaded, kept)) = self.load(stack, &sources)? else { return Ok(None) };
-        let Stack { mut spec, project, completing_services, .. } = decrypt_stack(client, loaded).await?;
+        let Stack { mut spec, project, intent, .. } = decrypt_stack(client, loaded).await?;
         // The name comes from a node, and is part of a path. The loader gives only valid ones.
         if spec.name != stack.name {
             return Err(Failure::failed(format!("its files give the stack the name {}", spec.name)));
@@ -171,10 +176,10 @@ impl Trial<'_> {
 
         let mut tried = spec.clone();
         self.declare_awaited(&mut tried, group, earlier);
-        let mut plan = client.plan_stack(&tried, &completing_services).await?;
+        let mut plan = client.plan_stack(&tried, &intent, /* show_values */ false).await?.plan;
         if let KeptFiles::Own { node, .. } = &kept {
             if use_in_place(&mut tried, &plan, node) {
-                plan = client.plan_stack(&tried, &completing_services).await?;
+                plan = client.plan_stack(&tried, &intent, /* show_values */ false).await?.plan;
             }
             check_mounts(&tried, &project, node)?;
             spec.project = tried.project;
@@ -274,7 +279,7 @@ pub(super) fn create_network_spec(network: &ExternalNetwork) -> NetworkSpec {
 fn keeps_image(stack: &Stack, service: &str) -> bool {
     let found = stack.project.services.get(service).filter(|found| found.pull_policy.is_none());
     let mut mounts = found.into_iter().flat_map(|found| &found.volumes);
-    stack.outside_services.iter().any(|name| name == service)
+    stack.intent.outside_services.iter().any(|name| name == service)
         && mounts.any(|mount| !mount.read_only && matches!(mount.kind, MountKind::Volume { .. }))
 }
 
@@ -350,19 +355,20 @@ impl Proposal {
             let command = match &stack.kept {
                 KeptFiles::New { directory, .. } => format!("in {}: wharf apply", directory.display()),
                 KeptFiles::Own { node, input } => {
-                    let mut options = format!("-p {name}");
+                    let mut command = CommandLine::wharf(["apply", "-p", name]);
                     let files = input.files.iter().map(|file| ("-f", file));
                     let env_files = input.env_files.iter().flatten().map(|file| ("--env-file", file));
                     for (option, file) in files.chain(env_files) {
-                        options += &format!(" {option} {}", file.display());
+                        command = command.arg(option).arg(file.to_string_lossy());
                     }
                     for profile in &input.profiles {
-                        options += &format!(" --profile {profile}");
+                        command = command.arg("--profile").arg(profile);
                     }
-                    format!("on {node}: wharf apply {options}")
+                    // The command is for that node, which does not have this computer's contexts.
+                    format!("on {node}: {command}")
                 }
             };
-            sanitize(&format!("To change {name}, run {command}"))
+            clean_message_line(&format!("To change {name}, run {command}"))
         };
         self.stacks.iter().map(describe).collect()
     }

@@ -13,7 +13,7 @@ use crate::{
         },
     },
     failure::{Failure, Result, UNREACHABLE},
-    output::{print_line, sanitize},
+    output::{advise_wharf, print_line},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -89,8 +89,9 @@ async fn apply(client: &Client, spec: &StackSpec) -> Result<()> {
     if services.iter().any(|service| !service.removing) {
         return Ok(());
     }
-    let plan = client.plan_stack(spec, /* completing_services */ &[]).await?;
-    Ok(client.apply_stack(spec.clone(), plan.version).await?)
+    let planned =
+        client.plan_stack(spec, &wharf_proto::v1::PlanIntent::default(), /* show_values */ false).await?;
+    Ok(client.apply_stack(planned.spec, planned.plan.version).await?)
 }
 
 /// Waits until visitors reach the stacks as they have reached Docker's containers.
@@ -126,7 +127,7 @@ async fn check_entrances(client: &Client, adoption: &Adoption) -> Result<()> {
     routes.retain(|route| running.contains(&route.service));
     let proxies = fetch_proxy(client).await?.nodes;
     match find_route_fault(&intent.hosts, &intent.proxy_nodes, &routes, &proxies) {
-        Some(fault) => Err(Failure::failed(sanitize(&fault))),
+        Some(fault) => Err(Failure::failed(&fault)),
         None => Ok(()),
     }
 }
@@ -145,7 +146,9 @@ fn find_route_fault(
                 return Some(format!("the proxy of {node} does not work: {}", proxy.problem));
             }
             Some(proxy) if !proxy.ports.is_empty() => {}
-            _ => return Some(format!("no proxy listens on {node}; see: wharf proxy show")),
+            _ => {
+                return Some(format!("no proxy listens on {node}; see: {}", advise_wharf(["proxy", "show"])));
+            }
         }
     }
     hosts.iter().find_map(|host| {

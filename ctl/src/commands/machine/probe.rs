@@ -17,7 +17,7 @@ use super::{POLL_INTERVAL, START_TIMEOUT, checks::Finding, members::fetch_proxy,
 use crate::{
     client::{Client, into_services, into_stacks, into_tasks, list_request, request_id},
     failure::{Failure, Result},
-    output::time::now_millis,
+    output::{advise_wharf, time::now_millis},
 };
 use serde_json::json;
 use std::{
@@ -99,7 +99,11 @@ pub(super) async fn test_network(client: &Client, nodes: &[&Node]) -> Result<Out
     if let Err(failure) = remove_stack(client, &stack).await
         && outcome.is_ok()
     {
-        eprintln!("warning: {}; to remove the test's stack, run: wharf rm {stack}", failure.message);
+        eprintln!(
+            "warning: {}; to remove the test's stack, run: {}",
+            failure.message,
+            advise_wharf(["rm", &stack])
+        );
     }
     outcome
 }
@@ -163,8 +167,8 @@ impl Probe<'_> {
             .await?;
         let stack = Stack::parse(self.stack, &self.create_compose_file(), BTreeMap::new())
             .map_err(Failure::failed)?;
-        let plan = self.client.plan_stack(&stack.spec, &[]).await?;
-        self.client.apply_stack(stack.spec, plan.version).await?;
+        let planned = self.client.plan_stack(&stack.spec, &stack.intent, /* show_values */ false).await?;
+        self.client.apply_stack(planned.spec, planned.plan.version).await?;
 
         let tasks = self.wait_for_tasks().await?;
         let request = GetRequest { stack: self.stack.to_owned(), ..list_request(Kind::Service) };

@@ -18,10 +18,7 @@ use crate::{
 };
 use std::time::Duration;
 use wharf_client::images::{CurrentImages, ShortNames};
-use wharf_proto::v1::{
-    ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlanStackRequest, PlanStackResponse, PlannedNote,
-    StackSpec,
-};
+use wharf_proto::v1::{ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlannedNote, StackSpec};
 
 /// Shows the plan for a changed service, asks for confirmation, applies the change, and waits until the new
 /// tasks run.
@@ -47,7 +44,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
         Some(image) => change_image(client, &mut changed, image, &args).await?,
         None => Vec::new(),
     };
-    let mut planned = request_update_plan(client, &changed).await?;
+    let mut planned = client.plan_changes(&changed, args.show_values).await?;
     planned.notes.extend(notes);
     if planned.version != version {
         return Err(Failure::conflict(format!(
@@ -128,11 +125,6 @@ fn change_container(container: &mut ContainerSpec, args: &Update) {
 async fn stack_version(client: &Client, stack: &str) -> Result<u64> {
     let request = GetRequest { names: vec![stack.to_owned()], ..list_request(Kind::Stack) };
     Ok(into_stacks(client.get(&request).await?).first().map_or(0, |stack| stack.version))
-}
-
-async fn request_update_plan(client: &Client, changed: &StackSpec) -> Result<PlanStackResponse> {
-    let request = &PlanStackRequest { changes: Some(changed.clone()), ..PlanStackRequest::default() };
-    client.call(|mut api| async move { api.plan_stack(request.clone()).await }).await
 }
 
 #[cfg(test)]

@@ -12,9 +12,15 @@ use super::{
     image_names, permits, pin, plan, published, standby_restarts,
 };
 use crate::commands::confirm;
-use crate::{cli::Apply, client::Client, failure::Result, output::print_line, registries::Registries};
+use crate::{
+    cli::Apply,
+    client::Client,
+    failure::Result,
+    output::{advise_wharf, print_line},
+    registries::Registries,
+};
 use std::time::Duration;
-use wharf_client::apply::Stack;
+use wharf_client::{apply::Stack, plan::PlannedStack};
 use wharf_proto::plans::has_changes;
 
 /// Creates or updates a stack from its Compose files, and waits until its tasks run.
@@ -28,8 +34,7 @@ pub(crate) async fn apply<'a>(
 ) -> Result<()> {
     let stack = super::project::load_stack(&args.files)?;
     let client = open_client()?;
-    let Stack { mut spec, project, completing_services, has_swarm_keys, outside_services, .. } =
-        crate::decryption::decrypt_stack(client, stack).await?;
+    let Stack { mut spec, project, intent, .. } = crate::decryption::decrypt_stack(client, stack).await?;
     // Older controllers would silently ignore settings that they do not know.
     client.check_stack_level(&spec).await?;
     let registries = Registries::fetch(client).await?;
@@ -55,15 +60,12 @@ pub(crate) async fn apply<'a>(
         permits::check_before_builds(client, &registries, &spec, to_build).await?;
         builds::build_images(client, &registries, &mut spec, to_build).await?;
     }
-    let pin::UnpinnedImages { missing, mut notes } =
+    let pin::UnpinnedImages { missing, notes } =
         pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;
     pin::reject_missing(&missing, &project)?;
-    client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
-    if args.resolve_image.is_none() {
-        notes.extend(client.keep_builds(&mut spec, &outside_services, args.build).await?);
-        notes.extend(client.keep_data_images(&mut spec, &outside_services).await?);
-    }
-    let mut planned = plan::request_plan(client, &mut spec, &completing_services).await?;
+    let intent = plan::add_choices(intent, args.resolve_image, args.build);
+    let PlannedStack { mut spec, plan: mut planned } =
+        plan::request_plan(client, &spec, &intent, args.show_values).await?;
     planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;
     if args.plan {
@@ -73,7 +75,7 @@ pub(crate) async fn apply<'a>(
         confirm("Apply these changes?", args.yes).await?;
     }
     wharf_client::project::create_directories(&spec, &planned.missing_directories)?;
-    directories::upload_data(client, &spec, &planned.uploads, args.yes).await?;
+    directories::upload_data(client, &mut spec, &planned.uploads, args.yes).await?;
     let has_directories = spec.project.as_ref().is_some_and(|project| !project.mounts.is_empty());
     let stack = spec.name.clone();
     let scope = Scope::for_stack(&spec);
@@ -83,7 +85,8 @@ pub(crate) async fn apply<'a>(
     client.apply_stack(spec, planned.version).await?;
     if args.detach {
         return print_line(&format!(
-            "Stack {stack} is being updated; to follow it: wharf get tasks --stack {stack} -w"
+            "Stack {stack} is being updated; to follow it: {}",
+            advise_wharf(["get", "tasks", "--stack", &stack, "-w"])
         ));
     }
     follow::wait_until_running(client, &scope, &before, wait_timeout).await?;

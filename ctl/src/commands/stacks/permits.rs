@@ -44,8 +44,12 @@ pub(super) async fn check_before_builds(
             pushed_images.push(registries.resolve_target(client, name)?.to_string());
         }
     }
-    let request =
-        &PlanStackRequest { spec: Some(spec), changes: None, pushed_images, builds_use_host_network };
+    let request = &PlanStackRequest {
+        spec: Some(spec),
+        pushed_images,
+        builds_use_host_network,
+        ..PlanStackRequest::default()
+    };
     // Unlike `Client::call`, the library's call keeps the kind of the error.
     let library: &wharf_client::Client = client;
     match library.call(|mut api| async move { api.plan_stack(request.clone()).await }).await {

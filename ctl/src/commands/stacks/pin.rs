@@ -10,10 +10,15 @@ use crate::{
     registries::Registries,
 };
 use std::{collections::BTreeMap, time::Duration};
-use wharf_client::images::{self, CurrentImages, Image, ImageProblem, Reason, Resolver, Unresolved};
+use wharf_client::images::{
+    self, CurrentImages, Image, ImageProblem, Reason, Resolved, Resolver, Unresolved,
+};
 use wharf_compose::Project;
 use wharf_image::{ImageName, PullError, registry::RegistryError};
-use wharf_proto::v1::{PlannedNote, StackSpec};
+use wharf_proto::{
+    remarks::NoteKind,
+    v1::{PlannedNote, StackSpec},
+};
 
 /// Time without an answer after which a node is asked too. If a firewall drops the packets of this machine,
 /// there is no error to react to.
@@ -104,12 +109,14 @@ fn report_problems(stack: &str, problems_by_image: BTreeMap<String, Vec<ImagePro
         let Some(ImageProblem { cause, .. }) = problems.first() else { continue };
         let errors = problems.iter().filter(|problem| problem.is_error);
         let services: Vec<String> = errors.map(|problem| problem.service.clone()).collect();
-        notes.extend(problems.iter().filter(|problem| problem.keeps_current).map(|problem| PlannedNote {
-            service: format!("{stack}/{}", problem.service),
-            text: format!("{image} was not checked for a newer image, because its tag cannot be resolved"),
-            is_warning: true,
+        notes.extend(problems.iter().filter(|problem| problem.keeps_current).map(|problem| {
+            let text =
+                format!("{image} was not checked for a newer image, because its tag cannot be resolved");
+            PlannedNote::warning(NoteKind::Image, format!("{stack}/{}", problem.service), text)
         }));
-        if !cause.is_final() {
+        if cause.reason == Reason::Unconfirmed {
+            eprintln!("warning: {cause}");
+        } else if !cause.is_final() {
             let effect = if problems.iter().all(|problem| problem.keeps_current) {
                 "services keep their current image"
             } else {
@@ -134,7 +141,7 @@ pub(super) struct LocalResolver<'a> {
 
 #[tonic::async_trait]
 impl Resolver for LocalResolver<'_> {
-    async fn resolve_digest(&self, image: &str) -> std::result::Result<String, Unresolved> {
+    async fn resolve_tag(&self, image: &str) -> std::result::Result<Resolved, Unresolved> {
         let unanswered = |message| Unresolved::new(Reason::Unanswered, message);
         let name = image.parse::<ImageName>().map_err(|error| unanswered(error.to_string()))?;
         let connection = registry::connect(Some(self.client), name.registry(), &RegistryArgs::default())
@@ -142,22 +149,22 @@ impl Resolver for LocalResolver<'_> {
         // The registry needs a login that only the cluster has. Only nodes get these credentials, so ask a
         // node.
         if connection.credentials.is_none() && self.registries.has_login(name.registry()) {
-            return nodes::resolve_digest(self.client, &name).await;
+            return nodes::resolve_tag(self.client, &name).await;
         }
         connection.client.update_settings(self.registries.settings());
         let describe = |error: RegistryError| format_error(&PullError::from(error));
         let ask_node_later = async {
             tokio::time::sleep(NODE_DELAY).await;
-            nodes::resolve_digest(self.client, &name).await
+            nodes::resolve_tag(self.client, &name).await
         };
         // Ask from this machine. If that is slow, ask a node too, and take its answer if it finds the digest
         // first.
         let resolved = tokio::select! {
-            resolved = connection.client.resolve_digest(&name, connection.credentials.as_ref()) => resolved,
-            Ok(digest) = ask_node_later => return Ok(digest),
+            resolved = connection.client.resolve_tag(&name, connection.credentials.as_ref()) => resolved,
+            Ok(tag) = ask_node_later => return Ok(tag),
         };
         match resolved {
-            Ok(digest) => Ok(digest.to_string()),
+            Ok(tag) => Ok(Resolved { digest: tag.digest.to_string(), is_unconfirmed: tag.is_unconfirmed }),
             // Nodes may have other credentials than this client, trust other certificates, and reach other
             // networks.
             Err(
@@ -165,7 +172,7 @@ impl Resolver for LocalResolver<'_> {
                 | RegistryError::Tls { .. }
                 | RegistryError::Unreachable { .. }),
             ) => {
-                let resolved = nodes::resolve_digest(self.client, &name).await;
+                let resolved = nodes::resolve_tag(self.client, &name).await;
                 // A clear refusal to the node is the result. For other errors, the error of this machine is
                 // reported.
                 resolved.map_err(|cause| if cause.is_final() { cause } else { unanswered(describe(error)) })

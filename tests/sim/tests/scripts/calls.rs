@@ -1,7 +1,10 @@
 //! Connects the client library to the controller's handlers, within this thread.
 
-use super::{drain_plan, nodes, plan, stacks, undo};
-use crate::{access::Call, features::projects, registry::Registry};
+use super::{drain_plan, nodes, stacks, undo};
+use crate::{
+    access::Call,
+    features::{plans, projects},
+};
 use futures::TryFutureExt;
 use prost::Message;
 use tonic::{Request, Response, Status, body::Body, codegen::http, server::Grpc};
@@ -11,18 +14,18 @@ use wharf_client::{Client, Transport};
 use wharf_cluster::{model::Service, state::State};
 use wharf_proto::v1::{self, Kind, object::Object};
 
-/// Returns a client whose calls arrive at the handlers. Questions about images go to `registry`.
-pub fn connect(call: Call, registry: Registry) -> Client {
+/// Returns a client whose calls arrive at the handlers.
+pub fn connect(call: Call) -> Client {
     Client::over(Transport::new(service_fn(move |request| {
-        let (call, registry) = (call.clone(), registry.clone());
-        async move { Ok(route(&call, &registry, request).await) }
+        let call = call.clone();
+        async move { Ok(route(&call, request).await) }
     })))
 }
 
-async fn route(call: &Call, registry: &Registry, request: http::Request<Body>) -> http::Response<Body> {
+async fn route(call: &Call, request: http::Request<Body>) -> http::Response<Body> {
     let path = request.uri().path().to_owned();
     match path.rsplit('/').next().unwrap_or_default() {
-        "PlanStack" => answer(request, |message| plan::plan_stack(call, message)).await,
+        "PlanStack" => answer(request, |message| plan_stack(call, message)).await,
         "ApplyStack" => answer(request, |message| stacks::apply_stack(call, message)).await,
         "UploadProject" => answer(request, |message| projects::upload(call, message)).await,
         "RemoveStack" => answer(request, |message| stacks::remove_stack(call, message)).await,
@@ -33,10 +36,14 @@ async fn route(call: &Call, registry: &Registry, request: http::Request<Body>) -
         "SetNodeLabels" => answer(request, |message| nodes::set_node_labels(call, message)).await,
         "PlanDrain" => answer(request, |message| async move { drain_plan::plan(call, &message).await }).await,
         "Get" => answer(request, |message| async move { Ok(list(&call.published.state(), &message)) }).await,
-        "NodeImages" => answer(request, |message| async move { Ok(registry.answer(&message)) }).await,
+        "NodeImages" => answer(request, |message| async move { Ok(call.registry.answer(&message)) }).await,
         // The client ignores some errors, so an error here could go unnoticed.
         _ => panic!("scripts have no handler for {path}; add it in {}", file!()),
     }
+}
+
+async fn plan_stack(call: &Call, request: v1::PlanStackRequest) -> Result<v1::PlanStackResponse, Status> {
+    plans::plan_stack(&call.to_requester(), &call.registry, &call.published.state(), request).await
 }
 
 /// Decodes a request, and encodes the response. To the client, that equals a stream with one response.
@@ -58,12 +65,6 @@ fn list(state: &State, request: &v1::GetRequest) -> v1::GetResponse {
     };
     let objects: Vec<Object> = match request.kind() {
         Kind::Service => state.services_of(&request.stack).map(|service| convert(service)).collect(),
-        Kind::Task => {
-            let service = request.service.parse().ok().and_then(|name| state.service_named(&name));
-            let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
-            let states = tasks.map(|task| task.status.state.name().to_owned());
-            states.map(|state| Object::Task(v1::Task { state, ..Default::default() })).collect()
-        }
         // No step adds a registry.
         Kind::Registry => Vec::new(),
         other => panic!("scripts cannot list {other:?}; add it in {}", file!()),

@@ -5,12 +5,14 @@ use std::path::Path;
 use wharf_client::{
     Client, Error, ErrorKind, LoadInput, Result,
     apply::{ApplyError, Stack},
+    plan::PlannedStack,
     project::Loader,
     request_id,
 };
 use wharf_proto::{
     display::describe_kept,
-    v1::{PlanDrainRequest, PlanStackResponse, PlanUndoRequest, StackSpec, UndoRolloutRequest},
+    plan_text::{PlainStyle, format_plan},
+    v1::{PlanDrainRequest, PlanIntent, PlanUndoRequest, UndoRolloutRequest},
 };
 
 fn load_stack(directory: &Path, options: &Deployment) -> Result<Stack, ApplyError> {
@@ -32,48 +34,56 @@ fn load_stack(directory: &Path, options: &Deployment) -> Result<Stack, ApplyErro
     loader.load_stack(&input)
 }
 
-/// Loads the project in a directory, and prints its plan. Returns the spec to apply, and the plan.
+/// Loads the project in a directory, and prints its plan. Returns it with the spec to apply.
 pub async fn plan(
     client: &Client,
     directory: &Path,
     options: &Deployment,
     output: &mut String,
-) -> Result<(StackSpec, PlanStackResponse)> {
-    let Stack { mut spec, completing_services, has_swarm_keys, outside_services, warnings, .. } =
+) -> Result<PlannedStack> {
+    let Stack { mut spec, intent, warnings, .. } =
         load_stack(directory, options).map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
     output.extend(warnings.iter().map(|warning| format!("{warning}\n")));
     let problems = client.pin_stack(&mut spec).await?;
     if !problems.is_empty() {
         return Err(Error::new(ErrorKind::Invalid, ApplyError::MissingImages(problems).to_string()));
     }
-    client.keep_restart_policies(&mut spec, &completing_services, has_swarm_keys).await?;
-    let mut notes = Vec::new();
-    if options.resolve_image.is_none() {
-        notes.extend(client.keep_builds(&mut spec, &outside_services, /* has_built */ false).await?);
-        notes.extend(client.keep_data_images(&mut spec, &outside_services).await?);
-    }
-    let mut plan = client.plan_stack(&spec, &completing_services).await?;
-    client.add_image_volume_notes(&mut plan, &spec).await;
-    plan.notes.extend(notes);
+    let is_chosen = options.resolve_image.is_some();
+    let intent =
+        PlanIntent { takes_rolled_back_builds: is_chosen, takes_new_data_images: is_chosen, ..intent };
+    let planned = client.plan_stack(&spec, &intent, options.show_values).await?;
     if !options.quiet {
-        *output += &text::format_plan(&spec.name, &plan);
+        *output += &format_plan(&PlainStyle, &spec.name, &planned.plan);
     }
-    Ok((spec, plan))
+    Ok(planned)
 }
 
 /// Prints the plan for the undo of a stack or of a service, and makes that change.
 pub async fn undo(client: &Client, name: &str, to: Option<u64>, output: &mut String) -> Result<()> {
     let (stack, service) = if name.contains('/') { ("", name) } else { (name, "") };
     let (stack, service) = (stack.to_owned(), service.to_owned());
-    // `wharf` shows no plan for a single service.
+    let request =
+        &PlanUndoRequest { stack: stack.clone(), service: service.clone(), to, ..Default::default() };
+    let planned = client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await;
+    // A cluster without releases has no plan for a service.
+    let undo = if service.is_empty() { planned? } else { planned.unwrap_or_default() };
     if service.is_empty() {
-        let request = &PlanUndoRequest { stack: stack.clone(), service: String::new(), to };
-        let undo = client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await?;
         *output += &format!("Returning to release {}, which takes back: {:?}\n", undo.to, undo.undoes);
-        *output += &text::format_plan(name, &undo.plan.unwrap_or_default());
-        output.extend(undo.kept.iter().map(|kept| describe_kept(kept) + "\n"));
     }
-    let request = UndoRolloutRequest { request_id: request_id(), stack, service, to, expected_version: None };
+    if let Some(plan) = &undo.plan {
+        *output += &format_plan(&PlainStyle, name.split('/').next().unwrap_or(name), plan);
+    }
+    output.extend(undo.kept.iter().map(|kept| describe_kept(kept) + "\n"));
+    // Like `wharf rollout undo --yes`.
+    let accepts_converted_data = undo.risks_converted_data;
+    let request = UndoRolloutRequest {
+        request_id: request_id(),
+        stack,
+        service,
+        to,
+        expected_version: None,
+        accepts_converted_data,
+    };
     client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await.map(drop)
 }
 

@@ -5,6 +5,7 @@
 //! * `cluster`: the control plane and its time; `machine`, `disk`, `registry`: stand-ins for an agent, its
 //!   data and the images
 //! * `api`, `calls`, `controller`: the controller's handlers of requests, without Raft and a network
+//! * `remedies`: turns the advice of problems into steps
 //! * `text`: the layout of the output
 
 mod api;
@@ -14,6 +15,7 @@ mod deploy;
 mod disk;
 mod machine;
 mod registry;
+mod remedies;
 mod script;
 mod session;
 mod text;

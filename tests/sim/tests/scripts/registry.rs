@@ -2,8 +2,9 @@
 
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
+use wharf_controller::features::plans::ImageReader;
 use wharf_proto::v1::{
-    DeclaredVolumes, NodeImagesReply, NodeImagesRequest, node_images_reply::Reply, node_images_request::What,
+    NodeImagesReply, NodeImagesRequest, node_images_reply::Reply, node_images_request::What,
 };
 
 /// One build of an image.
@@ -17,6 +18,9 @@ pub struct Image {
     /// Code with which its program exits a second after each start.
     #[arg(long)]
     pub exit: Option<i32>,
+    /// Text that its program cannot read. If its data has this text at a start, it exits with the code 1.
+    #[arg(long)]
+    pub rejects: Option<String>,
     /// Time that its program needs to stop.
     #[arg(long, value_parser = wharf_units::parse_duration, default_value = "1s")]
     pub stop_time: Duration,
@@ -54,16 +58,22 @@ impl Registry {
 
     /// Answers a client's question about an image, as a node does.
     pub fn answer(&self, request: &NodeImagesRequest) -> NodeImagesReply {
-        let Some(what @ (What::Resolve(asked) | What::Volumes(asked))) = &request.what else {
+        let Some(What::Resolve(asked)) = &request.what else {
             panic!("the registry of scripts cannot answer {request:?}");
         };
         let found = self.find(&asked.name);
         let missing = found.is_none();
-        let reply = match (what, found) {
-            (_, None) => Reply::Error(format!("the registry has no image {}", asked.name)),
-            (What::Resolve(_), Some((digest, _))) => Reply::Resolved(digest),
-            (_, Some((_, image))) => Reply::Volumes(DeclaredVolumes { paths: image.volumes }),
+        let reply = match found {
+            Some((digest, _)) => Reply::Resolved(digest),
+            None => Reply::Error(format!("the registry has no image {}", asked.name)),
         };
         NodeImagesReply { missing, reply: Some(reply), ..NodeImagesReply::default() }
+    }
+}
+
+#[tonic::async_trait]
+impl ImageReader for Registry {
+    async fn read_volumes(&self, image: &str) -> Option<Vec<String>> {
+        self.find(image).map(|(_, image)| image.volumes)
     }
 }

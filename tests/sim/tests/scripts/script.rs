@@ -79,6 +79,20 @@ pub enum Action {
     RemoveVolume {
         name: String,
     },
+    RemoveNode {
+        node: String,
+    },
+    Restart {
+        service: String,
+    },
+    Follow {
+        problem: String,
+        #[arg(required = true)]
+        start: Vec<String>,
+    },
+    Ended {
+        problem: String,
+    },
     Write {
         task: String,
         path: PathBuf,
@@ -124,6 +138,8 @@ pub struct Deployment {
     pub profiles: Vec<String>,
     #[arg(long, value_parser = ["always"])]
     pub resolve_image: Option<String>,
+    #[arg(long)]
+    pub show_values: bool,
     /// Leaves the plan out of the output.
     #[arg(long)]
     pub quiet: bool,

@@ -10,6 +10,7 @@ use crate::{
     core::{Core, Vault},
     deploy,
     disk::{Location, Storage, list_mounts, locate},
+    remedies,
     script::{Action, Fault, Line, Step},
     text,
 };
@@ -21,7 +22,7 @@ use std::{
     sync::Arc,
 };
 use tempfile::TempDir;
-use wharf_client::{Client, ErrorKind, request_id};
+use wharf_client::{Client, ErrorKind, plan::PlannedStack, request_id};
 use wharf_cluster::command::Command;
 use wharf_identity::VaultKey;
 use wharf_proto::v1;
@@ -79,9 +80,10 @@ impl Session {
         // The versions of secrets and of a project's files depend on the key.
         let key = VaultKey::from_bytes(&[1; 32])?;
         cluster.control.execute(Command::SetVault { id: key.id().to_owned() })?;
-        let vault = Vault(key);
-        let core = Core { published: cluster.control.clone(), proposer: cluster.control.clone(), vault };
-        let client = calls::connect(Call { core: Arc::new(core) }, cluster.registry.clone());
+        let vault = Vault::open_file(files.path().join("vault.key"))?;
+        vault.save_key(key, /* term */ 1)?;
+        let core = Core { published: cluster.control.clone(), vault, registry: cluster.registry.clone() };
+        let client = calls::connect(Call { core: Arc::new(core) });
         let home = files.path().canonicalize()?;
         let directory = home.join(FIRST_DIRECTORY);
         Ok(Session { cluster, client, home, directory, output: String::new(), _files: files })
@@ -115,7 +117,7 @@ impl Session {
             Action::Edit { path, old, new } => edit_file(&join_inside(directory, path)?, old, new)?,
             Action::Plan(options) => drop(deploy::plan(client, directory, options, output).await?),
             Action::Apply(options) => {
-                let (spec, plan) = deploy::plan(client, directory, options, output).await?;
+                let PlannedStack { spec, plan } = deploy::plan(client, directory, options, output).await?;
                 client.apply_stack(spec, plan.version).await?;
             }
             Action::Undo { name, to } => deploy::undo(client, name, *to, output).await?,
@@ -132,6 +134,25 @@ impl Session {
                 removed.map_err(|rejection| {
                     wharf_client::Error::new(ErrorKind::Invalid, rejection.to_string())
                 })?;
+            }
+            Action::RemoveNode { node } => {
+                let node = cluster.control.state().find_node(node).context("there is no such node")?.id;
+                cluster.control.execute(Command::RemoveNode { node, force: false })?;
+            }
+            Action::Restart { service } => {
+                let service = service.parse().ok().context("the name of the service is invalid")?;
+                cluster.control.execute(Command::RestartService { service })?;
+            }
+            Action::Follow { problem, start } => {
+                *output += &remedies::wait_for_problem(cluster, problem, /* is_listed */ true)?;
+                let command = remedies::find_command(cluster, problem, start)?;
+                *output += &format!("$ {command}\n");
+                // A refusal is a fault here, and no output.
+                let followed = Box::pin(self.act(&remedies::to_action(&command)?)).await;
+                followed.map_err(|error| anyhow::anyhow!("the remedy {command} fails: {error:#}"))?;
+            }
+            Action::Ended { problem } => {
+                *output += &remedies::wait_for_problem(cluster, problem, /* is_listed */ false)?;
             }
             Action::Write { task, path, text } => self.write_data(task, path, text)?,
             Action::Read { service, path } => self.read_data(service, path)?,

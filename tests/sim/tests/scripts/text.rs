@@ -1,5 +1,4 @@
-//! The layout of the output. All statements come from Wharf, and so do the order and the grouping of a plan's
-//! remarks. The layout follows that of `wharf`, whose own functions no other crate can call.
+//! The layout of the output other than plans. All statements come from Wharf.
 
 use crate::{cluster::Cluster, controller::release_view::convert_releases, script::List};
 use std::collections::BTreeMap;
@@ -8,41 +7,8 @@ use wharf_cluster::state::State;
 use wharf_problems::split_consequences;
 use wharf_proto::{
     display::{describe_kept, describe_origin, describe_outcome},
-    plans::has_changes,
-    remarks::{Remark, RemarkKind, list_remarks},
-    v1::{DrainedTask, PlanStackResponse, Problem, Release, drained_task::Fate},
+    v1::{DrainedTask, Problem, Release, drained_task::Fate},
 };
-
-pub fn format_plan(stack: &str, plan: &PlanStackResponse) -> String {
-    let mut text = format!("Stack {stack}{}\n", if plan.version == 0 { " is new." } else { ":" });
-    let (harmful, others): (Vec<_>, Vec<_>) =
-        list_remarks(plan).into_iter().partition(|remark| remark.kind.is_harmful());
-    text.extend(harmful.iter().map(format_remark));
-    for change in &plan.changes {
-        let tasks = if change.tasks > 0 { format!(" (tasks: {})", change.tasks) } else { String::new() };
-        text += &format!("  {:9}  {}{tasks}\n", change.action, change.service);
-        if matches!(change.action.as_str(), "update" | "scale") {
-            text.extend(change.differences.iter().map(|difference| format!("      {difference}\n")));
-        }
-    }
-    text.extend(
-        plan.objects.iter().map(|object| format!("  {:9}  {} {}\n", object.action, object.kind, object.name)),
-    );
-    if !plan.placements.is_empty() {
-        let tasks = plan.placements.iter().map(|placed| format!("{} on {}", placed.task, placed.node));
-        text += &format!("Placement of new tasks: {}\n", Vec::from_iter(tasks).join(", "));
-    }
-    text.extend(others.iter().map(format_remark));
-    if !has_changes(plan) {
-        text += "Nothing changes.\n";
-    }
-    text
-}
-
-fn format_remark(remark: &Remark) -> String {
-    let separator = if remark.kind == RemarkKind::Wait { ',' } else { ':' };
-    format!("{}{separator} {}\n", remark.heading, remark.text)
-}
 
 pub fn format_fate(task: &DrainedTask) -> String {
     let fate = match &task.fate {

@@ -111,6 +111,14 @@ pub(super) fn approve(name: &str, number: u64) -> Handler<'_> {
 /// rejected if the deployment is no longer where the arrow begins.
 pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) -> Handler<'a> {
     let level = match step {
+        DeploymentStep::Skip { prepared }
+        | DeploymentStep::Recheck { prepared }
+        | DeploymentStep::Wait { prepared, .. }
+        | DeploymentStep::Apply { prepared, .. }
+            if !prepared.warnings.is_empty() =>
+        {
+            Level::DEPLOYMENT_WARNINGS
+        }
         DeploymentStep::Recheck { .. } | DeploymentStep::Conclude { .. } => Level::SEVENTH,
         _ => Level::SIXTH,
     };
@@ -245,8 +253,9 @@ fn conclude(name: &str, phase: TrialPhase, failure: &str, outage: Option<&str>) 
 }
 
 fn record_preparation(deployment: &mut Deployment, prepared: &Preparation, state: DeploymentState) {
-    let Preparation { commit, fingerprint, builds, changes } = prepared.clone();
-    *deployment = Deployment { commit, state, changes, fingerprint, builds, ..std::mem::take(deployment) };
+    let Preparation { commit, fingerprint, builds, changes, warnings } = prepared.clone();
+    *deployment =
+        Deployment { commit, state, changes, warnings, fingerprint, builds, ..std::mem::take(deployment) };
 }
 
 pub(super) fn refuse_outdated(name: &str) -> Rejection {

@@ -30,7 +30,7 @@ pub(super) fn keep_unknown_mounts(state: &State, changes: &mut v1::StackSpec) {
 ///
 /// The same holds for an unchanged label `wharf.allow` that admits more than the stored rules. A rollback has
 /// restored that label and kept the limit, which an update of something else must not lift.
-pub(super) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpec) {
+pub(crate) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpec) {
     let has_outdated_label = changed.find_allow_label().is_some()
         && changed.find_allow_label() == known.find_allow_label()
         && known.allowed_sources.is_within(&changed.allowed_sources, &changed.template.container);
@@ -41,7 +41,7 @@ pub(super) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpe
 
 /// Copies the steps of `pre_start` in the same way, so that such a client's new image does not start without
 /// its migrations.
-pub(super) fn keep_pre_start(changed: &mut ServiceSpec, known: &ServiceSpec) {
+pub(crate) fn keep_pre_start(changed: &mut ServiceSpec, known: &ServiceSpec) {
     let steps = &mut changed.template.container.hooks.pre_start;
     if steps.is_empty() {
         steps.clone_from(&known.template.container.hooks.pre_start);

@@ -5,22 +5,28 @@
 //! migration or a worker could run ahead of its application.
 
 use crate::{
+    command::Command,
     event::Event,
+    handlers::derive_events,
     image_updates::find_policy,
     model::{PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the images that services should keep, by their names within the stack. `events` are those that
-/// apply `spec`.
-pub(super) fn list_images_to_keep(
-    state: &State,
-    spec: &StackSpec,
-    events: &[Event],
-) -> BTreeMap<String, String> {
+/// Returns the images that services should keep because of data, by their names within the stack.
+#[must_use]
+pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
+    let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
+    // The plan reports why a spec is rejected.
+    let events = derive_events(state, &command).unwrap_or_default();
+    let mut users_by_image: BTreeMap<&String, Vec<(&String, &ServiceSpec)>> = BTreeMap::new();
+    for (name, user) in &spec.services {
+        users_by_image.entry(&user.template.container.image).or_default().push((name, user));
+    }
+    let mut decided = BTreeSet::new();
     let mut kept = BTreeMap::new();
-    for event in events {
+    for event in &events {
         let Event::ServiceUpdated { id, spec: updated, .. } = event else { continue };
         let Some(service) = state.service(*id) else { continue };
         if !has_only_new_digest(&service.spec, updated) || !service.writes_data(service.template_version) {
@@ -28,11 +34,12 @@ pub(super) fn list_images_to_keep(
         }
         let present = &service.spec.template.container.image;
         let newer = &updated.template.container.image;
-        let users = || spec.services.iter().filter(|(_, user)| user.template.container.image == *newer);
-        if users().any(|(_, user)| follows_tag(state, user)) {
+        let Some(users) = users_by_image.get(newer) else { continue };
+        // Many services may share an image, and one decision covers all of them.
+        if !decided.insert((present, newer)) || users.iter().any(|(_, user)| follows_tag(state, user)) {
             continue;
         }
-        for (name, _) in users() {
+        for &(name, _) in users {
             // A service that has another image of this tag must not be taken back to an older one.
             let existing = state.service_named(&ServiceName::new(&spec.name, name));
             let own = existing.map(|existing| &existing.spec.template.container.image);

@@ -1,0 +1,63 @@
+//! The part of a client's call that decisions need. It has no connection to Raft, so the decisions also run
+//! on a state without a controller.
+
+use std::collections::BTreeMap;
+
+use tonic::Status;
+
+use super::refuse;
+use crate::core::{propose::WriteError, vault::Vault};
+use wharf_cluster::{
+    access::{Rights, SocketUpdate, assign_socket_account, record_author},
+    command::Command,
+    handlers::{check_command, check_quotas},
+    ids::Timestamp,
+    model::{NetworkSpec, ServiceName, ServiceSpec},
+    preview::check_taken_ports,
+    routing::needs_ingress,
+    state::State,
+};
+
+/// Client that asks for a change.
+#[derive(Clone, Copy)]
+pub struct Requester<'a> {
+    /// Its roles.
+    pub rights: &'a Rights,
+    /// Id of its account; `None` for the certificate of an admin.
+    pub account: Option<&'a str>,
+    /// Key of the secrets and files that the change stores.
+    pub vault: &'a Vault,
+    /// Time of the request. The state only has the time of its last change.
+    pub now: Timestamp,
+}
+
+impl Requester<'_> {
+    /// Checks a command without proposing it.
+    ///
+    /// # Errors
+    /// If a role, a permit or a quota does not allow the command, or it takes a port from the proxies.
+    pub fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
+        check_command(state, self.rights, command)
+            .and_then(|()| check_quotas(state, command))
+            .map_err(refuse)?;
+        check_taken_ports(state, self.rights, command).map_err(|error| WriteError::Rejected(error).into())
+    }
+
+    /// Completes the new spec of a service: sets its author, whether its routes need the ingress network, and
+    /// the account as which its containers use Docker's socket. `networks` are the networks that its stack is
+    /// about to declare.
+    pub(crate) fn prepare_spec(
+        &self,
+        state: &State,
+        name: Option<&ServiceName>,
+        spec: &mut ServiceSpec,
+        networks: &BTreeMap<String, NetworkSpec>,
+        update: SocketUpdate,
+    ) -> Result<(), Status> {
+        let previous = name.and_then(|name| state.service_named(name)).map(|service| &*service.spec);
+        record_author(state, self.rights, previous, spec, update);
+        spec.template.container.joins_ingress = needs_ingress(state, spec, networks);
+        let assigned = assign_socket_account(state, (self.account, self.rights), previous, spec, update);
+        assigned.map_err(|refusal| Status::invalid_argument(refusal.0))
+    }
+}

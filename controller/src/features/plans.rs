@@ -1,0 +1,225 @@
+//! Makes the *plan* of a change: what it would do, and what its user should know first.
+//!
+//! Every way to change a service's settings ends in `create_plan`, so a new note or check belongs there.
+//!
+//! ```text
+//! wharf apply, plan and update; the console; Git sources     plan_stack ──┐
+//! undo; Docker's API; automatic image updates                plan_change ─┴─> create_plan
+//! ```
+//!
+//! * `requests`: turns a request into the spec that is proposed; `legacy_clients`: the part for old clients
+//! * `change`: the kinds of changes
+//! * `notes`: notes that need more than the simulation; `image_volumes`: those that need the image
+//!
+//! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
+
+mod change;
+mod image_volumes;
+pub(crate) mod legacy_clients;
+mod notes;
+mod requests;
+
+pub use change::Change;
+pub use image_volumes::ImageReader;
+pub(crate) use image_volumes::NodeImages;
+pub use requests::{StackApplication, prepare_application};
+
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use crate::{
+    access::{Requester, refuse},
+    core::propose::WriteError,
+    features::projects::{StagedProject, check_stack_files},
+    leader::offload::run_preview,
+};
+use requests::{RequestedStack, SpecRequest};
+use wharf_cluster::{
+    access::{Action, check_build_permits},
+    diff::Disclosure,
+    intent::{choose_kept_images, list_data_images},
+    model::StackSpec,
+    preview::preview_command,
+    releases::list_rolled_back_builds,
+    scaling::keep_scaled_numbers,
+    state::{Rejection, State},
+};
+use wharf_proto::{
+    legacy_restart_policies::keep_restart_policies,
+    plans::convert_preview,
+    remarks::NoteKind,
+    v1::{Cause, PlanIntent, PlanStackRequest, PlanStackResponse, PlannedNote, SpecAmendments},
+};
+
+/// Returns the plan for the whole `spec` of a stack, or for `changes` of some services. If the request has
+/// an intent, services keep the images and restart policies that the user has not asked to change.
+///
+/// # Errors
+/// If applying the stack would fail.
+pub async fn plan_stack(
+    requester: &Requester<'_>,
+    images: &dyn ImageReader,
+    state: &State,
+    mut request: PlanStackRequest,
+) -> Result<PlanStackResponse, Status> {
+    // This rewrites the relative bind mounts in `request.spec`, so it precedes the conversion of that spec.
+    let project = StagedProject::take(requester, state, request.spec.as_mut())?;
+    // From here on, `state` is a copy in which the project's files are already stored.
+    let state = &project.simulate_upload(requester, state)?;
+    let asked = SpecRequest { spec: request.spec, changes: request.changes, expected_version: None };
+    let FinalStack { spec, amendments, notes } =
+        choose_final_stack(requester, state, &project, asked, request.intent.as_ref())?;
+    // Users learn of a missing permit before their builds take their time.
+    check_build_permits(
+        state,
+        requester.rights,
+        &spec,
+        &request.pushed_images,
+        request.builds_use_host_network,
+    )
+    .map_err(refuse)?;
+    let disclosure = choose_disclosure(requester, &spec.name, request.show_values)?;
+    let change = Change::Stack(Box::new(spec.clone()));
+    let mut plan = create_plan(requester, images, state, change).await?;
+    project.add_to_plan(state, &mut plan);
+    plan.notes.extend(notes);
+    if let Some(intent) = &request.intent {
+        plan.notes.extend(notes::describe_default_restarts(state, &spec, &intent.completing_services));
+    } else {
+        // A client of feature level 8 would add its own notes about these images.
+        plan.new_images.clear();
+    }
+    // Such a client also amends the spec itself, with these images.
+    plan.images_to_keep = list_data_images(state, &spec);
+    let builds = list_rolled_back_builds(state, &spec).into_iter();
+    plan.builds_to_keep = builds.map(|build| (build.service.service.to_string(), build.present)).collect();
+    plan.amendments = request.intent.is_some().then_some(amendments);
+    plan.disclose(disclosure);
+    Ok(plan)
+}
+
+/// Returns the plan for a change whose specs are final. With `show_values`, it has the values of sensitive
+/// settings.
+///
+/// # Errors
+/// If the change would fail.
+pub async fn plan_change(
+    requester: &Requester<'_>,
+    images: &dyn ImageReader,
+    state: &State,
+    change: Change,
+    show_values: bool,
+) -> Result<PlanStackResponse, Status> {
+    let disclosure = choose_disclosure(requester, change.get_stack(), show_values)?;
+    let mut plan = create_plan(requester, images, state, change).await?;
+    plan.disclose(disclosure);
+    Ok(plan)
+}
+
+/// Checks a change, simulates it, and adds the notes. The plan still has all values. The simulation ends when
+/// this future is dropped.
+async fn create_plan(
+    requester: &Requester<'_>,
+    images: &dyn ImageReader,
+    state: &State,
+    change: Change,
+) -> Result<PlanStackResponse, Status> {
+    let spec = change.to_spec();
+    let command = change.create_command(spec.clone());
+    // This comes first, because later errors could reveal what the stack contains.
+    requester.check(state, &command)?;
+    check_stack_files(requester, state, &spec)?;
+    let (caller, _waiting) = oneshot::channel::<()>();
+    let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
+    let simulated = run_preview(move || -> Result<_, Status> {
+        let state = &copy;
+        let preview =
+            preview_command(state, &spec, |spec| change.create_command(spec), &|| caller.is_closed())
+                .map_err(|rejection| convert_rejection(rejection, &spec))?
+                .ok_or_else(|| Status::cancelled("the caller of the plan has left"))?;
+        let mut plan = convert_preview(state, &spec, &preview);
+        // Open ports matter more than the other notes.
+        plan.notes.splice(..0, notes::describe_ports(state, &spec));
+        plan.notes.extend(notes::describe_displaced(state, &rights, &command, &preview.preempted));
+        plan.notes.extend(notes::describe_new_settings(state, &spec, now));
+        // An undo may return to any release on purpose.
+        if !matches!(change, Change::Rollback(_)) {
+            plan.notes.extend(notes::describe_rolled_back_builds(state, &spec));
+        }
+        Ok((plan, image_volumes::list_new_images(state, &spec, &preview.new_images)))
+    });
+    let (mut plan, new_images) = simulated
+        .await
+        .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))??;
+    plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
+    Ok(plan)
+}
+
+/// Spec that a plan is for.
+struct FinalStack {
+    spec: StackSpec,
+    /// Its differences from the request, which the client has to repeat.
+    amendments: SpecAmendments,
+    /// Reasons for the images that differ from the request.
+    notes: Vec<PlannedNote>,
+}
+
+fn choose_final_stack(
+    requester: &Requester<'_>,
+    state: &State,
+    project: &StagedProject,
+    mut asked: SpecRequest,
+    intent: Option<&PlanIntent>,
+) -> Result<FinalStack, Status> {
+    let build = |asked: &SpecRequest| -> Result<RequestedStack, Status> {
+        let mut built = asked.clone().build(requester, state, project)?;
+        // The command keeps the numbers of replicas that autoscaling has chosen, and the plan counts tasks
+        // from its spec. A new template wakes a service that is scaled to zero, so this follows the images.
+        keep_scaled_numbers(state, &mut built.spec);
+        Ok(built)
+    };
+    let mut amendments = SpecAmendments::default();
+    // `changes` are based on the stored spec, so each difference in them is the user's choice.
+    let intent = if asked.spec.is_some() { intent } else { None };
+    if let (Some(spec), Some(intent)) = (&mut asked.spec, intent) {
+        amendments = keep_restart_policies(state, spec, intent);
+        amendments.amend(spec);
+    }
+    let mut built = build(&asked)?;
+    let kept =
+        intent.map(|intent| choose_kept_images(state, &built.spec, &intent.into())).unwrap_or_default();
+    if let Some(spec) = &mut asked.spec
+        && !kept.is_empty()
+    {
+        amendments.images =
+            kept.iter().map(|kept| (kept.service.service.to_string(), kept.image.clone())).collect();
+        amendments.amend(spec);
+        // The author of a service depends on whether it changes. So the spec is built from the very request
+        // that the client will apply.
+        built = build(&asked)?;
+    }
+    let followed = built.followed_images.into_iter();
+    let notes = followed.map(|(service, text)| PlannedNote::note(NoteKind::Image, service, text));
+    let notes = notes.chain(kept.iter().map(PlannedNote::from)).collect();
+    Ok(FinalStack { spec: built.spec, amendments, notes })
+}
+
+fn choose_disclosure(
+    requester: &Requester<'_>,
+    stack: &str,
+    show_values: bool,
+) -> Result<Disclosure, Status> {
+    if !show_values {
+        return Ok(Disclosure::Harmless);
+    }
+    requester.rights.check(Action::ReadValues, stack).map_err(refuse)?;
+    Ok(Disclosure::All)
+}
+
+/// Returns the error for a change that the state rejects. If an external volume is missing, the error also
+/// names that volume in machine-readable form (`Cause`).
+fn convert_rejection(rejection: Rejection, spec: &StackSpec) -> Status {
+    let missing = spec.volumes.keys().find(|name| rejection == Rejection::missing_external_volume(name));
+    let cause = missing.map(|name| Cause::missing("volume", name));
+    cause.unwrap_or_default().attach(WriteError::Rejected(rejection).into())
+}

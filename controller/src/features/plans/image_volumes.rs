@@ -1,0 +1,137 @@
+//! Notes about the paths that only a service's image declares (`VOLUME`). The state has such a path only
+//! after a task has written to it, so a plan asks the registry through a node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
+
+use futures::{FutureExt, StreamExt, stream};
+
+use crate::{
+    access::Call,
+    base::shared_limit::Holder,
+    core::Core,
+    features::registry_lookup::{ask_node, choose_nodes},
+    leader::dispatcher::require_sessions,
+};
+use wharf_cluster::{
+    access::{Rights, check_registry_call},
+    model::{ServiceName, StackSpec, image_registry},
+    preview::describe_image_volume,
+    state::State,
+};
+use wharf_proto::{
+    remarks::NoteKind,
+    v1::{PlannedNote, ResolveImage, node_images_reply::Reply, node_images_request::What},
+};
+
+/// Longest wait for the registries. A plan does not fail for lack of these notes.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Largest number of images that one plan reads at the same time.
+const MAX_READS: usize = 8;
+
+/// Source of the facts about images that a plan needs.
+#[tonic::async_trait]
+pub trait ImageReader: Sync {
+    /// Returns the paths of an image's `VOLUME` instructions, or `None` if the image cannot be read.
+    async fn read_volumes(&self, image: &str) -> Option<Vec<String>>;
+}
+
+/// Reads images through a trusted node. Only the leader can do that.
+pub(crate) struct NodeImages<'a> {
+    core: &'a Core,
+    rights: &'a Rights,
+    /// Client whose share of the node's streams is used; `None` for the leader's own changes.
+    holder: Option<Holder>,
+}
+
+impl<'a> NodeImages<'a> {
+    pub(crate) fn for_call(call: &'a Call) -> Self {
+        NodeImages { core: call, rights: call.rights(), holder: Some(call.to_holder()) }
+    }
+
+    pub(crate) fn for_leader(core: &'a Core, rights: &'a Rights) -> Self {
+        NodeImages { core, rights, holder: None }
+    }
+}
+
+#[tonic::async_trait]
+impl ImageReader for NodeImages<'_> {
+    async fn read_volumes(&self, image: &str) -> Option<Vec<String>> {
+        let sessions = require_sessions(self.core).ok()?;
+        let node = {
+            let state = self.core.published.state();
+            // A plan must not let a user reach more through a node than `NodeImages` of the API does.
+            check_registry_call(&state, self.rights, image_registry(image)).ok()?;
+            choose_nodes(&state, /* service */ None).into_iter().find(|node| sessions.is_responding(*node))?
+        };
+        let _place =
+            self.holder.as_ref().map(|holder| sessions.reserve_stream(node, holder)).transpose().ok()?;
+        let answer = ask_node(&sessions, node, What::Volumes(ResolveImage { name: image.to_owned() })).await;
+        let Some(Reply::Volumes(declared)) = answer.ok()?.reply else { return None };
+        Some(declared.paths)
+    }
+}
+
+/// Image that a service gets, and whose `VOLUME` would bind it to a node.
+pub(super) struct NewImage {
+    service: ServiceName,
+    image: String,
+    /// Image that the service has now.
+    present: Option<String>,
+    mount_targets: Vec<String>,
+}
+
+pub(super) fn list_new_images(state: &State, spec: &StackSpec, services: &[ServiceName]) -> Vec<NewImage> {
+    let images = services.iter().filter_map(|name| {
+        let container = &spec.services.get(&*name.service)?.template.container;
+        Some(NewImage {
+            service: name.clone(),
+            image: container.image.clone(),
+            present: state.service_named(name).map(|service| service.spec.template.container.image.clone()),
+            mount_targets: container.mounts.iter().map(|mount| mount.target.clone()).collect(),
+        })
+    });
+    images.collect()
+}
+
+/// Returns a note for each path that a new image declares, unless the service mounts something there, or its
+/// present image declares it too.
+pub(super) async fn describe_new_volumes(reader: &dyn ImageReader, images: &[NewImage]) -> Vec<PlannedNote> {
+    let declared = read_all(reader, list_pinned(images)).await;
+    let mut notes = Vec::new();
+    for new in images {
+        let earlier = new.present.as_ref().and_then(|present| declared.get(present));
+        let known =
+            Vec::from_iter(new.mount_targets.iter().chain(earlier.into_iter().flatten()).map(Path::new));
+        for path in declared.get(&new.image).into_iter().flatten() {
+            if !known.contains(&Path::new(path)) {
+                notes.push(PlannedNote::note(NoteKind::Data, &new.service, describe_image_volume(path)));
+            }
+        }
+    }
+    notes
+}
+
+/// Returns the images to read. Without a digest, the registry has not answered, or is not to be asked.
+fn list_pinned(images: &[NewImage]) -> BTreeSet<String> {
+    let names = images.iter().flat_map(|new| [Some(&new.image), new.present.as_ref()]).flatten();
+    names.filter(|name| name.contains('@')).cloned().collect()
+}
+
+/// Returns the declared paths of the images that can be read in time.
+async fn read_all(reader: &dyn ImageReader, images: BTreeSet<String>) -> BTreeMap<String, Vec<String>> {
+    let mut reads = Vec::new();
+    for image in images {
+        reads.push(read_one(reader, image).boxed());
+    }
+    let answers = stream::iter(reads).buffer_unordered(MAX_READS).take_until(tokio::time::sleep(TIMEOUT));
+    answers.collect::<Vec<_>>().await.into_iter().flatten().collect()
+}
+
+async fn read_one(reader: &dyn ImageReader, image: String) -> Option<(String, Vec<String>)> {
+    let paths = reader.read_volumes(&image).await?;
+    Some((image, paths))
+}

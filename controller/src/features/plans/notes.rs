@@ -1,0 +1,183 @@
+//! Notes of a plan that need more than the simulation: the caller's rights, the intent, or the present time.
+//! A note about a setting appears once, with the change that brings the setting.
+
+use std::collections::BTreeMap;
+
+use wharf_cluster::{
+    access::Rights,
+    command::Command,
+    exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
+    ids::Timestamp,
+    intent::{SOCKET_WARNING, has_unlimited_socket},
+    model::{PortMode, RestartCondition, ServiceName, StackSpec, TaskState},
+    preview::{PreemptedTask, describe_taken_ports},
+    releases::list_rolled_back_builds,
+    state::State,
+    timetable::format_next_times,
+};
+use wharf_proto::{remarks::NoteKind, v1::PlannedNote};
+
+/// Number of the next runs with which users see how a schedule is read.
+const SHOWN_RUNS: usize = 3;
+
+/// Returns notes about a new Docker socket, a new schedule, and a new restart after exit code 0.
+pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timestamp) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    for (name, wanted) in &spec.services {
+        let name = ServiceName::new(&spec.name, name);
+        let known = state.service_named(&name).map(|service| &*service.spec);
+        if has_unlimited_socket(wanted) && !known.is_some_and(has_unlimited_socket) {
+            notes.push(PlannedNote::warning(NoteKind::Access, &name, SOCKET_WARNING));
+        }
+        if let Some(schedule) = wanted.active_schedule()
+            && known.is_none_or(|known| known.active_schedule() != Some(schedule))
+        {
+            let times = format_next_times(schedule, now, SHOWN_RUNS).join(", ");
+            notes.push(PlannedNote::note(NoteKind::Schedule, &name, format!("next runs: {times}")));
+        }
+        if wanted.template.restart.condition == RestartCondition::Any
+            && known.is_some_and(|known| known.template.restart.condition != RestartCondition::Any)
+        {
+            let text = "it now also restarts after exit code 0, which is the default for a service with Swarm's \
+                        keys in deploy, such as replicas or placement; for a set-up container, set restart: on-failure";
+            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
+        }
+    }
+    notes
+}
+
+/// Returns notes about the services for which the Compose files name no restart policy.
+pub(super) fn describe_default_restarts(
+    state: &State,
+    spec: &StackSpec,
+    services: &[String],
+) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    for name in services {
+        let Some(wanted) = spec.services.get(name) else { continue };
+        let name = ServiceName::new(&spec.name, name);
+        let known = state.service_named(&name);
+        let condition = wanted.template.restart.condition;
+        if condition == RestartCondition::Any {
+            // It has kept the default of an older client. Docker Compose would not start it again.
+            let mut tasks = known.into_iter().flat_map(|service| state.tasks_of(service.id));
+            if tasks.any(|task| task.status.state == TaskState::Complete) {
+                let text = "it is started again each time its program ends with code 0, because it keeps its present \
+                            restart policy; for a set-up container, set restart: on-failure, and for a server, restart: always";
+                notes.push(PlannedNote::warning(NoteKind::Restart, &name, text));
+            }
+        } else if known.is_none_or(|service| service.spec.template.restart.condition != condition) {
+            let text = "it is not started again if its program ends with code 0, only after a failure; for a \
+                        server, set restart: always";
+            notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
+        }
+    }
+    notes
+}
+
+/// Returns a warning for each service that gets a build which was rolled back.
+pub(super) fn describe_rolled_back_builds(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
+    let warnings = list_rolled_back_builds(state, spec).into_iter().map(|build| {
+        let text = format!("this build was rolled back in release {}", build.release);
+        PlannedNote::warning(NoteKind::Image, build.service, text)
+    });
+    warnings.collect()
+}
+
+/// Returns warnings about what a command takes from others: ports from the proxies, and nodes from tasks.
+pub(super) fn describe_displaced(
+    state: &State,
+    rights: &Rights,
+    command: &Command,
+    preempted: &[PreemptedTask],
+) -> Vec<PlannedNote> {
+    let ports = describe_taken_ports(state, rights, command).into_iter();
+    let ports = ports.map(|(service, text)| PlannedNote::warning(NoteKind::Network, service, text));
+    let tasks = describe_preempted(preempted, rights).into_iter();
+    ports
+        .chain(tasks.map(|(service, text)| PlannedNote::warning(NoteKind::Placement, service, text)))
+        .collect()
+}
+
+/// Returns notes about the ports that the change opens to everybody, and about ports with allowed source
+/// addresses (`x-wharf-allow`), which old agents do not publish.
+pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    for (name, wanted) in &spec.services {
+        let name = ServiceName::new(&spec.name, name);
+        let mut add_note = |text: String, is_warning: bool| {
+            notes.push(if is_warning {
+                PlannedNote::warning(NoteKind::Network, &name, text)
+            } else {
+                PlannedNote::note(NoteKind::Network, &name, text)
+            });
+        };
+        let mut ordinary_ports = Vec::new();
+        for port in list_opened_ports(state.service_named(&name).map(|known| &*known.spec), wanted) {
+            // There is a warning if everybody could connect to the usual port of a database.
+            match port.format_warning(&name) {
+                Some(warning) => add_note(warning, true),
+                None => ordinary_ports.push(port),
+            }
+        }
+        // A mistyped key or label would otherwise open the ports with a mere note.
+        let was_limited = state.service_named(&name).is_some_and(|known| {
+            !known.spec.allowed_sources.is_empty() && known.spec.allowed_sources != wanted.allowed_sources
+        });
+        for text in describe_together(&ordinary_ports) {
+            add_note(if was_limited { format!("it loses a limit: {text}") } else { text }, was_limited);
+        }
+        // Like the notes above, these appear once, with the change.
+        if state.service_named(&name).is_none_or(|known| known.spec.allowed_sources != wanted.allowed_sources)
+        {
+            if let Some(warning) = warn_of_allowed_containers(wanted, state.subnet_pool()) {
+                add_note(warning, true);
+            }
+            if let Some(note) = suggest_allow_label(wanted) {
+                add_note(note, false);
+            }
+        }
+        let has_restricted_ingress = !wanted.allowed_sources.is_empty()
+            && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);
+        // An agent announces with `limits_sources` that it can restrict a port to source addresses.
+        if has_restricted_ingress && state.nodes().any(|node| !node.description.limits_sources) {
+            let text =
+                "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
+            add_note(text.to_owned(), false);
+        }
+    }
+    notes
+}
+
+/// Returns notes that name the tasks which each service preempts. Tasks that the caller may not see are only
+/// counted.
+fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(ServiceName, String)> {
+    const MAX_NAMED_TASKS: usize = 20;
+    let is_visible =
+        |service: &ServiceName| rights.allows(wharf_cluster::access::Action::Read, &service.stack);
+    // `task.by` is the service that preempts the task, and `task.service` is the task's own service.
+    let mut by_preempting_service: BTreeMap<&ServiceName, Vec<&PreemptedTask>> = BTreeMap::new();
+    for task in preempted.iter().filter(|task| is_visible(&task.by)) {
+        by_preempting_service.entry(&task.by).or_default().push(task);
+    }
+    let mut notes = Vec::new();
+    for (by, tasks) in by_preempting_service {
+        let mut unnamed = tasks.len();
+        for task in tasks.iter().filter(|task| is_visible(&task.service)).take(MAX_NAMED_TASKS) {
+            let fate =
+                task.new_node.as_ref().map_or("has no node".to_owned(), |node| format!("starts on {node}"));
+            notes
+                .push((by.clone(), format!("it preempts {} on {}, which then {fate}", task.task, task.node)));
+            unnamed -= 1;
+        }
+        if unnamed > 0 {
+            let more = if unnamed < tasks.len() { " more" } else { "" };
+            let plural = if unnamed == 1 { "" } else { "s" };
+            notes.push((
+                by.clone(),
+                format!("it preempts {unnamed}{more} task{plural} with a lower priority"),
+            ));
+        }
+    }
+    notes
+}

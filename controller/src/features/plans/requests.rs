@@ -1,0 +1,183 @@
+//! Turns a request into the spec of a stack. A client sends either the whole spec, or only the services that
+//! change. Planning and applying take the same steps, so that a plan is true.
+//!
+//! A whole spec can include a *project*: the local files that its relative bind mounts use. The request only
+//! lists these files, whose contents the cluster stores in chunks.
+
+use tonic::Status;
+
+use super::legacy_clients::{keep_allowed_sources, keep_container_name, keep_pre_start, keep_unknown_mounts};
+use crate::{
+    access::{Requester, refuse},
+    features::projects::{StagedProject, check_stack_files},
+};
+use wharf_cluster::{
+    access::SocketUpdate,
+    command::Command,
+    image_updates::keep_followed_images,
+    model::{RUN_STACK, ServiceName, StackSpec},
+    state::State,
+};
+use wharf_proto::{missing_error, v1};
+
+/// What applying a stack needs.
+pub struct StackApplication {
+    /// Spec for `Command::ApplyStack`.
+    pub spec: StackSpec,
+    project: StagedProject,
+}
+
+/// Prepares a request to apply a stack.
+///
+/// # Errors
+/// If the request is invalid, or the stack would start without the existing data of one of its mounts.
+pub fn prepare_application(
+    requester: &Requester<'_>,
+    state: &State,
+    request: v1::ApplyStackRequest,
+) -> Result<StackApplication, Status> {
+    let v1::ApplyStackRequest { mut spec, changes, expected_version, .. } = request;
+    let project = StagedProject::take(requester, state, spec.as_mut())?;
+    project.check_uploads()?;
+    let RequestedStack { spec, .. } =
+        SpecRequest { spec, changes, expected_version }.build(requester, state, &project)?;
+    // A stack that was created before the name was reserved can still be changed.
+    if spec.name == RUN_STACK && state.stack(RUN_STACK).is_none() {
+        return Err(Status::invalid_argument(format!(
+            "name: {RUN_STACK:?} is reserved for the tasks of `wharf run`: choose another name (-p NAME)"
+        )));
+    }
+    Ok(StackApplication { spec, project })
+}
+
+impl StackApplication {
+    /// Returns the digests of the chunks that the client has to upload first.
+    #[must_use]
+    pub fn list_missing_chunks(&self) -> Vec<String> {
+        self.project.list_missing()
+    }
+
+    /// Checks the stack as if the upload were complete, so that a rejected stack causes no upload.
+    ///
+    /// # Errors
+    /// If the upload or the stack would be refused.
+    pub fn check_before_upload(
+        &self,
+        requester: &Requester<'_>,
+        state: &State,
+        command: &Command,
+    ) -> Result<(), Status> {
+        requester.check(&self.project.simulate_upload(requester, state)?, command)
+    }
+
+    /// Returns the commands that store the listings of the project's files. They precede the stack.
+    pub fn take_store_commands(&mut self) -> Vec<Command> {
+        std::mem::take(&mut self.project).into_store_commands()
+    }
+
+    /// Checks the sizes of the mounted files. `state` must have their listings.
+    ///
+    /// # Errors
+    /// If the files of a container are too large.
+    pub fn check_files(&self, requester: &Requester<'_>, state: &State) -> Result<(), Status> {
+        check_stack_files(requester, state, &self.spec)
+    }
+}
+
+/// Part of a request that describes the stack. It has either a `spec` or `changes`.
+#[derive(Clone)]
+pub(super) struct SpecRequest {
+    pub(super) spec: Option<v1::StackSpec>,
+    pub(super) changes: Option<v1::StackSpec>,
+    /// Version of the stack for which the `changes` were made, if the client names one.
+    pub(super) expected_version: Option<u64>,
+}
+
+/// Result of [`SpecRequest::build`].
+pub(super) struct RequestedStack {
+    pub(super) spec: StackSpec,
+    /// Notes about the services that keep the image of an automatic update.
+    pub(super) followed_images: Vec<(ServiceName, String)>,
+}
+
+impl SpecRequest {
+    /// Returns the validated spec in the form that the state stores.
+    pub(super) fn build(
+        self,
+        requester: &Requester<'_>,
+        state: &State,
+        project: &StagedProject,
+    ) -> Result<RequestedStack, Status> {
+        let has_full_spec = self.spec.is_some();
+        let mut spec = convert_request(requester, state, self)?;
+        // The state has image names with their registry, so `spec` needs the same form for the next step.
+        state.qualify_images(&mut spec);
+        // A whole Compose file may still name an image that an automatic update has replaced, and must not
+        // undo that update. `changes` are based on the stored spec, so an image in them is the user's choice.
+        let followed_images = if has_full_spec { keep_followed_images(state, &mut spec) } else { Vec::new() };
+        requester.vault.encode_stack_contents(state, &mut spec)?;
+        project.set_version(&mut spec);
+        Ok(RequestedStack { spec, followed_images })
+    }
+}
+
+fn convert_request(
+    requester: &Requester<'_>,
+    state: &State,
+    request: SpecRequest,
+) -> Result<StackSpec, Status> {
+    let SpecRequest { spec, changes, expected_version } = request;
+    // Authorize first, because later errors could reveal what the stack contains.
+    if let Some(named) = spec.as_ref().or(changes.as_ref()) {
+        requester.rights.check_creation(&named.name).map_err(refuse)?;
+    }
+    let update = if spec.is_some() { SocketUpdate::Whole } else { SocketUpdate::Partial };
+    let mut requested: StackSpec = match (spec, changes) {
+        (Some(spec), None) => spec.try_into()?,
+        (None, Some(mut changes)) => {
+            keep_unknown_mounts(state, &mut changes);
+            complete_changes(state, changes.try_into()?, expected_version)?
+        }
+        (None, None) => return Err(Status::invalid_argument("spec: is missing")),
+        (Some(_), Some(_)) => {
+            return Err(Status::invalid_argument("changes: cannot be combined with a spec"));
+        }
+    };
+    // Whether routes need the ingress network depends on the drivers, so this precedes `prepare_spec`.
+    state.replace_bridge_networks(&mut requested);
+    for (name, service) in &mut requested.services {
+        // Drop the settings that the cluster's feature level does not support.
+        service.lower_to(state.level());
+        let name = ServiceName::new(&requested.name, name);
+        if let Some(known) = state.service_named(&name) {
+            keep_container_name(service, &known.spec);
+        }
+        // This records the author, and the rights that the service has through a mounted Docker socket.
+        requester.prepare_spec(state, Some(&name), service, &requested.networks, update)?;
+    }
+    Ok(requested)
+}
+
+/// Returns the stack's current specification with the changed services.
+fn complete_changes(
+    state: &State,
+    changes: StackSpec,
+    expected_version: Option<u64>,
+) -> Result<StackSpec, Status> {
+    let name = &changes.name;
+    let stack = state.stack(name).ok_or_else(|| missing_error("stack", name))?;
+    // If the stack has changed since the client read it, applying this specification would undo those
+    // changes.
+    if expected_version.is_some_and(|version| version != stack.version) {
+        return Err(Status::aborted(format!("stack {name} has changed since the plan was made: plan again")));
+    }
+    let mut services = state.list_declared_specs(name);
+    for (service, mut changed) in changes.services {
+        let known = services.get_mut(&service);
+        let known = known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))?;
+        keep_allowed_sources(&mut changed, known);
+        keep_pre_start(&mut changed, known);
+        *known = changed;
+    }
+    Ok(state.complete_spec(stack, services))
+}

@@ -1,0 +1,87 @@
+//! Follows the intent of a change for a controller of feature level 8 or lower, which ignores it. Such a
+//! controller plans the spec as it is, and only names the images that services should keep.
+
+use crate::{Client, ErrorKind, Result, objects::list_request, plan::PlannedStack};
+use std::collections::BTreeMap;
+use wharf_cluster::{
+    intent::{Intent, KeepReason, KeptImage, SOCKET_WARNING, has_unlimited_socket},
+    keywords::Keyword,
+    model::{self, RestartCondition, ServiceName},
+};
+use wharf_proto::{
+    legacy_restart_policies::list_changed_defaults,
+    remarks::NoteKind,
+    v1::{GetRequest, Kind, PlanIntent, PlannedNote, Service, SpecAmendments, StackSpec},
+};
+
+impl Client {
+    /// Makes the amendments that a newer controller would return, and plans again after each.
+    pub(crate) async fn amend_for_old_controller(
+        &self,
+        PlannedStack { mut spec, mut plan }: PlannedStack,
+        asked: &PlanIntent,
+        show_values: bool,
+    ) -> Result<PlannedStack> {
+        let always_restarting_services = self.list_kept_policies(&spec, asked).await?;
+        if !always_restarting_services.is_empty() {
+            SpecAmendments { always_restarting_services, ..SpecAmendments::default() }.amend(&mut spec);
+            plan = self.request_stack_plan(&spec, asked, show_values).await?;
+        }
+        let intent = Intent::from(asked);
+        let services = convert_services(&spec);
+        let mut notes = Vec::new();
+        for reason in [KeepReason::RolledBackBuild, KeepReason::Data] {
+            let is_data = reason == KeepReason::Data;
+            let mut images = if is_data { plan.images_to_keep.clone() } else { plan.builds_to_keep.clone() };
+            images.retain(|name, _| match services.get(name) {
+                Some(_) if is_data => intent.avoids_new_data_image(name),
+                Some(service) => intent.avoids_rolled_back_build(name, service),
+                None => false,
+            });
+            if images.is_empty() {
+                continue;
+            }
+            for (name, image) in &images {
+                let service = ServiceName::new(&spec.name, name);
+                notes.push(PlannedNote::from(&KeptImage { service, image: image.clone(), reason }));
+            }
+            SpecAmendments { images, ..SpecAmendments::default() }.amend(&mut spec);
+            plan = self.request_stack_plan(&spec, asked, show_values).await?;
+        }
+        for (name, _) in services.iter().filter(|(_, service)| has_unlimited_socket(service)) {
+            let service = ServiceName::new(&spec.name, name).to_string();
+            if plan.changes.iter().any(|change| change.service == service && change.action != "unchanged") {
+                notes.push(PlannedNote::warning(NoteKind::Access, service, SOCKET_WARNING));
+            }
+        }
+        plan.notes.extend(notes);
+        Ok(PlannedStack { spec, plan })
+    }
+
+    /// Returns the services that keep the restart condition `any`.
+    async fn list_kept_policies(&self, spec: &StackSpec, intent: &PlanIntent) -> Result<Vec<String>> {
+        let mut names = list_changed_defaults(spec, intent);
+        if names.is_empty() {
+            return Ok(names);
+        }
+        let request = GetRequest { stack: spec.name.clone(), ..list_request(Kind::Service) };
+        let mut existing: Vec<Service> = match self.list(&request).await {
+            Err(error) if error.kind == ErrorKind::NotFound => Vec::new(),
+            services => services?,
+        };
+        existing.retain(|service| {
+            let policy = service.spec.as_ref().and_then(|spec| spec.template.as_ref()?.restart.as_ref());
+            policy.is_some_and(|policy| policy.condition == RestartCondition::Any.keyword())
+        });
+        names.retain(|name| {
+            let name = ServiceName::new(&spec.name, name).to_string();
+            existing.iter().any(|service| service.name == name)
+        });
+        Ok(names)
+    }
+}
+
+/// Returns the services in the form that the decisions need. The controller has accepted them.
+fn convert_services(spec: &StackSpec) -> BTreeMap<String, model::ServiceSpec> {
+    model::StackSpec::try_from(spec.clone()).map(|spec| spec.services).unwrap_or_default()
+}

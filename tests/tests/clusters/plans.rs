@@ -1,0 +1,142 @@
+//! Every way to change a service gets its plan from the controller.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::{fs, path::Path};
+
+use wharf_tests::{Cluster, GitServer, Options, Process, import_busybox, wait_for, wait_until};
+
+/// Note that only the image can tell, and that only `wharf apply` used to show.
+const NOTE: &str = "its image declares a volume at /srv/db";
+
+fn create_stack(name: &str, image: &str, keys: &str) -> String {
+    format!(
+        "name: {name}
+services:
+  web:
+    image: {image}
+    command: [sleep, '1000000']
+    init: true
+    restart: always
+    deploy: {{update_config: {{monitor: 1s}}}}
+    {keys}
+"
+    )
+}
+
+fn build_image_with_volume(cluster: &Cluster, base: &str) -> String {
+    let image = format!("{}/with-volume:1", cluster.registry_address());
+    let dockerfile = format!("FROM {base}\nVOLUME /srv/db\n");
+    let built = cluster.run_with_input(&["build", "-t", &image, "-"], dockerfile.as_bytes());
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    image
+}
+
+/// Undoes the line breaks of a terminal.
+fn join_words(text: &str) -> String {
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+/// Returns the HTML with which the console answers the button "Show the plan".
+fn plan_in_console(cluster: &Cluster, file: &str) -> String {
+    let command = cluster.client_command(&["console", "--no-browser"]);
+    let console = Process::spawn(command, Path::new(&cluster.path("console.log")));
+    let find_link = || console.output().lines().find(|line| line.starts_with("http://")).map(str::to_owned);
+    let link = wait_for("the console prints its link", 60, find_link);
+    let cookies = cluster.path("cookies");
+    let run_curl = |args: &[&str]| {
+        let mut curl = cluster.client_host().command("curl");
+        let output =
+            curl.args(["-sSf", "--noproxy", "*", "-b", &cookies, "-c", &cookies]).args(args).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let base = run_curl(&["-o", "/dev/null", "-w", "%{redirect_url}", &link]);
+    let origin = format!("Origin: http://{}", base.split('/').nth(2).unwrap());
+    run_curl(&["-H", &origin, "--data-urlencode", &format!("file@{file}"), &format!("{base}plan")])
+}
+
+#[test]
+fn the_same_edit_has_the_same_plan_by_each_way_in() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
+    let old = import_busybox(&cluster, "1");
+    let new = build_image_with_volume(&cluster, &old);
+    let server = GitServer::start(&cluster);
+    let repository = server.create("shop");
+    repository.commit(&[("compose.yaml", &create_stack("shop", &old, ""))]);
+    let (url, token) = (server.http_url("shop"), server.token_file());
+    cluster.run_line(&format!("source add shop {url} --token-file {token} --interval 1s"));
+    cluster.run_line("source set shop --needs-approval");
+
+    let edited = create_stack("shop", &new, "");
+    let file = cluster.write_file("edited.yaml", &edited);
+    let plan = join_words(&cluster.run_ok(&["plan", "-f", &file]));
+    assert!(plan.contains(NOTE), "{plan}");
+    assert_eq!(join_words(&cluster.run_ok(&["apply", "--plan", "-f", &file])), plan);
+    assert_eq!(join_words(&cluster.run_line(&format!("update shop/web --image {new} --plan"))), plan);
+
+    repository.commit(&[("compose.yaml", &edited)]);
+    let show = || join_words(&cluster.run_line("source show shop"));
+    wait_until("the commit waits with the same plan", 120, show, |shown| shown.ends_with(&plan));
+    cluster.run_line("source rm shop");
+
+    // The console and Docker's API have their own layouts.
+    let planned = cluster.read_json(&["plan", "-f", &file]);
+    let notes = Vec::from_iter(
+        planned["notes"].as_array().unwrap().iter().map(|note| note["text"].as_str().unwrap()),
+    );
+    let page = plan_in_console(&cluster, &file);
+    assert!(
+        notes.iter().all(|note| page.contains(note)) && page.contains("with-volume:1"),
+        "{notes:?}: {page}"
+    );
+    let updated = cluster.docker().run(&["service", "update", "--quiet", "--image", &new, "shop_web"]);
+    let warnings = String::from_utf8_lossy(&updated.stderr);
+    assert!(
+        updated.status.success() && notes.iter().all(|note| warnings.contains(note)),
+        "{notes:?}: {warnings}"
+    );
+
+    cluster.run_line(&format!("update shop/web --image {old} --yes"));
+    let undone = join_words(&cluster.run_line("rollout undo shop/web --yes"));
+    assert!(undone.contains(NOTE), "{undone}");
+
+    let followed = format!("{}/followed:stable", cluster.registry_address());
+    cluster.run_ok(&["image", "tag", &old, &followed]);
+    cluster.apply(&create_stack("blog", &followed, "x-wharf-update: {interval: 1s}"));
+    cluster.run_ok(&["image", "tag", &new, &followed]);
+    let read_audit = || cluster.run_line("audit -o json");
+    wait_until("the audit log has the plan of the update", 120, read_audit, |log| log.contains(NOTE));
+}
+
+#[test]
+fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
+    // With two agents on this machine, no node uses the directory in place.
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    fs::create_dir_all(cluster.path("site/www")).unwrap();
+    for number in 0..2010 {
+        cluster.write_file(&format!("site/www/{number}"), "");
+    }
+    let stack = create_stack("site", &image, "volumes: ['./www:/www:ro']");
+    let apply = format!("apply --yes -f {}", cluster.write_file("site/compose.yaml", &stack));
+    cluster.write_file("site/www/index.html", "1");
+    assert!(join_words(&cluster.run_line(&apply)).contains("./www is uploaded once"));
+
+    // A new checkout has other times, but the same files.
+    cluster.write_file("site/www/index.html", "1");
+    let unchanged = cluster.run_line(&apply);
+    assert!(unchanged.contains("Nothing changes") && !unchanged.contains("outdated"), "{unchanged}");
+
+    cluster.write_file("site/www/index.html", "2");
+    cluster.expect_refusal(&apply, "./www has changed, but was uploaded only once");
+    assert_eq!(cluster.run_line("exec site/web -- cat /www/index.html"), "1");
+
+    // The remedy of the refusal.
+    cluster.run_line("down site --yes");
+    cluster.run_line("volume rm site_dir.www --yes");
+    cluster.run_line(&apply);
+    assert_eq!(cluster.run_line("exec site/web -- cat /www/index.html"), "2");
+}
