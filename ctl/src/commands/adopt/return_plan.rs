@@ -92,7 +92,7 @@ impl ReturnPlan<'_> {
             return refuse(&format!(
                 "volume {name} is on {}, but Docker needs its data on {node}; {before} run: {}",
                 home.node,
-                advise_wharf(["volume", "move", &name, "--to", &node])
+                advise_wharf(["volume", "move", name, "--to", node])
             ));
         }
         Ok(())

@@ -63,7 +63,7 @@ impl Drain<'_> {
         let node = self.node;
         eprintln!(
             "to move their volumes first, if they have any: {}",
-            advise_wharf(["node", "drain", &node, "--volumes"])
+            advise_wharf(["node", "drain", node, "--volumes"])
         );
         confirm(&format!("Drain {node}, and leave these tasks down?"), /* yes */ false).await
     }
@@ -98,12 +98,12 @@ impl Drain<'_> {
         let offer = if self.volumes {
             String::new()
         } else {
-            format!("to move volumes too: {}\n", advise_wharf(["node", "drain", &node, "--volumes"]))
+            format!("to move volumes too: {}\n", advise_wharf(["node", "drain", node, "--volumes"]))
         };
         Err(Failure::failed(format!(
             "{node} is not drained, because these tasks would not start elsewhere; they keep \
              running:{stranded}\n{offer}to stop them anyway: {}",
-            advise_wharf(["node", "drain", &node])
+            advise_wharf(["node", "drain", node])
         )))
     }
 

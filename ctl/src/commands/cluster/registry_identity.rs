@@ -39,7 +39,7 @@ pub(super) async fn warn_if_registry_stays(client: &Client, node: &str) {
             let warning = format!(
                 "warning: the registry at {address} stays a member, and may change all images; to end that, \
                  run: {}",
-                advise_wharf(["certificate", "revoke", "registry", &id])
+                advise_wharf(["certificate", "revoke", "registry", id])
             );
             eprintln!("{warning}");
         }

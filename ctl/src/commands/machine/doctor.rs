@@ -210,7 +210,7 @@ impl Report {
                     &place,
                     &format!(
                         "{cause}; on its machine, check: systemctl status wharf-registry. If it is lost: {}",
-                        advise_wharf(["registry", "replace", &host, "--machine", "NODE"])
+                        advise_wharf(["registry", "replace", host, "--machine", "NODE"])
                     ),
                 ),
             });

@@ -123,7 +123,7 @@ fn describe_run(job: &Service, run: &JobRun) -> String {
         _ => {}
     }
     if !run.find_task_with_log().is_empty() {
-        parts.push(format!("its output: {}", advise_wharf(["logs", &run.find_task_with_log()])));
+        parts.push(format!("its output: {}", advise_wharf(["logs", run.find_task_with_log()])));
     }
     parts.retain(|part| !part.is_empty());
     parts.join("; ")

@@ -42,7 +42,7 @@ pub(crate) async fn move_task(client: &Client, args: Move, wait_timeout: Duratio
             let to = if to.is_empty() { "NODE" } else { &to };
             let offer = format!(
                 "to stop and start it instead: {}",
-                advise_wharf(["move", name, "--to", &to, "--restart"])
+                advise_wharf(["move", name, "--to", to, "--restart"])
             );
             return Err(Failure::failed(format!("{}; {offer}", refusal.message())));
         }

@@ -78,7 +78,7 @@ pub(crate) async fn move_together(client: &Client, names: &[String], from: &str,
                 message = format!(
                     "{message}\nvolume {moved} has not returned, so its tasks wait ({}); to try again: {}",
                     failure.message,
-                    advise_wharf(["volume", "move", &moved, "--to", from])
+                    advise_wharf(["volume", "move", moved, "--to", from])
                 );
             }
         }
