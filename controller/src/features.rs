@@ -11,6 +11,7 @@ pub(crate) mod image_updates;
 pub(crate) mod login;
 mod neighbours;
 mod notify;
+pub mod plans;
 pub mod problems;
 pub mod projects;
 mod proxy;

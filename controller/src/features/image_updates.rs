@@ -2,8 +2,8 @@
 //! have an update policy.
 //!
 //! For each service whose check is due, a `Job` asks the registry, records the result, and, if an update is
-//! due, backs up the volumes that need it, and plans and proposes it. [`wharf_cluster::image_updates`] makes the
-//! decisions. All results are replicated, so the next leader continues where this one has stopped.
+//! due, backs up the volumes that need it, and plans and proposes it. [`wharf_cluster::image_updates`] makes
+//! the decisions. All results are replicated, so the next leader continues where this one has stopped.
 //!
 //! * `check`: asks a registry for new images
 //! * `settings`: which labels of other tools, such as Watchtower, enable updates
@@ -41,6 +41,7 @@ use wharf_cluster::{
     state::{Rejection, State},
 };
 use wharf_proto::remarks::list_remarks;
+use wharf_units::text::clean_output_line;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of checks at the same time.
@@ -201,5 +202,5 @@ impl Job {
 }
 
 fn shorten(error: &anyhow::Error) -> String {
-    format!("{error:#}").replace(char::is_control, " ").chars().take(MAX_REASON_LENGTH).collect()
+    clean_output_line(&format!("{error:#}")).chars().take(MAX_REASON_LENGTH).collect()
 }

@@ -1,8 +1,8 @@
 //! Decides which images a change keeps, because nobody has asked for the new ones: a new version of a
 //! database, or a build that was rolled back.
 //!
-//! A spec alone does not show that. Its digests are those to which the tags refer now, whether or not the user
-//! wants them. So a client also sends the *intent* of the change.
+//! A spec alone does not show that. Its digests are those to which the tags refer now, whether or not the
+//! user wants them. So a client also sends the *intent* of the change.
 
 mod data_images;
 mod notes;

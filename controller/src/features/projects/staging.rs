@@ -10,8 +10,8 @@
 //! *Data* is content that cannot be stored with the stack, such as a database. A *source* is the relative
 //! path of a mount, such as `./data`. A *directory* is the volume of a writable source.
 //!
-//! Nothing is stored yet. The client uploads the missing chunks, and the listings are stored when the stack is
-//! applied. `Staging` holds the working data of these steps; other modules add methods to it.
+//! Nothing is stored yet. The client uploads the missing chunks, and the listings are stored when the stack
+//! is applied. `Staging` holds the working data of these steps; other modules add methods to it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
