@@ -2,8 +2,8 @@
 //!
 //! * `get`, `watch`: objects of any kind, such as nodes, and their changes; `selection`: which ones a client
 //!   gets
-//! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`: the
-//!   complete specification that a changed stack will have; `undo`: the return to an earlier release
+//! * `stacks`: changes of stacks and their services; `plan`: preview of a changed stack; `stack_spec`:
+//!   checks of a container's spec; `undo`: the return to an earlier release
 //! * `single_services`, `containers`, `restart`: one service, standalone container or task
 //! * `storage`, `networks`, `registries`: secrets, configs, volumes, networks and registries
 //! * `sops_keys`: the keys of stacks for files that SOPS has encrypted
