@@ -312,8 +312,8 @@ pub(super) fn restart_policy(service: &Service) -> (Option<RestartCondition>, Op
     }
 }
 
-/// Returns the reason for giving up, if the controller says that a slot keeps failing. A verdict that rests on
-/// a failure from before the change is ignored, because the change may have removed the cause.
+/// Returns the reason for giving up, if the controller says that a slot keeps failing. A verdict that rests
+/// on a failure from before the change is ignored, because the change may have removed the cause.
 fn explain_repeated_failures(
     service: &Service,
     tasks: &[&Task],

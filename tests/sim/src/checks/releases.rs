@@ -36,7 +36,7 @@ impl Releases {
     /// Checks the events of a command, which led to `state`.
     ///
     /// # Errors
-    /// If they are an automatic rollback that breaks one of the two rules, or give a service a wrong baseline.
+    /// If they are an automatic rollback that breaks one of the two rules, or lead to a wrong baseline.
     pub fn apply_events(&mut self, state: &State, events: &[Event]) -> Checked {
         let mut began: Option<(&Arc<str>, &Release)> = None;
         let mut replaced = BTreeMap::new();

@@ -1,3 +1,5 @@
+//! Tests of the status of a service. Without a `verdict`, a service is that of an older controller.
+
 use super::*;
 use wharf_proto::v1::{RestartPolicy, ServiceSpec, ServiceVerdict, UpdateConfig};
 

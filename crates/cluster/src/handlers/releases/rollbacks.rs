@@ -77,7 +77,7 @@ fn check_rights(user: User, rollback: &Rollback) -> Result<(), Refusal> {
 /// Returns the events of a rollback, or why it is not possible.
 pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
     let stack = check_plan(state, rollback)?;
-    // A user undoes what the cluster has rolled back already. Like the earlier file, that accepts the rollback.
+    // A user undoes what the cluster has rolled back already. That only accepts the rollback.
     if state.level() >= Level::NINTH
         && rollback.failure.is_none()
         && rollback.undoes.is_empty()
