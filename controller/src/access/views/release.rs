@@ -75,7 +75,7 @@ pub(crate) fn convert_releases(
 fn find_outcome(state: &State, stack: &model::Stack, release: &model::Release) -> (ReleaseOutcome, String) {
     match find_left_failure(state, stack, release) {
         Some((name, _)) if release.outcome == ReleaseOutcome::Good => {
-            (ReleaseOutcome::Failed, format!("service {name} still fails"))
+            (ReleaseOutcome::Failed, format!("it left service {name} failing"))
         }
         _ => (release.outcome, release.reason.clone()),
     }

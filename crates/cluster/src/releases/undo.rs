@@ -32,7 +32,8 @@ pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result
 #[must_use]
 pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
     let service = state.service_named(name)?;
-    let stack = find_stack(state, &name.stack).ok()?;
+    // Below this level, the command would record an empty release.
+    let stack = state.stack(&name.stack).filter(|_| state.level() >= Level::NINTH)?;
     let is_rolled_back =
         !service.is_paused() && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback);
     is_rolled_back.then(|| Rollback {
@@ -82,7 +83,9 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
                      undo. To choose an older release: {history}"
                 )));
             }
-            stack.list_ways_back().map(|release| release.number).collect()
+            let ways_back = stack.list_ways_back();
+            let working = ways_back.filter(|release| find_left_failure(state, stack, release).is_none());
+            working.map(|release| release.number).collect()
         }
     };
     let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {history}");
