@@ -23,7 +23,7 @@ pub(crate) use moves::{
     check_move, count_allowed_moves, find_service_obstacle, find_task_obstacle, is_moving, is_replicated,
     list_claimed_nodes, list_neighbour_nodes,
 };
-pub(crate) use node_subnets::NodeSubnets;
+pub(crate) use node_subnets::{NodeSubnets, advise_network_creation};
 pub(crate) use preemption::{Preemptor, add_if_feasible, is_protected};
 pub use shared_paths::SplitPath;
 

@@ -67,7 +67,7 @@ const SNIPPET_WIDTH: usize = 100;
 fn write_snippet(f: &mut fmt::Formatter<'_>, text: &str, line: usize, column: usize) -> fmt::Result {
     let caret = column.saturating_sub(1);
     let first = if caret < SNIPPET_WIDTH { 0 } else { caret - SNIPPET_WIDTH / 2 };
-    // A tab or an escape would move the caret away from its character, so each part is measured as it is shown.
+    // A tab or an escape would move the caret away from its character, so the shown text is measured.
     let show = |start: usize, count: usize| {
         escape_value(&text.chars().skip(start).take(count).collect::<String>().replace('\t', " "))
     };

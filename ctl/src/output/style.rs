@@ -51,8 +51,8 @@ impl Style {
         format!("\x1b[{code}m{text}\x1b[0m").into()
     }
 
-    /// Returns `start` and the cleaned parts, with line breaks between words. Further lines begin with `indent`
-    /// spaces. The spaces within a part stay, because they may belong to a name.
+    /// Returns `start` and the cleaned parts, with line breaks between words. Further lines begin with
+    /// `indent` spaces. The spaces within a part stay, because they may belong to a name.
     pub fn wrap(self, start: &str, indent: usize, parts: &[(Ink, &str)]) -> String {
         let mut text = start.to_owned();
         let mut column = measure(&clean_output(start));

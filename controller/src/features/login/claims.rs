@@ -183,8 +183,8 @@ pub(super) fn describe_claims(provider: &Provider, claims: &Claims) -> String {
     format!("these claims have arrived: {}{note}", shorten(&shown.join(" "), MAX_DESCRIPTION_LENGTH))
 }
 
-/// Returns the start of a text, with invisible characters escaped. `limit` applies to the percent-encoded length in
-/// a gRPC header, where each byte of a non-ASCII character takes three.
+/// Returns the start of a text, with invisible characters escaped. `limit` applies to the percent-encoded
+/// length in a gRPC header, where each byte of a non-ASCII character takes three.
 fn shorten(text: &str, limit: usize) -> String {
     let mut length = 0;
     let fits = |c: &char| {

@@ -16,7 +16,6 @@ use crate::{
     level::Level,
     model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
     state::{NodeLoad, State},
-    text::advise_network_creation,
 };
 use imbl::OrdMap;
 use std::{
@@ -24,6 +23,7 @@ use std::{
     net::Ipv4Addr,
     sync::Arc,
 };
+use wharf_units::CommandLine;
 
 /// Addresses of a node's part that tasks cannot get: the first, the node's own, and the last.
 const RESERVED_ADDRESSES: usize = 3;
@@ -99,7 +99,7 @@ impl<'a> NodeSubnets<'a> {
         let Some(network) = self.networks.get(name) else {
             return Err(Reason::Network(format!(
                 "network {name} does not exist (to create it: {})",
-                advise_network_creation(self.state.level(), name)
+                advise_network_creation(self.state, name)
             )));
         };
         if let Some(list) = network.conf_list().filter(|list| !node.description.has_conf_list(list)) {
@@ -246,4 +246,11 @@ fn count_service_parts(network: &Network) -> usize {
     let for_services = driver.service_subnet(network.subnet);
     let fixed = network.services.values().filter(|address| !for_services.contains(**address));
     fixed.map(|address| Subnet::new(*address, first.prefix())).collect::<BTreeSet<_>>().len()
+}
+
+/// Returns the command that creates a network, whose name may have spaces. The state stores refusals, so all
+/// controllers must write the same text.
+pub(crate) fn advise_network_creation(state: &State, name: &str) -> String {
+    let command = CommandLine::wharf(["network", "create", name]);
+    if state.level() >= Level::NINTH { command.to_string() } else { command.words().join(" ") }
 }

@@ -11,13 +11,12 @@ use super::{
 use crate::{
     access::{Action, Subject, User, find_service_owner},
     event::Event,
-    feasibility::NodeSubnets,
+    feasibility::{NodeSubnets, advise_network_creation},
     handlers::rules::{Handler, Rules},
     ids::TaskId,
     level::Level,
     model::{AuditEntry, NetworkMode, Node, RUN_STACK, Service, Task, TaskState, TaskTemplate},
     state::{Absence, Rejection, State},
-    text::advise_network_creation,
 };
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -62,7 +61,7 @@ pub(crate) fn connect<'a>(
         let connectable = find_connectable_task(state, task)?;
         let ConnectableTask { name, node, service, template, .. } = &connectable;
         let Some(existing) = state.network(network) else {
-            let command = advise_network_creation(state.level(), network);
+            let command = advise_network_creation(state, network);
 let message = format!("there is no network {network}; to create it: {command}");
             return Err(Rejection::NotFound(Absence::new(message, "network", network)));
         };

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     event::Event,
-    feasibility::NodeSubnets,
+    feasibility::{NodeSubnets, advise_network_creation},
     handlers::rules::join_service_names,
     ids::ServiceId,
     level::Level,
@@ -24,7 +24,6 @@ use crate::{
         local_name::{creating_node, may_join},
     },
     state::{Rejection, State, networks},
-    text::advise_network_creation,
 };
 use imbl::OrdMap;
 use std::{
@@ -100,7 +99,7 @@ impl<'a> NetworkAllocator<'a> {
                 None if wanted.external => {
                     return Err(Rejection::Precondition(format!(
                         "external network {name} does not exist; to create it: {}",
-                        advise_network_creation(self.state.level(), name)
+                        advise_network_creation(self.state, name)
                     )));
                 }
                 Some(_) if wanted.external => {}
@@ -467,7 +466,7 @@ impl<'a> NetworkAllocator<'a> {
             return Err(Rejection::Precondition(format!(
                 "service {service} uses network {name}, which does not exist: declare it in the stack, or create it first \
                  ({})",
-                advise_network_creation(self.state.level(), name)
+                advise_network_creation(self.state, name)
             )));
         };
         check_local_network(self.state, service, name)?;
