@@ -44,6 +44,7 @@ async fn a_node_with_data_is_only_removed_if_the_loss_is_accepted() {
         assert_eq!(refusal.code(), Code::FailedPrecondition);
         let message = refusal.message();
         assert!(message.contains("only copy of volume data") && message.ends_with("--force"), "{message}");
+        assert!(message.contains("wharf volume move data --to NODE"), "{message}");
     }
     let refusal = client.remove_node(remove(false, &["data"])).await.unwrap_err();
     assert!(refusal.message().starts_with("node one is ready"), "{refusal}");

@@ -24,7 +24,7 @@ pub(crate) async fn report_node(client: &Client, node: &str) -> Result<Vec<Strin
             "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
         );
     }
-    Ok(losses.into_iter().map(|loss| loss.name).collect())
+    Ok(losses.into_iter().filter(Loss::needs_consent).map(|loss| loss.name).collect())
 }
 
 /// Prints what is lost with a stack whose volumes stay.

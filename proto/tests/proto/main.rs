@@ -4,6 +4,7 @@
 
 mod containers;
 mod detach_keys;
+mod removals;
 
 mod interact;
 mod lines;

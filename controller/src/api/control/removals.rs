@@ -23,6 +23,7 @@ use wharf_problems::find_unshared_warning;
 use wharf_proto::v1::{
     self, PlanRemovalRequest, RemovalPlan, RemoveNodeRequest, WriteResponse, plan_removal_request::Target,
 };
+use wharf_units::CommandLine;
 
 /// Largest number of losses that a refusal names. It travels in a header, whose size is limited.
 const MAX_NAMED_LOSSES: usize = 5;
@@ -87,8 +88,13 @@ fn describe_refusal(node: &str, losses: &[v1::Loss], now: Timestamp) -> String {
     if losses.len() > MAX_NAMED_LOSSES {
         reasons.push(format!("and {} more", losses.len() - MAX_NAMED_LOSSES));
     }
+    let mut advice = String::new();
+    if let Some(loss) = losses.iter().find(|loss| loss.can_move) {
+        let command = CommandLine::wharf(["volume", "move", loss.name.as_str(), "--to", "NODE"]);
+        advice = format!("the node is ready, so its volumes can move first: {command}; ");
+    }
     format!(
-        "the cluster would lose data with node {node}: {}; to give that data up, repeat the command with --force",
+        "the cluster would lose data with node {node}: {}; {advice}to give that data up, repeat the command with --force",
         reasons.join("; ")
     )
 }

@@ -127,7 +127,8 @@ async fn probe_node(core: Arc<Core>, sessions: Arc<Sessions>, directories: Vec<U
 
 async fn find_failure(core: &Core, sessions: &Sessions, directory: &UntriedDirectory) -> Option<String> {
     let error = timeout(PROBE_TIMEOUT, probe(core, sessions, directory)).await.ok()?.err()?;
-    // Other errors, such as a lost connection, say nothing about the backups, and the scheduled one will tell.
+    // Other errors, such as a lost connection, say nothing about the backups, and the scheduled one will
+    // tell.
     (find_step_failure(&error) == StepFailure::RepositoryDirectory).then(|| format!("{error:#}"))
 }
 

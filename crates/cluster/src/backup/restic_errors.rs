@@ -18,21 +18,3 @@ pub fn reports_missing_repository(errors: &str) -> bool {
     let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
     cause.contains("unable to open config file") && is_absent
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repository_that_cannot_be_read_is_not_missing() {
-        let judge = |cause: &str| {
-            reports_missing_repository(&format!(
-                "Fatal: unable to open config file: {cause}\nIs there a repository at the following \
-                 location?\n/mnt/file does not exist\n"
-            ))
-        };
-        assert!(judge("stat /mnt/config: no such file or directory"));
-        assert!(judge("Stat: The specified key does not exist."));
-        assert!(!judge("stat /mnt/config: permission denied"));
-    }
-}

@@ -116,8 +116,8 @@ pub struct StandbyDelay {
     pub loss: Option<Millis>,
     /// Cause, for users.
     pub reason: String,
-    /// True if the writer has found that the copy differs from the data; `None` in records from before feature
-    /// level 9.
+    /// True if the writer has found that the copy differs from the data; `None` in records from before
+    /// feature level 9.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_bad_copy: Option<bool>,
 }

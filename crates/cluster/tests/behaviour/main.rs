@@ -71,6 +71,7 @@ mod registries;
 mod registry_roles;
 mod releases;
 mod removals;
+mod reported_texts;
 mod requests;
 mod restarts;
 mod returned_nodes;

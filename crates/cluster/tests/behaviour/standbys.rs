@@ -10,8 +10,8 @@ use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
     ids::{Millis, NodeId, Timestamp},
     model::{
-        CopyRole, Failover, NodeDescription, StackSpec, Standby, StandbyChange, StandbyDelay, StandbyPhase,
-        StandbyPolicy, StandbyStep, VolumeCopy, VolumeSpec,
+        CopyRole, Failover, NodeDescription, StackSpec, Standby, StandbyPhase, StandbyPolicy, StandbyStep,
+        VolumeCopy, VolumeSpec,
     },
     preview::{Fate, describe_standby_losses, plan_drain, plan_node_loss, preview},
     standby::{
@@ -608,26 +608,6 @@ fn a_copy_that_differs_is_recorded_although_it_is_recent() {
     assert!(read_record(&world).delay.unwrap().reason.ends_with("reports: it differs"));
     lead(&mut world, Duration::ZERO);
     assert!(read_record(&world).delay.is_none());
-}
-
-#[test]
-fn no_text_of_a_node_makes_a_copy_bad() {
-    let (mut world, writer, standby) = start();
-    let reason = "the copy on the standby differs from the data".to_owned();
-    let order = read_record(&world).order;
-    let delay = StandbyDelay {
-        recorded: world.now,
-        copied: Some(world.now),
-        loss: None,
-        reason,
-        has_bad_copy: Some(false),
-    };
-    let step = StandbyStep::RecordDelay(Some(delay));
-    let change = StandbyChange::Step { unit: order.unit, version: order.version, step };
-    world.propose(Command::Standby { change }).unwrap();
-    world.lose_node(writer);
-    (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
-    assert_eq!(read_record(&world).order.writer, standby);
 }
 
 #[test]

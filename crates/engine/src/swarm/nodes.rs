@@ -232,7 +232,8 @@ async fn remove(engine: &Arc<Engine>, name: &str, force: bool) -> Reply {
         )));
     }
     if let Some(agent) = &node.agent {
-        // Docker's clients cannot show what is lost, so the leader refuses a node with data unless it is forced.
+        // Docker's clients cannot show what is lost, so the leader refuses a node with data unless it is
+        // forced.
         let request = RemoveNodeRequest {
             request_id: ids::request_id(),
             node: agent.id.clone(),

@@ -10,7 +10,10 @@ use crate::{
     names,
     output::{advise, advise_wharf, print_line},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
     v1::{GetRequest, Kind, Service},
@@ -30,9 +33,10 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
     let names_of_kind =
         |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
-    let mut accepted_losses = Vec::new();
+    // Each node is judged alone. If a later one has the last copy of a volume by then, the leader keeps it.
+    let mut accepted_losses = BTreeMap::new();
     for name in names_of_kind(Kind::Node) {
-        accepted_losses.extend(losses::report_node(client, name).await?);
+        accepted_losses.insert(name, losses::report_node(client, name).await?);
     }
     let stacks = names_of_kind(Kind::Stack);
     warn_about_dependent_routes(client, &stacks, &names_of_kind(Kind::Service)).await;
@@ -67,7 +71,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     };
     confirm(&format!("Remove {}{data}?", names.join(", ")), args.yes).await?;
     for target in &targets {
-        target.remove(client, args.force, &accepted_losses).await?;
+        let accepted = accepted_losses.remove(target.name.as_str()).unwrap_or_default();
+        target.remove(client, args.force, accepted).await?;
     }
     for (target, volumes) in targets.iter().zip(&volumes_by_target) {
         let Some(scope) = target.removal_scope() else { continue };
@@ -216,9 +221,9 @@ impl RemovalTarget {
         (self.description.kind == kind).then_some(&self.name)
     }
 
-    async fn remove(&self, client: &Client, force: bool, accepted_losses: &[String]) -> Result<()> {
+    async fn remove(&self, client: &Client, force: bool, accepted_losses: Vec<String>) -> Result<()> {
         match self.description.kind {
-            Kind::Node => node::remove(client, &self.name, force, accepted_losses.to_vec()).await,
+            Kind::Node => node::remove(client, &self.name, force, accepted_losses).await,
             // Nothing is printed here. The caller reports these removals when their tasks have stopped.
             Kind::Stack | Kind::Service => request_removal(client, self.description, &self.name).await,
             _ => remove_object(client, self.description, &self.name).await,

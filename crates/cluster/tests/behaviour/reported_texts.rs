@@ -1,0 +1,42 @@
+//! What the texts of nodes and of restic do and do not decide.
+
+use crate::standbys::{lead, read_record, start};
+use std::time::Duration;
+use wharf_cluster::{
+    backup::reports_missing_repository,
+    command::Command,
+    model::{StandbyChange, StandbyDelay, StandbyStep},
+};
+
+#[test]
+fn no_text_of_a_node_makes_a_copy_bad() {
+    let (mut world, writer, standby) = start();
+    let reason = "the copy on the standby differs from the data".to_owned();
+    let order = read_record(&world).order;
+    let delay = StandbyDelay {
+        recorded: world.now,
+        copied: Some(world.now),
+        loss: None,
+        reason,
+        has_bad_copy: Some(false),
+    };
+    let step = StandbyStep::RecordDelay(Some(delay));
+    let change = StandbyChange::Step { unit: order.unit, version: order.version, step };
+    world.propose(Command::Standby { change }).unwrap();
+    world.lose_node(writer);
+    (0..4).for_each(|_| lead(&mut world, Duration::ZERO));
+    assert_eq!(read_record(&world).order.writer, standby);
+}
+
+#[test]
+fn a_repository_that_cannot_be_read_is_not_missing() {
+    let judge = |cause: &str| {
+        reports_missing_repository(&format!(
+            "Fatal: unable to open config file: {cause}\nIs there a repository at the following \
+                 location?\n/mnt/file does not exist\n"
+        ))
+    };
+    assert!(judge("stat /mnt/config: no such file or directory"));
+    assert!(judge("Stat: The specified key does not exist."));
+    assert!(!judge("stat /mnt/config: permission denied"));
+}
