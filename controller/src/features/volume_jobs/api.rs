@@ -168,7 +168,10 @@ pub(crate) async fn start_job(
     }
     let requested = request.names.clone();
     let first_message = authorize_job(call, &mut request).await?;
-    let mut volumes = find_volumes(call, &sessions, &request)?;
+    let mut volumes = match request.what {
+        Some(What::ResolveConflicts(_)) => super::conflicts::find_copies(&call.published.state(), &request)?,
+        _ => find_volumes(call, &sessions, &request)?,
+    };
     for volume in &mut volumes {
         volume.is_inner = !requested.contains(&volume.name);
     }
@@ -254,8 +257,7 @@ fn check_operation(
         What::CreateSnapshot(name) | What::RemoveSnapshot(name) | What::RestoreSnapshot(name) => {
             check_snapshot_name(name)?;
         }
-        What::ListSnapshots(_) | What::ListJobs(_) | What::CancelJob(_) => {}
-        What::ResolveConflicts(_) => super::conflicts::check(state, volumes)?,
+        What::ListSnapshots(_) | What::ListJobs(_) | What::CancelJob(_) | What::ResolveConflicts(_) => {}
         What::CreateBackup(_)
         | What::ListBackups(_)
         | What::RestoreBackup(_)

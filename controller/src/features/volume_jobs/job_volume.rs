@@ -104,7 +104,7 @@ impl JobVolume {
         Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
     }
 
-    fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
+    pub(super) fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
         let name = volume.name.to_string();
         let cluster_repository = state.cluster_repository().cloned();
         // A volume without its own policy gets the default policy, which uses the cluster's repository.

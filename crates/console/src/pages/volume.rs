@@ -56,7 +56,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     let volume_events =
         events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
     let mut losses = String::new();
-    if may_change(&volume, rights) && volume.used_by.is_empty() {
+    if may_change(&volume, rights) && can_delete(&volume) {
         let removal = wharf_proto::v1::VolumeRemoval { names: vec![name.clone()], node: String::new() };
         losses = visitor.describe_losses(name, Target::Volumes(removal)).await;
     }
@@ -133,6 +133,12 @@ fn render_backup_policy(policy: &BackupPolicy) -> Markup {
     render_facts(&[("Repository", repository), ("Kept", rules.join(", "))])
 }
 
+/// A volume in use can be deleted only if its nodes have left the cluster, so that its tasks start empty.
+fn can_delete(volume: &Volume) -> bool {
+    let is_lost = !volume.homes.is_empty() && volume.homes.iter().all(|home| home.state == "gone");
+    volume.used_by.is_empty() || is_lost
+}
+
 fn render_actions(volume: &Volume, losses: &str) -> Markup {
     let name = volume.name.as_str();
     html! {
@@ -145,7 +151,7 @@ fn render_actions(volume: &Volume, losses: &str) -> Markup {
                 &format!("Copy {name} on its node? Its programs are paused or stopped for a moment."),
             ))
         }
-        @if volume.used_by.is_empty() && !volume.removing {
+        @if can_delete(volume) && !volume.removing {
             (buttons::render_final(
                 "remove-volume",
                 name,
