@@ -29,7 +29,7 @@ impl From<&KeptImage> for PlannedNote {
             KeepReason::RolledBackCommit { .. } => {
                 PlannedNote::warning(NoteKind::Image, &kept.service, kept.describe())
             }
-            KeepReason::Data | KeepReason::RolledBackBuild => {
+            KeepReason::Data | KeepReason::RolledBackBuild | KeepReason::RolledBackImage => {
                 PlannedNote::note(NoteKind::Image, &kept.service, kept.describe())
             }
         }

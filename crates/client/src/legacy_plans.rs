@@ -30,8 +30,8 @@ impl Client {
         let intent = Intent::from(asked);
         let services = convert_services(&spec);
         let mut notes = Vec::new();
-        for reason in [KeepReason::RolledBackBuild, KeepReason::Data] {
-            let is_data = reason == KeepReason::Data;
+        // The builds come first, because a service that keeps its build no longer changes.
+        for is_data in [false, true] {
             let mut images = if is_data { plan.images_to_keep.clone() } else { plan.builds_to_keep.clone() };
             images.retain(|name, _| match services.get(name) {
                 Some(_) if is_data => intent.avoids_new_data_image(name),
@@ -42,6 +42,10 @@ impl Client {
                 continue;
             }
             for (name, image) in &images {
+                let reason = match services.get(name) {
+                    Some(wanted) if !is_data => KeepReason::for_rolled_back_tag(wanted),
+                    _ => KeepReason::Data,
+                };
                 let service = ServiceName::new(&spec.name, name);
                 notes.push(PlannedNote::from(&KeptImage { service, image: image.clone(), reason }));
             }

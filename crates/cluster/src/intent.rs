@@ -68,13 +68,23 @@ pub struct KeptImage {
 pub enum KeepReason {
     /// Data was written with the present image, and only the tag has moved.
     Data,
-    /// The tag names a build that was rolled back.
+    /// The tag names a build of the project that was rolled back.
     RolledBackBuild,
+    /// The tag names an image from outside of the project that was rolled back.
+    RolledBackImage,
     /// The commit has a build that was rolled back.
     RolledBackCommit {
         /// Number of the release that has taken the build back.
         release: u64,
     },
+}
+
+impl KeepReason {
+    /// Returns the reason for a service whose tag names an image that was rolled back.
+    #[must_use]
+    pub fn for_rolled_back_tag(spec: &ServiceSpec) -> Self {
+        if spec.rollback_hints.is_built { KeepReason::RolledBackBuild } else { KeepReason::RolledBackImage }
+    }
 }
 
 impl KeptImage {
@@ -93,6 +103,10 @@ impl KeptImage {
             KeepReason::RolledBackBuild => format!(
                 "the newest build of {tag} was rolled back, so the present one stays; to make a new one, apply \
                  with --build; to take that one again, with --resolve-image always"
+            ),
+            KeepReason::RolledBackImage => format!(
+                "the newest build of {tag} was rolled back, so the present one stays; push a new one, or take \
+                 that one again with --resolve-image always"
             ),
             KeepReason::RolledBackCommit { release } => format!(
                 "the commit's build was rolled back in release {release}, so the present one stays; to take it \
@@ -117,7 +131,7 @@ pub fn choose_kept_images(state: &State, spec: &StackSpec, intent: &Intent) -> V
         {
             let reason = match commit {
                 Some(_) => KeepReason::RolledBackCommit { release: build.release },
-                None => KeepReason::RolledBackBuild,
+                None => KeepReason::for_rolled_back_tag(wanted),
             };
             wanted.template.container.image.clone_from(&build.present);
             kept.insert(name.clone(), KeptImage { service, image: build.present, reason });
