@@ -4,12 +4,11 @@
 
 mod containers;
 mod detach_keys;
-mod removals;
-
 mod interact;
 mod lines;
 mod neighbours;
 mod network_packing;
 mod plans;
 mod registry;
+mod removals;
 mod text_lengths;
