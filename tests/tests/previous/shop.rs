@@ -67,6 +67,8 @@ const BROUGHT: [(&str, &str, &str); 4] = [
 pub struct Shop {
     /// Path of the Compose file.
     pub file: String,
+    /// Path of a copy with another schedule of the job. Its plan has a difference and a note.
+    pub edited_file: String,
     /// Path of a backup of the cluster.
     pub backup: String,
     /// Path of the certificate of the routes' CA.
@@ -109,8 +111,11 @@ impl Shop {
         cluster.run_line(&format!(
             "backup --repository {repository} --password-file {password} --schedule @yearly"
         ));
+        let stack = STACK.replace("IMAGE", &image);
+        let edited = stack.replace("x-wharf-schedule: '@yearly'", "x-wharf-schedule: '@monthly'");
         let files = [
-            ("compose.yaml", &*STACK.replace("IMAGE", &image)),
+            ("compose.yaml", stack.as_str()),
+            ("edited.yaml", &edited),
             ("site/Dockerfile", &format!("FROM {image}\nRUN echo built >/built\n")),
             ("html/index.html", "page"),
             ("data/seed", "seed"),
@@ -133,7 +138,7 @@ impl Shop {
         cluster.run_ok(&["backup", &backup]);
         let read = || cluster.run_line("volume ls");
         wait_until("the standby has a copy", TIMEOUT, read, |list| list.contains("s old)"));
-        Shop { file, backup, authority, token }
+        Shop { file, edited_file: cluster.path("shop/edited.yaml"), backup, authority, token }
     }
 
     /// Checks the files in the containers, the route with TLS, and the accounts.

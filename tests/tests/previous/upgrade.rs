@@ -19,7 +19,7 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
     shop.expect_data(&cluster);
     wait_for_registry_standby(&cluster);
     wait_until_healthy(&cluster);
-    let facts = list_facts(&cluster, &shop.file);
+    let facts = list_facts(&cluster, &shop.edited_file);
     let containers = list_containers(&cluster, &SERVICES);
     assert_eq!(containers.len(), 7, "{containers:?}");
     let requests = Requests::start(&cluster);
@@ -43,7 +43,8 @@ fn an_upgrade_keeps_containers_requests_data_and_output() {
         cluster.use_programs(client.clone());
         shop.expect_data(&cluster);
         // Some fields, such as the age of a standby's copy, return a moment after a restart.
-        let list_missing = || Vec::from_iter(facts.difference(&list_facts(&cluster, &shop.file)).cloned());
+        let list_missing =
+            || Vec::from_iter(facts.difference(&list_facts(&cluster, &shop.edited_file)).cloned());
         wait_until(
             &format!("the client in {} prints all as before", client.display()),
             30,
