@@ -65,7 +65,7 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     let Some(planned) = request_plan(visitor, &mut draft).await? else {
         return Ok(Reply::Show(render_errors(&draft.findings)));
     };
-    // The cluster answers `Aborted` if the stack no longer has the version of the plan that the user has seen.
+    // The cluster answers `Aborted` if the stack no longer has the version that the user has seen.
     let changed_part = if hash_spec(&planned.spec) == form.get("fingerprint") {
         let applied =
             visitor.client().apply_stack(planned.spec.clone(), parse_number(form, "version")?).await;

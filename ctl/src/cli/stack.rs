@@ -265,7 +265,7 @@ Examples:
         /// Release or version to return to [default: the last good release, or the previous version]
         #[arg(long, value_name = "NUMBER")]
         to: Option<u64>,
-        /// Do not prompt for confirmation, even if an earlier image starts on data that may have been converted
+        /// Do not prompt for confirmation, even if an earlier image starts on data that may be converted
         #[arg(short, long)]
         yes: bool,
         /// Exit immediately instead of waiting until the rollback finishes
