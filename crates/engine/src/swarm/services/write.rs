@@ -194,7 +194,7 @@ pub(super) async fn store_service(
     Ok(StoredService { service, remarks: response.plan.as_ref().map(format_remarks).unwrap_or_default() })
 }
 
-/// Returns the warnings and notes of a plan for the field `Warnings`. Docker's clients print them as they are.
+/// Returns the remarks of a plan for the field `Warnings`. Docker's clients print them as they are.
 fn format_remarks(plan: &v1::PlanStackResponse) -> Vec<String> {
     let remarks = list_remarks(plan).into_iter();
     remarks.map(|remark| clean_message_line(&format!("{}: {}", remark.heading, remark.text))).collect()
