@@ -138,8 +138,8 @@ fn create_graphs(
 }
 
 fn invalid_dockerfile(error: &DockerfileError) -> Refusal {
-    let cause =
-        Cause { line: Some(error.line as u64), line_error: Some(error.message.clone()), ..Cause::default() };
+    let line_prefix = u32::try_from(error.to_string().len() - error.message.len()).unwrap_or(0);
+    let cause = Cause { line: Some(error.line as u64), line_prefix, ..Cause::default() };
     // When the cluster deploys from Git, it does not retry a commit whose build has failed with
     // `InvalidArgument`. So a transient error gets another code.
     let refusal = if error.is_transient { precondition_failed(error) } else { invalid_request(error) };

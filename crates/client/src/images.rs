@@ -375,7 +375,7 @@ pub async fn pin_images(
         let image = container.image.clone();
         match digests.get(image.as_str()) {
             Some(Ok(Resolved { digest, is_unconfirmed: false })) => {
-                container.image = format!("{image}@{digest}")
+                container.image = format!("{image}@{digest}");
             }
             Some(Ok(Resolved { digest, is_unconfirmed: true })) => {
                 let kept = current.find(service, &image);

@@ -140,7 +140,10 @@ fn build_error(dockerfile_name: &str, status: &Status) -> Failure {
     let cause = Cause::read(status);
     let line = cause.line.and_then(|line| line.try_into().ok());
     let Some(line) = line.or_else(|| legacy::find_line(status)) else { return status.clone().into() };
-    let text = cause.line_error.as_deref().unwrap_or_else(|| legacy::remove_line(status, line));
+    let text = match cause.line_prefix {
+        0 => legacy::remove_line(status, line),
+        length => status.message().get(length as usize..).unwrap_or(status.message()),
+    };
     dockerfile_error(dockerfile_name, &DockerfileError::new(line, text))
 }
 

@@ -9,7 +9,7 @@ pub(super) fn find_line(status: &Status) -> Option<usize> {
     if status.code() == Code::InvalidArgument { line.parse().ok() } else { None }
 }
 
-/// Returns the message without the prefix "line 3: ". Before feature level 9, `Cause` lacks this text.
+/// Returns the message without the prefix "line 3: ". Before feature level 9, `Cause` lacks its length.
 pub(super) fn remove_line(status: &Status, line: usize) -> &str {
     status.message().strip_prefix(&format!("line {line}: ")).unwrap_or(status.message())
 }
