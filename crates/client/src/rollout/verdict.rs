@@ -19,8 +19,8 @@ impl EarlierReleases {
         }
     }
 
-    /// Returns the release that the command has made: the first new one, because a write names the version
-    /// of the stack that it expects.
+    /// Returns the first new release, which is the command's own if it has made one. Otherwise it is one
+    /// that the command has waited for.
     fn find_own<'a>(&self, stack: &'a Stack) -> Option<&'a Release> {
         stack.releases.iter().find(|release| !self.0.contains_key(&identify(stack, release)))
     }

@@ -39,7 +39,7 @@ use super::{
     verdict,
 };
 use crate::{
-    ids::Timestamp,
+    ids::{Millis, Timestamp},
     level::Level,
     model::{DesiredState, FailureAction, Rollout, RolloutState, Task, TaskState},
     planted_bugs::{self, Bug},
@@ -47,6 +47,10 @@ use crate::{
 };
 use progress::{SlotProgress, find_slot_progress};
 use std::sync::Arc;
+
+/// Shortest time for which the tasks of a paused rollout have to run before it counts as repaired. A task
+/// that keeps crashing also runs for a moment, and `monitor` may be 0.
+const MIN_REPAIR_MONITOR: Millis = Millis::from_secs(5);
 
 /// Slot after its orchestrator has reconciled it.
 pub(super) struct ReconciledSlot<'a> {
@@ -361,7 +365,7 @@ fn complete_repaired_rollout(
     };
     let starts: Option<Vec<Timestamp>> = slots.iter().map(find_start).collect();
     let Some(latest) = starts.into_iter().flatten().max() else { return };
-    let until = latest.max(rollout.since).plus(context.update_config().monitor);
+    let until = latest.max(rollout.since).plus(context.update_config().monitor.max(MIN_REPAIR_MONITOR));
     if until > now {
         changes.reconcile_at(service.id, until);
     } else if rollout.state == RolloutState::Paused {
