@@ -131,7 +131,7 @@ async fn continue_all(
                 }
             }
             _ if only_plans => {
-                print_line(&format!("{names}: interrupted; to continue: {}", advise_wharf(["adopt"])))?
+                print_line(&format!("{names}: interrupted; to continue: {}", advise_wharf(["adopt"])))?;
             }
             Stage::Returning => {
                 eprintln!("{names}: continuing the return to Docker");

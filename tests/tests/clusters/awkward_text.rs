@@ -61,7 +61,7 @@ const READERS: [&str; 15] = [
 ];
 
 fn create_random() -> fastrand::Rng {
-    let seed = std::env::var("WHARF_NEW_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = std::env::var("WHARF_NEW_SEED").map_or(1, |seed| seed.parse().expect("the seed is a number"));
     println!("WHARF_NEW_SEED={seed}");
     fastrand::Rng::with_seed(seed)
 }
@@ -74,10 +74,15 @@ fn create_text(random: &mut fastrand::Rng) -> String {
 
 /// Pastes a line into a shell whose `wharf` prints its arguments, and returns them.
 fn paste(shell: &str, line: &str) -> Vec<String> {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().expect("a directory can be created");
     let script = format!("wharf() {{ printf '%s\\0' \"$@\"; }}\n{line}");
     let mut command = Command::new(shell);
-    let output = command.args(["-c", &script]).current_dir(&directory).stdin(Stdio::null()).output().unwrap();
+    let output = command
+        .args(["-c", &script])
+        .current_dir(&directory)
+        .stdin(Stdio::null())
+        .output()
+        .expect("the shell can be run");
     assert!(!directory.path().join("marker").exists(), "another command has run: {line}");
     String::from_utf8_lossy(&output.stdout).split_terminator('\0').map(str::to_owned).collect()
 }
@@ -102,7 +107,7 @@ fn find_advice(text: &str) -> impl Iterator<Item = &str> {
 /// Runs the client, which may fail. Checks all that it prints, and returns that.
 fn run_checked(cluster: &Cluster, args: &[&str]) -> String {
     let output = cluster.run(args);
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("the output is UTF-8");
     assert_harmless(&format!("{args:?}"), &text);
     for advice in find_advice(&text) {
         paste("bash", advice);
