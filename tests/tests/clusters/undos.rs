@@ -49,3 +49,21 @@ fn an_undo_shows_its_plan_and_guards_converted_data() {
     assert!(plan.contains("converted"), "{plan}");
     cluster.wait_for_output("exec shop/db cat /etc/version", &["1\n"]);
 }
+
+#[test]
+fn the_history_names_the_versions_behind_a_moved_tag() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let base = import_busybox(&cluster, "1");
+    let image = format!("{}/app:latest", cluster.registry_address());
+    std::fs::create_dir(cluster.path("app")).unwrap();
+    for version in ["17.2", "17.4"] {
+        let dockerfile = format!("FROM {base}\nLABEL org.opencontainers.image.version={version}\n");
+        cluster.write_file("app/Dockerfile", &dockerfile);
+        cluster.run_ok(&["image", "build", "--node", "a1", "-t", &image, &cluster.path("app")]);
+        cluster.apply(&write_stack(&image, "none", "sleep 1h"));
+    }
+    for name in ["shop", "shop/web"] {
+        let history = cluster.run_line(&format!("rollout history {name} -o wide"));
+        assert!(history.contains("app:latest 17.2") && history.contains("-> 17.4"), "{history}");
+    }
+}
