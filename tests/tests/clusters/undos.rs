@@ -60,7 +60,8 @@ fn the_history_names_the_versions_behind_a_moved_tag() {
         let dockerfile = format!("FROM {base}\nLABEL org.opencontainers.image.version={version}\n");
         cluster.write_file("app/Dockerfile", &dockerfile);
         cluster.run_ok(&["image", "build", "--node", "a1", "-t", &image, &cluster.path("app")]);
-        cluster.apply(&write_stack(&image, "none", "sleep 1h"));
+        let file = cluster.write_file("stack.yaml", &write_stack(&image, "none", "sleep 1h"));
+        cluster.run_ok(&["apply", "--yes", "--resolve-image", "always", "-f", &file]);
     }
     for name in ["shop", "shop/web"] {
         let history = cluster.run_line(&format!("rollout history {name} -o wide"));
