@@ -1,7 +1,10 @@
 //! What the removal of a node, a stack or a volume would lose, and the index of the users of volumes.
 
 use crate::{
-    standbys::{DATA, LOGS, create_live_copy, read_record, recover, report_copy, report_volumes, start},
+    standbys::{
+        DATA, LOGS, create_live_copy, read_record, recover, report_copy, report_no_volumes, report_volumes,
+        start,
+    },
     world::{
         World,
         spec::{modify, replicated, volume_mount, with_volume},
@@ -52,7 +55,9 @@ fn only_the_node_with_the_data_loses_it() {
 
 #[test]
 fn a_drain_loses_the_task_of_a_volume_that_does_not_move() {
-    let (world, home) = start_database();
+    let (mut world, home) = start_database();
+    // A volume only moves to a node that reports its volumes.
+    report_no_volumes(&mut world, &[home]);
     let stranded = list_kinds(&world, &Removal::Node(home, Evacuation::Tasks), "shop/db.1");
     assert!(matches!(stranded[..], [LossKind::Task(_)]), "{stranded:?}");
     assert_eq!(list_losses(&world.state, &Removal::Node(home, Evacuation::TasksAndVolumes)), []);
