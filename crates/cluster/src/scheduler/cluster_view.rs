@@ -10,6 +10,7 @@
 use super::{
     claims::Claims,
     fragmentation::{Demand, DeviceFit},
+    port_node::MemberCache,
 };
 use crate::{
     feasibility::{Candidate, Locations, Reason, check_feasibility, compute_allocation},
@@ -31,6 +32,8 @@ pub(super) struct ClusterView<'a> {
     pub(super) claims: Claims,
     /// Device needs of the cluster's tasks, by which the fragmentation of devices is rated.
     demand: Arc<Demand>,
+    /// Services that belong on the node of each stack's local ports.
+    pub(super) port_members: MemberCache,
 }
 
 /// Node with its load.
@@ -97,6 +100,7 @@ impl<'a> ClusterView<'a> {
             locations,
             demand: Arc::new(Demand::new(state)),
             claims: Claims::default(),
+            port_members: MemberCache::default(),
         }
     }
 

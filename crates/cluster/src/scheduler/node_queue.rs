@@ -57,7 +57,7 @@ impl<'a> NodeQueue<'a> {
             task,
             avoided,
             neighbours,
-            companions: Companions::new(view.state(), task.service),
+            companions: Companions::new(view, task.service),
             uses_volumes_or_networks,
             root: Branch::Leaf(BinaryHeap::new()),
         };

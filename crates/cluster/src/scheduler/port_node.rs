@@ -13,7 +13,12 @@ use crate::{
     model::{Mode, Node, NodeState, Service, Task},
     state::{State, read_declarations},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+};
 
 /// How badly a node suits the local ports of a stack. The fields are compared in their order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +55,29 @@ impl Publisher {
     }
 }
 
+/// Publishers of a stack, and their followers.
+struct Members {
+    publishers: Vec<Arc<Service>>,
+    followers: Vec<Arc<Service>>,
+}
+
+/// Members of the stacks of one state. Finding them visits all services of a stack, so a view and its copies
+/// do that once for each stack, and not for each service.
+#[derive(Clone, Default)]
+pub(super) struct MemberCache(Rc<RefCell<BTreeMap<Arc<str>, Rc<Members>>>>);
+
+impl MemberCache {
+    fn find_members(&self, state: &State, stack: &Arc<str>) -> Rc<Members> {
+        let mut stacks = self.0.borrow_mut();
+        let members = stacks.entry(stack.clone()).or_insert_with(|| {
+            let publishers = state.list_local_publishers(stack);
+            let followers = list_followers(state, stack, &publishers).into_iter().cloned().collect();
+            Rc::new(Members { publishers: publishers.into_iter().cloned().collect(), followers })
+        });
+        members.clone()
+    }
+}
+
 /// Services that one service should share its node with. Most services have none.
 #[derive(Default)]
 pub(super) struct Companions {
@@ -60,20 +88,21 @@ pub(super) struct Companions {
 }
 
 impl Companions {
-    pub(super) fn new(state: &State, id: ServiceId) -> Self {
+    pub(super) fn new(view: &ClusterView<'_>, id: ServiceId) -> Self {
+        let state = view.state();
         let mut companions = Companions::default();
         let Some(service) = state.service(id) else { return companions };
         let is_publisher = state.is_local_publisher(service);
         if !is_publisher && list_new_volumes(state, service).is_empty() {
             return companions;
         }
-        let publishers = state.list_local_publishers(&service.name.stack);
-        let followers = list_followers(state, &service.name.stack, &publishers);
+        let members = view.port_members.find_members(state, &service.name.stack);
+        let Members { publishers, followers } = &*members;
         if is_publisher || followers.iter().any(|follower| follower.id == id) {
             companions.own = is_publisher.then(|| Publisher::new(state, service));
-            let others = publishers.into_iter().filter(|other| other.id != id);
+            let others = publishers.iter().filter(|other| other.id != id);
             companions.publishers = others.map(|other| Publisher::new(state, other)).collect();
-            companions.followers = followers.into_iter().filter(|other| other.id != id).cloned().collect();
+            companions.followers = followers.iter().filter(|other| other.id != id).cloned().collect();
         }
         companions
     }
@@ -142,7 +171,7 @@ pub(super) fn find_hold(group: &Group<'_>, view: &ClusterView<'_>) -> Option<Hol
         return None;
     }
     let candidate = group.first_candidate()?;
-    let companions = Companions::new(group.state, group.service.id);
+    let companions = Companions::new(view, group.service.id);
     let free = (0..view.entries().len()).filter(|position| view.check(*position, candidate).is_ok());
     let best_free = free.map(|position| companions.find_distance(view, position)).min()?;
     let has_better_node = |task: &Task| {

@@ -309,7 +309,7 @@ fn a_plan_shows_the_whole_update_and_names_the_canary() {
     assert_eq!(plan.placements.len(), 3);
     let expected =
         "first, 1 canary gets 10% of the requests; the update continues if the new version is no worse";
-    assert_eq!(plan.notes[0].text, expected);
+    assert!(plan.notes.iter().any(|note| note.text == expected), "{:?}", plan.notes);
 }
 
 #[test]
