@@ -218,6 +218,12 @@ impl Placement<'_> {
     }
 
     pub(super) fn bind(self, name: &str) -> io::Result<()> {
+        if self.store.is_missing() {
+            return Err(io::Error::other(format!(
+                "its data is missing in {}; to use its standby, or to start empty: wharf volume use {name} --node NODE",
+                self.store.directory().display()
+            )));
+        }
         self.change_contained(name, || bind(&self.store.live().join(name), &self.data(name)))
     }
 

@@ -33,8 +33,8 @@ fn check_one_controller_is_a_problem(trial: &Trial, writer: &str) {
 fn lose_stores(trial: &mut Trial, nodes: &[&str]) {
     for node in nodes {
         trial.cluster.cut_power(find_index(node));
-        for unit in fs::read_dir(trial.locate(node, ".standby")).unwrap() {
-            fs::remove_file(unit.unwrap().path().join("btrfs.img")).unwrap();
+        for unit in fs::read_dir(trial.locate(node, ".standby")).expect("the node has stores") {
+            fs::remove_file(unit.expect("it can be read").path().join("btrfs.img")).expect("it has its file");
         }
     }
     for node in nodes {
@@ -51,6 +51,10 @@ fn a_volume_whose_two_stores_are_lost_waits_until_a_person_lets_it_start_empty()
     let (writer, standby) = trial.wait_for_copy();
     lose_stores(&mut trial, &[&writer, &standby]);
     let known = trial.read_witness().len();
+    let list_tasks = || trial.cluster.all_tasks("shop/db");
+    wait_until("the task names the way on", TIMEOUT, list_tasks, |tasks| {
+        tasks.iter().any(|task| task.message.contains("to start empty: wharf volume use"))
+    });
     for volume in ["shop_data", "shop_index"] {
         // It is refused until the leader has learned that the standby has no copy.
         let choose = || trial.cluster.run(&["volume", "use", volume, "--node", &writer]);

@@ -86,6 +86,7 @@ pub(crate) fn switch(name: &str, id: NodeId) -> Handler<'_> {
         }
         let mut events =
             Vec::from_iter(others().map(|node| Event::VolumeUnplaced { name: volume.name.clone(), node }));
+        events.extend(standbys::leave_lost_store(state, volume, id));
         events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
         // Backups of older data must not replace the good ones.
         events.extend(backups::pause(state, volume));

@@ -326,6 +326,21 @@ pub(super) fn start_empty_writer(state: &State, volume: &Volume, node: &Node) ->
     Some(Ok(events))
 }
 
+/// Takes a volume out of its unit after a job has restored its data on a writer that has lost its store. That
+/// data is outside of the store, in which the agent would go on looking for it.
+pub(super) fn leave_lost_store(state: &State, volume: &Volume, node: NodeId) -> Option<Event> {
+    let record = volume.standby.as_deref().filter(|record| record.order.writer == node)?;
+    let is_expected = record.was_copied && !record.joining.contains(&volume.name);
+    let live = volume.find_reported_copy(node, CopyRole::Live);
+    let is_in_store = live.is_some_and(|copy| *copy.unit == *record.order.unit);
+    let is_stuck = is_expected
+        && !is_in_store
+        && record.order.phase == StandbyPhase::Steady
+        && check_no_waiting_copy(state, volume).is_ok();
+    (state.level() >= Level::EMPTY_WRITERS && is_stuck)
+        .then(|| Event::StandbyChanged { name: volume.name.clone(), standby: None })
+}
+
 /// Fails if the volume's standby is still in the cluster and has a complete copy. It is called before a
 /// volume is assigned to a node that it is not on, because the volume would then go on without the data of
 /// that copy.

@@ -303,7 +303,7 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let node = find_node(state, id)?;
-        let mut events = Vec::new();
+        let mut events = Vec::from_iter(standbys::leave_lost_store(state, volume, id));
         if !volume.nodes.contains_key(&id) {
             standbys::check_no_waiting_copy(state, volume)?;
             if let Some(other) = volume.nodes.keys().find_map(|other| state.node(*other)) {
