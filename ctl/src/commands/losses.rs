@@ -5,6 +5,7 @@ use crate::{
     failure::Result,
     output::{find_advice_context, time::now_millis},
 };
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_client::removals::list_losses;
 use wharf_cluster::ids::Timestamp;
 use wharf_proto::{
@@ -17,14 +18,42 @@ use wharf_proto::{
 /// # Errors
 /// If the node does not exist, or no controller is reachable.
 pub(crate) async fn report_node(client: &Client, node: &str) -> Result<Vec<String>> {
-    let removal = NodeRemoval { node: node.to_owned(), ..NodeRemoval::default() };
-    let losses = report(client, Target::Node(removal)).await?;
-    if losses.iter().any(|loss| loss.kind() == LossKind::Data) {
+    Ok(report_nodes(client, &[node]).await?.remove(node).unwrap_or_default())
+}
+
+/// Prints what is lost with nodes that are removed together. Returns the accepted losses of each.
+///
+/// # Errors
+/// If a node does not exist, or no controller is reachable.
+pub(crate) async fn report_nodes(client: &Client, nodes: &[&str]) -> Result<BTreeMap<String, Vec<String>>> {
+    let mut accepted: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut all = Vec::new();
+    for &node in nodes {
+        let removal = NodeRemoval { node: node.to_owned(), ..NodeRemoval::default() };
+        let losses = report(client, Target::Node(removal)).await?;
+        let names = losses.iter().filter(|loss| loss.needs_consent()).map(|loss| loss.name.clone());
+        accepted.insert(node.to_owned(), names.collect());
+        all.extend(losses);
+    }
+    for volume in list_jointly_lost(&all) {
+        eprintln!("warning: no node that stays has a copy of volume {volume}");
+        // The last of these nodes has the only copy by the time of its removal.
+        accepted.values_mut().for_each(|names| names.push(volume.to_owned()));
+    }
+    if all.iter().any(|loss| loss.kind() == LossKind::Data) {
         eprintln!(
             "The data remains on the machine. To delete it there, use: wharf-agent reset --delete-volumes"
         );
     }
-    Ok(losses.into_iter().filter(Loss::needs_consent).map(|loss| loss.name).collect())
+    Ok(accepted)
+}
+
+/// Returns the volumes that are on several nodes, all of which are among those that have these losses.
+fn list_jointly_lost(losses: &[Loss]) -> BTreeSet<&str> {
+    let removed = BTreeSet::from_iter(losses.iter().map(|loss| &loss.node));
+    let shared = losses.iter().filter(|loss| loss.kind() == LossKind::Data && !loss.nodes.is_empty());
+    let lost = shared.filter(|loss| loss.nodes.iter().all(|node| removed.contains(node)));
+    lost.map(|loss| loss.name.as_str()).collect()
 }
 
 /// Prints what is lost with a stack whose volumes stay.
@@ -50,4 +79,23 @@ async fn report(client: &Client, target: Target) -> Result<Vec<Loss>> {
         eprintln!("{line}");
     }
     Ok(losses)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_and_its_standby_lose_their_volume_only_together() {
+        let create = |kind: LossKind, node: &str| Loss {
+            kind: kind.into(),
+            name: "data".to_owned(),
+            node: node.to_owned(),
+            ..Loss::default()
+        };
+        let writer = Loss { nodes: vec!["a2".to_owned()], ..create(LossKind::Data, "a1") };
+        let losses = [writer, create(LossKind::Standby, "a2")];
+        assert!(list_jointly_lost(&losses[..1]).is_empty());
+        assert_eq!(list_jointly_lost(&losses), BTreeSet::from(["data"]));
+    }
 }

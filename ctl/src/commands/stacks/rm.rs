@@ -10,10 +10,7 @@ use crate::{
     names,
     output::{advise, advise_wharf, print_line},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
     v1::{GetRequest, Kind, Service},
@@ -33,11 +30,7 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let names: Vec<String> = targets.iter().map(ToString::to_string).collect();
     let names_of_kind =
         |kind| targets.iter().filter_map(|target| target.find_name_if_kind(kind)).collect::<Vec<_>>();
-    // Each node is judged alone. If a later one has the last copy of a volume by then, the leader keeps it.
-    let mut accepted_losses = BTreeMap::new();
-    for name in names_of_kind(Kind::Node) {
-        accepted_losses.insert(name, losses::report_node(client, name).await?);
-    }
+    let mut accepted_losses = losses::report_nodes(client, &names_of_kind(Kind::Node)).await?;
     let stacks = names_of_kind(Kind::Stack);
     warn_about_dependent_routes(client, &stacks, &names_of_kind(Kind::Service)).await;
     if args.volumes && stacks.is_empty() {
