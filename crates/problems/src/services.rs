@@ -283,7 +283,9 @@ fn find_missing_node(service: &Service) -> Option<Problem> {
     let reason = service.unplaced.get(&service.template)?;
     // The leader replaces this advice if the state shows an `UnplacedReason`.
     let text = "Add or activate a node, or lower the service's demands. To compare them:";
-    let remedies = vec![advise(text, &["get", "nodes", "-o", "wide"])];
+    let rules = "No node meets its placement rules. If they are wrong, correct them, and run:";
+    let mut remedies = Vec::from_iter(service.unplaceable.then(|| offer_apply(rules)));
+    remedies.push(advise(text, &["get", "nodes", "-o", "wide"]));
     Some(describe(service, Kind::NoNode, format!("{} finds no node", service.name), reason, remedies))
 }
 

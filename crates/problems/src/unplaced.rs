@@ -16,6 +16,8 @@ use crate::{
 pub enum UnplacedReason<'a> {
     /// The only node of one of its volumes runs no tasks.
     StrandedVolume(StrandedVolume<'a>),
+    /// Like `StrandedVolume`, and no other node meets its placement rules.
+    PinnedToAbsentNode(StrandedVolume<'a>),
     /// One of its volumes is being moved, backed up or restored.
     BusyVolume,
     /// Its volumes are on different nodes. Each pair has a volume and its node. The first volume stays.
@@ -37,6 +39,16 @@ pub fn explain_unplaced(problem: &mut Problem, state: &State, reason: &UnplacedR
             if volume.absence == NodeAbsence::Removed && state.is_silent() {
                 advise_empty_start(problem, *volume);
             }
+        }
+        UnplacedReason::PinnedToAbsentNode(volume) => {
+            explain_stranded_volume(problem, *volume, now);
+            // The last remedy moves, restores or deletes the data. The task could not start after that.
+            problem.remedies.pop();
+            let text = format!(
+                "No node but {} meets its placement rules. To run it elsewhere, first change them, and run:",
+                volume.node
+            );
+            problem.remedies.push(offer_apply(&text));
         }
         UnplacedReason::BusyVolume => {
             Work::VolumeCopy.name().clone_into(&mut problem.planned);

@@ -12,7 +12,7 @@ use crate::access::views::{convert_service, convert_task};
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
     image_updates::assess,
-    model::{Availability, Node, NodeState, Service, StopReason, Task, TaskState},
+    model::{Availability, Node, NodeState, Service, Slot, StopReason, Task, TaskState},
     state::{Candidate, State, check_placement_rules},
 };
 use wharf_problems::{
@@ -102,7 +102,10 @@ pub(super) fn examine_service(
                 last_tasks.filter(|task| task.node.is_none()).map(|task| &***task).collect();
             if let Some(reason) = find_unplaced_reason(state, &unplaced, view.unplaceable) {
                 explain_unplaced(problem, state, &reason, now);
-                mentions_backup_age = matches!(reason, UnplacedReason::StrandedVolume(_));
+                mentions_backup_age = matches!(
+                    reason,
+                    UnplacedReason::StrandedVolume(_) | UnplacedReason::PinnedToAbsentNode(_)
+                );
             }
         }
         Some(problem) if problem.kind() == Some(Kind::UpdateRolledBack) => {
@@ -142,8 +145,14 @@ fn find_unplaced_reason<'a>(
     tasks: &[&Task],
     is_unplaceable: bool,
 ) -> Option<UnplacedReason<'a>> {
-    if let Some(volume) = tasks.iter().find_map(|task| find_stranded_volume(state, task)) {
-        return Some(UnplacedReason::StrandedVolume(volume));
+    if let Some((task, volume)) =
+        tasks.iter().find_map(|task| Some((*task, find_stranded_volume(state, task)?)))
+    {
+        return Some(if excludes_other_nodes(state, task, volume.name) {
+            UnplacedReason::PinnedToAbsentNode(volume)
+        } else {
+            UnplacedReason::StrandedVolume(volume)
+        });
     }
     if tasks.iter().any(|task| has_busy_volume(state, task)) {
         return Some(UnplacedReason::BusyVolume);
@@ -154,6 +163,19 @@ fn find_unplaced_reason<'a>(
         return Some(UnplacedReason::PartedVolumes(homes));
     }
     (!is_unplaceable && state.follows_other_writers(task)).then_some(UnplacedReason::WritersTogether)
+}
+
+/// Returns whether there are nodes besides that of the volume `name`, and the task's placement rules exclude
+/// them all. The task of a global service belongs to its node, whatever its rules are.
+fn excludes_other_nodes(state: &State, task: &Task, name: &str) -> bool {
+    let (Some(template), Some(volume), Slot::Replica(_)) =
+        (state.template_of(task), state.volume(name), task.slot)
+    else {
+        return false;
+    };
+    let candidate = Candidate { template, service: task.service, slot: task.slot };
+    let mut others = state.nodes().filter(|node| !volume.nodes.contains_key(&node.id)).peekable();
+    others.peek().is_some() && others.all(|node| check_placement_rules(candidate, node).is_err())
 }
 
 /// Returns whether a volume of the task is being moved, or is reserved (`hold`) for an operation such as a
