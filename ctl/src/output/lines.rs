@@ -4,7 +4,7 @@ use super::use_colours;
 use crate::failure::{Failure, Result};
 use serde::Serialize;
 use std::io::{Write, stdout};
-use wharf_units::text::{clean_message_line, quote_name};
+use wharf_units::text::{clean_message_line, escape_value, quote_name};
 
 /// Prints text for people, and a line break. Its lines stay, and so do its colours on a terminal. Everything
 /// else that is invisible is escaped.
@@ -20,7 +20,7 @@ pub fn print_line(text: &str) -> Result<()> {
 /// # Errors
 /// If standard output cannot be written.
 pub fn print_sentence(sentence: &str) -> Result<()> {
-    print_exact(&clean_message_line(sentence))
+    print_exact(&escape_value(sentence))
 }
 
 /// Prints a line of `--output name`.

@@ -6,7 +6,7 @@ use super::{
     use_colours,
 };
 use std::borrow::Cow;
-use wharf_units::text::{clean_message_line, clean_output};
+use wharf_units::text::{clean_output, escape_value};
 
 /// Look of a part of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,14 +51,14 @@ impl Style {
         format!("\x1b[{code}m{text}\x1b[0m").into()
     }
 
-    /// Returns `start` and the cleaned parts, with line breaks between words. Further lines begin with
+    /// Returns `start` and the escaped parts, with line breaks between words. Further lines begin with
     /// `indent` spaces. The spaces within a part stay, because they may belong to a name.
     pub fn wrap(self, start: &str, indent: usize, parts: &[(Ink, &str)]) -> String {
         let mut text = start.to_owned();
         let mut column = measure(&clean_output(start));
         let mut is_first = true;
         for (ink, part) in parts {
-            let part = clean_message_line(part);
+            let part = escape_value(part);
             let mut words = String::new();
             for (spaces, word) in self.split_words(part.trim_matches(' '), indent) {
                 let length = measure(word);

@@ -10,7 +10,7 @@ use super::{
     measure, use_colours,
 };
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Width, presets::NOTHING};
-use wharf_units::text::{clean_message_line, clean_output_line};
+use wharf_units::text::{clean_output_line, escape_value};
 
 /// Start of the lines below a row.
 const NOTE_INDENT: &str = "    ";
@@ -216,7 +216,7 @@ impl Table {
 pub(super) fn clean_row(headers: &[impl AsRef<str>], cells: &mut [String]) {
     for (column, cell) in cells.iter_mut().enumerate() {
         let is_output = headers.get(column).is_some_and(|header| OUTPUT_COLUMNS.contains(&header.as_ref()));
-        *cell = if is_output { clean_output_line(cell) } else { clean_message_line(cell) };
+        *cell = if is_output { clean_output_line(cell) } else { escape_value(cell) };
     }
 }
 

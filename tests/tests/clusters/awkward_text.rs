@@ -39,7 +39,7 @@ const FIELDS: &str = r#"[
 ]"#;
 
 /// Value of a label that no node has.
-const ZONE: &str = "it's  東京;touch marker";
+const ZONE: &str = "it's  東京\u{202e};touch marker";
 
 /// Commands that print the texts of the stack.
 const READERS: [&str; 15] = [
@@ -197,10 +197,20 @@ fn failures_show_values_and_output_as_text() {
         wait_until("the file exists", 60, || read("diff odd/idle -o name"), |names| names.contains("東京"));
     let name = names.lines().find(|name| name.contains("東京")).unwrap();
     assert_eq!(paste("bash", &format!("wharf {name}")), [format!("/{text}")]);
+    for line in ["status", "get tasks odd/unplaced"] {
+        wait_until(
+            "the constraint is shown",
+            60,
+            || read(line),
+            |shown| shown.contains(r"東京\u{202e};touch"),
+        );
+    }
     run_checked(&cluster, &["job", "start", "odd/job", &format!("FILE={text}")]);
     for line in READERS {
         read(line);
     }
+
+    assert!(read("describe odd/idle").contains(r"\u{1b}[31m"), "a value has lost its colour");
 
     let logs = cluster.run_ok(&["logs", "--all", "odd/failing"]);
     assert!(logs.contains("\x1b[35mFATAL\x1b[0m no database"), "{logs:?}");

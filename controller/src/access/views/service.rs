@@ -9,6 +9,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
+use wharf_units::text::escape_value;
 
 use super::{
     Affected, Filter, SortKey, View, brief,
@@ -270,14 +271,14 @@ fn describe_placement(
 ) -> Placement {
     let current_version = service.template_version;
     let mut unplaced: BTreeMap<u64, String> =
-        service.unplaced.iter().map(|(version, reason)| (*version, reason.to_string())).collect();
+        service.unplaced.iter().map(|(version, reason)| (*version, escape_value(reason))).collect();
     // `service.waits` lists the unplaced versions whose tasks only wait for a dependency.
     let awaits_dependency = service.waits.contains(&current_version);
     match no_eligible_node {
         // A suitable node may become available, so `describe_wait` reports this as a wait.
         Some(cause) if cause.is_temporary => Placement { unplaced, awaits_dependency, is_unplaceable: false },
         Some(cause) => {
-            unplaced.insert(current_version, cause.reason.to_string());
+            unplaced.insert(current_version, escape_value(&cause.reason.to_string()));
             Placement { unplaced, awaits_dependency: false, is_unplaceable: true }
         }
         None => {
@@ -320,7 +321,7 @@ fn describe_wait(
         return None;
     }
     let (version, reason) = service.unplaced.iter().find(|(version, _)| !service.waits.contains(version))?;
-    Some(format!("waiting for a node for version {version}: {reason}"))
+    Some(format!("waiting for a node for version {version}: {}", escape_value(reason)))
 }
 
 /// Converts a service, with the numbers of its tasks.

@@ -4,6 +4,7 @@
 //! node returns.
 
 use std::{cmp::Reverse, collections::BTreeMap};
+use wharf_units::text::escape_value;
 
 use super::{
     Affected, Filter, SortKey, View, brief,
@@ -299,7 +300,8 @@ fn explain_state(state: &State, task: &model::Task) -> String {
         && let Some(reason) =
             state.service(task.service).and_then(|service| service.unplaced.get(&task.template_version))
     {
-        return reason.to_string();
+        // This quotes values, such as a constraint. Clients would clean it like the output of a program.
+        return escape_value(reason);
     }
     if let Some(reason) = state.explain_wait(task) {
         return reason;

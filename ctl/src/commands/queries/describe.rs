@@ -22,7 +22,7 @@ use wharf_proto::{
     kinds::{Described, Description, JOBS, KINDS, SERVICES, STACKS, TASKS},
     v1::{Event, GetRequest, ImageUpdate, Kind, Network, Object, Route, Service, Stack},
 };
-use wharf_units::text::{clean_message_line, clean_output_line, escape_value};
+use wharf_units::text::{clean_output_line, escape_value};
 
 /// Maximum number of recent events that are shown.
 const MAX_EVENTS: usize = 10;
@@ -105,11 +105,8 @@ fn format_recent_events(events: &[Event], name: &str) -> String {
 /// Appends a line with a label, unless the value is empty.
 fn add_line(text: &mut String, label: &str, value: &str) {
     // The reason of a failure may quote the output of a program.
-    let value = if matches!(label, "Message" | "Error") {
-        clean_output_line(value)
-    } else {
-        clean_message_line(value)
-    };
+    let value =
+        if matches!(label, "Message" | "Error") { clean_output_line(value) } else { escape_value(value) };
     if !value.is_empty() {
         let start = format!("{:<LABEL_WIDTH$}", format!("{label}:"));
         text.push_str(&Style::detect().wrap(&start, LABEL_WIDTH, &[(Ink::Plain, &value)]));
