@@ -374,9 +374,22 @@ impl RolloutWatcher<'_> {
         // Blame the canaries if all other incomplete services only wait for their dependencies.
         let is_undecided = incomplete.clone().any(awaits_verdict)
             && incomplete.clone().all(|service| awaits_verdict(service) || !service.waiting.is_empty());
-        let subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
+        let mut subject = if is_undecided { "the canary has no verdict" } else { "not all tasks run" };
+        let mut blamed = BTreeSet::from_iter(incomplete.map(|service| service.name.clone()));
+        // A task that keeps crashing also runs at times, so that no task may be missing right now.
+        if blamed.is_empty() {
+            let failed = self.tasks.values().filter(|task| {
+                task.state() == Some(TaskState::Failed)
+                    && !self.before.ended.contains(&task.id)
+                    && self.services.get(&task.service).is_some_and(|own| own.template == task.template)
+            });
+            blamed.extend(failed.map(|task| task.service.clone()));
+            if !blamed.is_empty() {
+                subject = "tasks have failed, and their successors are not known to work";
+            }
+        }
         let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
-        self.failed_services = incomplete.map(|service| service.name.clone()).collect();
+        self.failed_services = blamed.into_iter().collect();
         self.create_error(self.add_task_reasons(&message), /* is_timeout */ true)
     }
 

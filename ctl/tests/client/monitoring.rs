@@ -203,3 +203,15 @@ fn an_automatic_rollback_is_a_failure_and_a_requested_one_is_not() {
         cluster.run(&["rollout", "status", "web"]).expect_success();
     }
 }
+
+#[test]
+fn a_timeout_names_the_failure_of_a_task_whose_successor_runs() {
+    let cluster = start_cluster();
+    cluster.script.on_next_write(|objects| {
+        objects.send_replace(vec![monitored(1, 60_000, |_| {}), attempt(1, "failed"), attempt(2, "running")]);
+    });
+    let outcome = cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "2s"]);
+    for text in ["tasks have failed, and their successors", "shop/web.1 failed: exit code 3"] {
+        assert!(outcome.err.contains(text), "{}", outcome.err);
+    }
+}

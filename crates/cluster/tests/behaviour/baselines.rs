@@ -142,3 +142,25 @@ fn a_slot_that_keeps_failing_after_scaling_gets_a_verdict() {
     let failures = list_repeated_failures(&world.state, world.service("shop/web"));
     assert!(failures.len() == 3 && failures.is_sorted(), "{failures:?}");
 }
+
+#[test]
+fn a_change_of_only_the_placement_does_not_make_a_failed_version_good() {
+    for max_attempts in [None, Some(1)] {
+        let create_stack = |image: &str, max_per_node: u32| {
+            let web = modify(replicated(image, 1), |spec| {
+                spec.update.monitor = Millis(5_000);
+                spec.template.restart.max_attempts = max_attempts;
+                spec.template.placement.max_replicas_per_node = max_per_node;
+            });
+            vec![("web", web)]
+        };
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, create_stack("web:1", 0));
+        apply(&mut world, create_stack("failing:2", 0));
+        apply(&mut world, create_stack("failing:2", 5));
+        world.run_for(10 * MINUTE);
+        let outcome = world.state.stack("shop").unwrap().release(3).unwrap().outcome;
+        assert_eq!(outcome, ReleaseOutcome::Failed, "{max_attempts:?}");
+        assert!(world.service("shop/web").is_paused());
+    }
+}

@@ -16,7 +16,7 @@ use super::ReconciledSlot;
 use crate::{
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, NodeState, RestartCondition, Task, TaskState},
+    model::{DesiredState, NodeState, Progress, RestartCondition, Task, TaskState},
     orchestrator::{
         context::{Context, SlotTasks},
         node_trouble::has_caused_end,
@@ -167,10 +167,11 @@ pub(super) fn find_failure(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) 
     // The rollout completes without slots that cannot get a new task now, for example because their node is
     // down.
     let slots: Vec<&ReconciledSlot<'_>> = slots.iter().filter(|reconciled| reconciled.can_update).collect();
+    let watch = Watch::new(context);
     let mut failed_slots: u64 = 0;
     let mut first_failed: Option<&Task> = None;
     for reconciled in &slots {
-        if let Some(task) = find_rollout_tasks(context, reconciled).find(|task| is_failure(context, task)) {
+        if let Some(task) = watch.list_tasks(reconciled).find(|task| is_failure(context, task)) {
             failed_slots += 1;
             first_failed = first_failed.or(Some(task));
         }
@@ -195,9 +196,10 @@ pub(super) fn find_next_health_deadline(
     context: &Context<'_>,
     slots: &[ReconciledSlot<'_>],
 ) -> Option<Timestamp> {
+    let watch = Watch::new(context);
     slots
         .iter()
-        .flat_map(|reconciled| find_rollout_tasks(context, reconciled))
+        .flat_map(|reconciled| watch.list_tasks(reconciled))
         .filter_map(|task| context.find_health_deadline(task))
         .filter(|deadline| *deadline > context.now)
         .min()
@@ -216,9 +218,10 @@ pub(super) fn has_started(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -
 /// Returns when the latest of the new tasks will have run for the `monitor` time of the update settings, or
 /// `None` if no new task has run.
 pub(super) fn find_monitoring_end(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> Option<Timestamp> {
+    let watch = Watch::new(context);
     let latest_start = slots
         .iter()
-        .flat_map(|reconciled| find_rollout_tasks(context, reconciled))
+        .flat_map(|reconciled| watch.list_tasks(reconciled))
         .filter(|task| task.is_wanted())
         .filter_map(|task| task.status.running)
         .max()?;
@@ -244,11 +247,60 @@ pub(super) fn has_unobserved_task(context: &Context<'_>, slots: &[ReconciledSlot
         let node = task.node.and_then(|node| context.state.node(node));
         task.status.running.is_some() && node.is_some_and(|node| node.status.state == NodeState::Ready)
     };
+    let watch = Watch::new(context);
     slots.iter().filter(|reconciled| reconciled.can_update).any(|reconciled| {
-        let tasks = || find_rollout_tasks(context, reconciled);
+        let tasks = || watch.list_tasks(reconciled);
         tasks().any(|task| task.is_wanted() && !is_observed(task))
             && !tasks().any(|task| ended_by_itself(task) || is_overdue(context, task))
     })
+}
+
+/// Selects the tasks by which a rollout is judged: its own, and those that it inherits.
+///
+/// An update replaces no task that already runs its settings, as when only placement rules change. If the
+/// change before it was not known to work, such tasks still have to show that.
+struct Watch<'a> {
+    context: &'a Context<'a>,
+    inherits_tasks: bool,
+}
+
+impl<'a> Watch<'a> {
+    fn new(context: &'a Context<'a>) -> Self {
+        let service = context.service;
+        let previous = context.state.stack(&service.name.stack).and_then(|stack| {
+            stack.list_changes(&service.name.service).filter(|(_, change)| change.replaces_tasks).nth(1)
+        });
+        let is_unproven = previous.is_some_and(|(_, change)| change.progress != Progress::Done);
+        Watch { context, inherits_tasks: is_unproven && service.has_open_update() }
+    }
+
+    fn list_tasks(&self, reconciled: &ReconciledSlot<'a>) -> std::vec::IntoIter<&'a Arc<Task>> {
+        let slot = &reconciled.slot;
+        let is_watched = |task: &Task| {
+            is_rollout_task(self.context, task) || (self.inherits_tasks && self.is_inherited(slot, task))
+        };
+        Vec::from_iter(slot.tasks.iter().copied().filter(|task| is_watched(task))).into_iter()
+    }
+
+    fn is_inherited(&self, slot: &SlotTasks<'_>, task: &Task) -> bool {
+        let context = self.context;
+        if task.is_wanted() {
+            return context.current.contains(task);
+        }
+        if !ended_by_itself(task) || !context.current.is_equivalent_version(task.template_version) {
+            return false;
+        }
+        let target = context.service.template_version;
+        if task.status.since > context.rollout_start(target) && context.current.contains(task) {
+            return true;
+        }
+        // An earlier end only counts if the slot stays empty after it. Otherwise the next task may work, for
+        // example on another node.
+        task.template_version != target
+            && slot.wanted().next().is_none()
+            && slot.unreplaced().any(|last| last.id == task.id)
+            && next_start_time(context, slot, task).is_none()
+    }
 }
 
 /// Returns the tasks that this rollout created in a slot.
