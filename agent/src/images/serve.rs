@@ -1,6 +1,7 @@
 //! Handles requests of `wharf image` for the images of a node. Requests of the Docker Engine API are
 //! interactions (`interact::images`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -104,8 +105,19 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
 /// Asks the registry for the paths that an image declares as volumes.
 async fn list_volumes(images: &Arc<dyn ImageSource>, name: &str) -> Result<Reply, ImageError> {
     let variant = images.probe_variant(name, &Platform::host()).await?;
+    let version = variant.as_ref().map(|variant| find_version(&variant.labels)).unwrap_or_default();
     let paths = variant.into_iter().flat_map(|variant| variant.volumes).take(MAX_IMAGE_VOLUMES).collect();
-    Ok(Reply::Volumes(DeclaredVolumes { paths }))
+    Ok(Reply::Volumes(DeclaredVolumes { paths, version }))
+}
+
+/// Returns the version that the labels of an image name, or an empty text.
+fn find_version(labels: &BTreeMap<String, String>) -> String {
+    labels
+        .get(VERSION_LABEL)
+        .into_iter()
+        .flat_map(|version| version.chars())
+        .take(MAX_VERSION_LENGTH)
+        .collect()
 }
 
 /// Pushes the stored image `name` to `target`, a name in the registry that replaces the image's original
@@ -147,9 +159,7 @@ fn describe(stored: &StoredImage) -> NodeImage {
         size: image.size(),
         in_use: stored.in_use,
         used: stored.used_at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
-        version: version
-            .map(|version| version.chars().take(MAX_VERSION_LENGTH).collect())
-            .unwrap_or_default(),
+        version: find_version(&image.config.labels),
         built: u64::try_from(parse_creation_time(image.created.as_deref())).unwrap_or(0),
     }
 }

@@ -23,4 +23,4 @@ pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};
 pub use left_failures::find_left_failure;
 pub use plan::limit_restored_routes;
-pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_undo};
+pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};

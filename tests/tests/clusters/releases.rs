@@ -97,7 +97,7 @@ fn check_route_and_replicas(cluster: &Cluster, image: &str) {
     expect_words(&printed, &["is rolled back", "no port"]);
     assert_eq!(cluster.wait_for_route(0, url, &[]), "1\n");
     assert_eq!(cluster.service("site/web").desired, 1);
-    cluster.expect_refusal("rollout undo site", "nothing to undo");
+    expect_words(&cluster.run_line("rollout undo site"), &["rolled back already"]);
 
     // This release runs, but nothing listens at the port of its route.
     cluster.apply(&write(80, 1, "httpd -f -p 81 -h /etc"));

@@ -61,7 +61,8 @@ fn the_history_names_the_versions_behind_a_moved_tag() {
         cluster.write_file("app/Dockerfile", &dockerfile);
         cluster.run_ok(&["image", "build", "--node", "a1", "-t", &image, &cluster.path("app")]);
         let file = cluster.write_file("stack.yaml", &write_stack(&image, "none", "sleep 1h"));
-        cluster.run_ok(&["apply", "--yes", "--resolve-image", "always", "-f", &file]);
+        let plan = cluster.run_ok(&["apply", "--yes", "--resolve-image", "always", "-f", &file]);
+        assert_eq!(plan.contains("17.2 -> 17.4"), version == "17.4", "{plan}");
     }
     for name in ["shop", "shop/web"] {
         let history = cluster.run_line(&format!("rollout history {name} -o wide"));

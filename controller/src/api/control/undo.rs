@@ -20,7 +20,7 @@ use wharf_cluster::{
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
         Conversion, create_undo, find_conversion, limit_restored_routes, plan_acceptance, plan_service_undo,
-        plan_stack_undo,
+        plan_stack_acceptance, plan_stack_undo,
     },
     state::{Rejection, State},
 };
@@ -53,11 +53,13 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Returns the rollback that changes nothing, if the cluster has already made this undo.
-    fn plan_acceptance(&self, state: &State, to: Option<u64>) -> Option<Rollback> {
+    /// Returns the rollback that changes nothing, if the cluster has already made this undo. For a stack, the
+    /// number of its present release comes first.
+    fn plan_acceptance(&self, state: &State, to: Option<u64>) -> Option<(u64, Rollback)> {
         match (self, to) {
-            (Subject::Service(name), None) => plan_acceptance(state, name),
-            _ => None,
+            (Subject::Stack(name), _) => plan_stack_acceptance(state, name, to),
+            (Subject::Service(name), None) => plan_acceptance(state, name).map(|rollback| (0, rollback)),
+            (Subject::Service(_), Some(_)) => None,
         }
     }
 
@@ -124,7 +126,7 @@ fn create_command(
             "stack {stack} has changed since the plan was made: plan again"
         )));
     }
-    if let Some(rollback) = subject.plan_acceptance(state, request.to) {
+    if let Some((_, rollback)) = subject.plan_acceptance(state, request.to) {
         return Ok(Command::RollBack { rollback: Box::new(rollback) });
     }
     let planned = match subject {
@@ -178,7 +180,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
     let acceptance = subject.plan_acceptance(&state, request.to);
     let is_rolled_back = acceptance.is_some();
     let (to, mut rollback) = match (&subject, acceptance) {
-        (_, Some(rollback)) => (0, rollback),
+        (_, Some(acceptance)) => acceptance,
         (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
         (Subject::Service(name), None) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
     };

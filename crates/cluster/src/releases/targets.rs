@@ -159,7 +159,7 @@ impl<'a> Scope<'a> {
         let image = image.split_once('@').map_or(image, |(tagged, _)| tagged);
         format!(
             "{image} has started on its data, and may have converted it; if the earlier image can read the data: \
-             wharf rollout undo {}/{name}",
+             wharf rollout undo {}/{name} --yes",
             self.stack.name
         )
     }

@@ -11,7 +11,7 @@ use crate::{
     access::credit_template,
     command::{Command, Rollback},
     level::Level,
-    model::{ReleaseOrigin, Rollout, Service, ServiceName, ServiceSpec, Stack},
+    model::{ReleaseOrigin, ReleaseOutcome, Rollout, Service, ServiceName, ServiceSpec, Stack},
     state::{Rejection, State},
 };
 use std::collections::BTreeSet;
@@ -32,14 +32,33 @@ pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result
 #[must_use]
 pub fn plan_acceptance(state: &State, name: &ServiceName) -> Option<Rollback> {
     let service = state.service_named(name)?;
+    if service.is_paused() || !service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {
+        return None;
+    }
+    let rollback = plan_no_change(state, state.stack(&name.stack)?)?;
+    Some(Rollback { named: Some(name.service.to_string()), ..rollback })
+}
+
+/// Like [`plan_acceptance`], for a stack whose last change is a rollback that has not failed. Returns the
+/// number of that release, too. Clients repeat it as `to`.
+#[must_use]
+pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Option<(u64, Rollback)> {
+    let stack = state.stack(name)?;
+    let last = stack.releases.iter().rfind(|last| last.origin != ReleaseOrigin::Restart)?;
+    let is_rolled_back = last.origin == ReleaseOrigin::Rollback
+        && last.outcome != ReleaseOutcome::Failed
+        && find_left_failure(state, stack, last).is_none();
+    if !is_rolled_back || to.is_some_and(|to| to != last.number) {
+        return None;
+    }
+    Some((last.number, plan_no_change(state, stack)?))
+}
+
+fn plan_no_change(state: &State, stack: &Stack) -> Option<Rollback> {
     // Below this level, the command would record an empty release.
-    let stack = state.stack(&name.stack).filter(|_| state.level() >= Level::NINTH)?;
-    let is_rolled_back =
-        !service.is_paused() && service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback);
-    is_rolled_back.then(|| Rollback {
+    (state.level() >= Level::NINTH).then(|| Rollback {
         spec: state.complete_spec(stack, state.list_declared_specs(&stack.name)),
         version: stack.version,
-        named: Some(name.service.to_string()),
         ..Rollback::default()
     })
 }

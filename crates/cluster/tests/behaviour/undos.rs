@@ -8,7 +8,10 @@ use wharf_cluster::{
     command::Command,
     ids::Millis,
     model::{ReleaseOutcome, RolloutState, ServiceName, ServiceSpec},
-    releases::{find_conversion, find_left_failure, plan_acceptance, plan_service_undo, plan_stack_undo},
+    releases::{
+        find_conversion, find_left_failure, plan_acceptance, plan_service_undo, plan_stack_acceptance,
+        plan_stack_undo,
+    },
 };
 
 const MINUTE: u64 = 60_000;
@@ -118,4 +121,17 @@ fn a_database_that_has_its_earlier_image_again_does_not_block_the_undo_of_its_st
     }
     let (_, rollback) = plan_stack_undo(&world.state, "shop", Some(1)).unwrap();
     assert!(rollback.kept.is_empty(), "{:?}", rollback.kept);
+}
+
+#[test]
+fn the_undo_of_a_stack_that_was_rolled_back_changes_nothing() {
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, vec![("web", create_server("web:1"))]);
+    assert_eq!(plan_stack_acceptance(&world.state, "shop", None), None);
+    apply(&mut world, vec![("web", create_server("failing:2"))]);
+    assert_eq!(plan_stack_acceptance(&world.state, "shop", Some(1)), None);
+    let (number, rollback) = plan_stack_acceptance(&world.state, "shop", None).unwrap();
+    assert!(plan_stack_acceptance(&world.state, "shop", Some(number)).is_some());
+    world.request(Command::RollBack { rollback: Box::new(rollback) }).unwrap();
+    assert_eq!(world.state.stack("shop").unwrap().version, number);
 }

@@ -11,7 +11,7 @@ use crate::{
         },
     },
     failure::{Failure, Result},
-    output::{advise, advise_wharf, print_line, print_sentence},
+    output::{advise, advise_wharf, find_advice_context, print_line, print_sentence},
 };
 use std::{
     io::{IsTerminal, stdin},
@@ -22,6 +22,7 @@ use wharf_client::rollout::describe_reason;
 use wharf_cluster::diff::Disclosure;
 use wharf_proto::{
     display::{describe_kept, find_verdict},
+    remedies::format_sentence,
     v1::{PlanUndoRequest, Release, UndoPlan, UndoRolloutRequest},
 };
 use wharf_units::CommandLine;
@@ -100,14 +101,18 @@ pub(crate) async fn undo_stack(
     let request = PlanUndoRequest { stack: stack.clone(), to, ..Default::default() };
     let undo = plan_undo(client, request, disclosure).await?;
     let undone = Vec::from_iter(undo.undoes.iter().map(u64::to_string)).join(", ");
-    print_line(&format!("Returning to release {}, which takes back: {undone}", undo.to))?;
-    print_plan(&stack, &undo)?;
-    if let Some(warning) = releases.iter().find(|release| release.number == undo.to).and_then(warn_of_target)
-    {
-        print_sentence(&warning)?;
+    if undo.is_rolled_back {
+        print_sentence(&format!("The last release of {stack} has failed, and was rolled back already."))?;
+    } else {
+        print_line(&format!("Returning to release {}, which takes back: {undone}", undo.to))?;
+        print_plan(&stack, &undo)?;
+        let target = releases.iter().find(|release| release.number == undo.to);
+        if let Some(warning) = target.and_then(warn_of_target) {
+            print_sentence(&warning)?;
+        }
+        // Scripts are not asked, because a service that may have converted its data stays.
+        confirm("Apply these changes?", yes || !stdin().is_terminal()).await?;
     }
-    // Scripts are not asked, because a service that may have converted its data stays.
-    confirm("Apply these changes?", yes || !stdin().is_terminal()).await?;
     let before = follow::record_state(client, &[&stack]).await?;
     let request = UndoRolloutRequest {
         stack: stack.clone(),
@@ -217,13 +222,23 @@ fn print_others(stack: &str, undo: &UndoPlan) {
 
 async fn plan_undo(client: &Client, request: PlanUndoRequest, disclosure: Disclosure) -> Result<UndoPlan> {
     let request = &PlanUndoRequest { show_values: disclosure == Disclosure::All, ..request };
-    let mut undo: UndoPlan =
-        client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await?;
+    let mut undo: UndoPlan = client
+        .call(|mut api| async move { api.plan_undo(request.clone()).await })
+        .await
+        .map_err(add_context)?;
     // Older controllers send all values.
     if let Some(plan) = &mut undo.plan {
         plan.disclose(disclosure);
     }
     Ok(undo)
+}
+
+/// Adds `--context` to the commands with which the controller refuses an undo.
+fn add_context(error: impl Into<Failure>) -> Failure {
+    let failure = error.into();
+    let starts =
+        [["rollout", "history"], ["rollout", "undo"], ["get", "controllers"]].map(CommandLine::wharf);
+    Failure { message: format_sentence(&failure.message, &starts, find_advice_context()), ..failure }
 }
 
 /// Sends an undo, and returns the release that it has made. Controllers below feature level 8 make none.
