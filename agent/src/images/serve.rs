@@ -151,7 +151,6 @@ async fn list(images: &Arc<dyn ImageSource>) -> Result<Reply, ImageError> {
 
 fn describe(stored: &StoredImage) -> NodeImage {
     let image = &stored.image;
-    let version = image.config.labels.get(VERSION_LABEL);
     NodeImage {
         name: image.name.to_string(),
         digest: image.target.to_string(),
