@@ -278,7 +278,7 @@ fn describe_placement(
         // A suitable node may become available, so `describe_wait` reports this as a wait.
         Some(cause) if cause.is_temporary => Placement { unplaced, awaits_dependency, is_unplaceable: false },
         Some(cause) => {
-            unplaced.insert(current_version, escape_value(&cause.reason.to_string()));
+            unplaced.insert(current_version, escape_value(&cause.reason));
             Placement { unplaced, awaits_dependency: false, is_unplaceable: true }
         }
         None => {
