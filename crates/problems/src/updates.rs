@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use wharf_cluster::{
     ids::Timestamp,
     model::{Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack, Volume},
-    releases::plan_stack_undo,
+    releases::{find_conversion, plan_service_undo, plan_stack_undo},
     state::State,
 };
 use wharf_proto::{
@@ -117,7 +117,8 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
     stack.list_ways_back().next().map(|release| release.number)
 }
 
-/// Removes the advice to return to a version of the service that has failed.
+/// Removes the advice to return to a version of the service that has failed. If the return to another one
+/// risks data, its advice gets that condition, and the confirmation that the command needs.
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {
@@ -125,6 +126,17 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
             service.templates.get(&remedy.version).filter(|_| remedy.kind() == RemedyKind::RollBack);
         template.is_none_or(|template| !has_version_failed(stack, &service.name.service, template.created))
     });
+    for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::RollBack) {
+        let version = remedy.version;
+        let rollback = plan_service_undo(state, &service.name, Some(version)).ok();
+        let conversion = rollback.and_then(|rollback| find_conversion(state, &rollback));
+        if conversion.is_some_and(|conversion| conversion.needs_consent) {
+            let (name, number) = (service.name.to_string(), version.to_string());
+            let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--yes"];
+            let text = "If the previous image can read the present data, return to it:";
+            *remedy = Remedy { version, ..offer(RemedyKind::RollBack, text, &arguments) };
+        }
+    }
 }
 
 /// One command makes a version and its release, so both have the time `created`.

@@ -52,10 +52,12 @@ pub fn describe_next_steps(
             lines.push(format!("to continue the update: {}", advise_wharf(["rollout", "promote", name])));
         }
         if service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired {
-            lines.push(format!(
-                "to return to the previous version: {}",
-                advise_wharf(["rollout", "undo", name])
-            ));
+            lines.push(if may_have_converted_data(service) {
+                let command = advise_wharf(["rollout", "undo", name, "--yes"]);
+                format!("to return to the previous version, if its image can read the data: {command}")
+            } else {
+                format!("to return to the previous version: {}", advise_wharf(["rollout", "undo", name]))
+            });
         }
         // The tag still names the build that has failed.
         if service.spec.as_ref().is_some_and(|spec| spec.built) && !service.unplaceable {
@@ -66,6 +68,20 @@ pub fn describe_next_steps(
         }
     }
     lines.iter().map(|line| format!("\n  {line}")).collect()
+}
+
+/// Returns whether the last update has given an outside image to a service with a writable mount. Its undo
+/// may then need a confirmation.
+fn may_have_converted_data(service: &Service) -> bool {
+    let find_container = |number: u64| {
+        let version = service.history.iter().find(|version| version.version == number)?;
+        version.template.as_ref()?.container.as_ref()
+    };
+    let earlier = service.rollout.as_ref().and_then(|rollout| find_container(rollout.from));
+    !service.spec.as_ref().is_some_and(|spec| spec.built)
+        && earlier.zip(find_container(service.template)).is_some_and(|(earlier, present)| {
+            earlier.image != present.image && present.mounts.iter().any(|mount| !mount.read_only)
+        })
 }
 
 fn has_version_failed(service: &Service, number: u64, releases: &[Release]) -> bool {
