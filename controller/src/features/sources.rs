@@ -114,8 +114,8 @@ impl Extension<Core> for SourceWork {
 
 /// Reason why an attempt to poll a repository or to deploy a commit has failed.
 ///
-/// Everybody who may see the stack can read the first line of the text. So quotes from files and from the
-/// output of builds belong in the further lines.
+/// Everybody who may see the stack can read it, except for its details. So an error that quotes a file or the
+/// output of a build is `Invalid`.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
     /// A retry of the same commit may succeed.
@@ -124,9 +124,29 @@ enum AttemptError {
     /// The error lasts until the next commit, or until somebody asks for the deployment again.
     #[error("{0}")]
     Permanent(String),
+    /// A permanent error with quotations, which may contain secrets.
+    #[error("{summary}\n{details}")]
+    Invalid { summary: String, details: String },
 }
 
 impl AttemptError {
+    fn invalid(summary: impl Into<String>, details: impl std::fmt::Display) -> Self {
+        AttemptError::Invalid { summary: summary.into(), details: details.to_string() }
+    }
+
+    /// Returns the summary and the details, as short and clean as the state stores them.
+    fn to_parts(&self) -> (String, String) {
+        let (text, quoted) = match self {
+            AttemptError::Transient(text) | AttemptError::Permanent(text) => (text, None),
+            AttemptError::Invalid { summary, details } => (summary, Some(details.as_str())),
+        };
+        // A summary is one line. Errors of libraries may have more, of which nobody knows what they quote.
+        let mut lines = text.trim().lines();
+        let summary = shorten_text(lines.next().unwrap_or_default(), MAX_MESSAGE_LENGTH);
+        let room = MAX_MESSAGE_LENGTH.saturating_sub(summary.chars().count());
+        (summary, shorten_text(&Vec::from_iter(lines.chain(quoted)).join("\n"), room))
+    }
+
     fn transient(error: impl std::fmt::Display) -> Self {
         AttemptError::Transient(format!("{error:#}"))
     }

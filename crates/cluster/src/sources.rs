@@ -11,6 +11,7 @@
 mod availability;
 mod cleanup;
 mod legacy;
+mod legacy_messages;
 mod message;
 mod previews;
 mod references;

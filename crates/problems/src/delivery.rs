@@ -71,9 +71,8 @@ pub fn find_repeated_deployment<'a>(
 /// Returns a problem if the deployment of a commit to a stack has failed or is delayed.
 fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deployment) -> Option<Problem> {
     let commit = Commit::shorten(&deployment.commit.id);
-    // Only the first line is used, because further lines can quote files that not every reader of the stack
-    // may see.
-    let message = DeploymentMessage::decode(&deployment.message).summary;
+    // The details can quote files that not every reader of the stack may see.
+    let message = DeploymentMessage::of(deployment).summary;
     let retry = || advise("Push a correction. For details:", &["source", "show", source]);
     let (kind, title, reason, remedy) = match deployment.state {
         DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),

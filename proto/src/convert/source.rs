@@ -4,6 +4,7 @@
 use crate::v1;
 use wharf_cluster::ids::Millis;
 use wharf_cluster::model::{Deployment, SourceSpec};
+use wharf_cluster::sources::DeploymentMessage;
 
 /// Converts between two types with the same fields. The fields after the semicolon are durations.
 macro_rules! convert_settings {
@@ -30,19 +31,30 @@ convert_settings! {
 
 impl From<&Deployment> for v1::SourceDeployment {
     fn from(deployment: &Deployment) -> Self {
-        v1::SourceDeployment {
+        let mut converted = v1::SourceDeployment {
             number: deployment.number,
             reference: deployment.reference.clone(),
             commit: deployment.commit.id.clone(),
             author: deployment.commit.author.clone(),
             subject: deployment.commit.subject.clone(),
             state: deployment.state.to_string(),
-            message: deployment.message.clone(),
             changes: deployment.changes.clone(),
             warnings: deployment.warnings.clone(),
             created: deployment.created.0,
             applied: deployment.applied.unwrap_or_default().0,
             since: deployment.since.0,
-        }
+            ..v1::SourceDeployment::default()
+        };
+        converted.set_message(DeploymentMessage::of(deployment));
+        converted
+    }
+}
+
+impl v1::SourceDeployment {
+    /// Sets the message, as a whole and in its parts.
+    pub fn set_message(&mut self, message: DeploymentMessage<'_>) {
+        self.message = message.to_string();
+        message.summary.clone_into(&mut self.summary);
+        message.details.clone_into(&mut self.details);
     }
 }

@@ -36,7 +36,8 @@ impl View for v1::Source {
             for deployment in stack.deployments.iter_mut().chain(&mut stack.running) {
                 deployment.changes.clear();
                 deployment.warnings.clear();
-                deployment.message = DeploymentMessage::decode(&deployment.message).summary.to_owned();
+                deployment.details.clear();
+                deployment.message.clone_from(&deployment.summary);
             }
         }
         rights.allows(Action::Read, &self.name)
@@ -65,11 +66,12 @@ fn convert_deployment(
     let mut converted = v1::SourceDeployment::from(deployment);
     if let Some(repeated) = find_repeated_deployment(stack, deployment) {
         converted.state = repeated.state.to_string();
-        converted.message.clone_from(&repeated.message);
+        converted.set_message(DeploymentMessage::of(repeated));
     }
     let is_running = stack.running.as_ref().is_some_and(|running| running.number == deployment.number);
     if is_running && converted.message.is_empty() {
-        converted.message = describe_held_builds(state, name, deployment);
+        let summary = &describe_held_builds(state, name, deployment);
+        converted.set_message(DeploymentMessage { summary, details: "" });
     }
     converted
 }

@@ -37,7 +37,6 @@ use wharf_build::{
     wire::{BuildRequest, Decoder, ImageOutput, Message},
 };
 use wharf_client::{Client, ErrorKind, Session, apply::Stack, decryption::Keys, images::list_images};
-use wharf_cluster::sources::DeploymentMessage;
 use wharf_cluster::{
     access::{ImageWrite, Rights, check_image_write, find_image_store},
     model::{FileKind, ImageParts, explicit_registry, image_registry, qualify_image_name},
@@ -118,12 +117,14 @@ impl Builder<'_> {
         for (service, build) in stack.project.sort_builds().map_err(AttemptError::permanent)? {
             let Some(name) = images.get(service).filter(|_| is_built(build)).cloned() else { continue };
             let add_place = |error: AttemptError| {
-                let text =
-                    format!("cannot build {service}: {}", self.checkout.shorten_paths(&error.to_string()));
-                if matches!(error, AttemptError::Transient(_)) {
-                    AttemptError::Transient(text)
-                } else {
-                    AttemptError::Permanent(text)
+                let shorten = |text: &str| self.checkout.shorten_paths(text);
+                let place = |text: &str| format!("cannot build {service}: {}", shorten(text));
+                match error {
+                    AttemptError::Transient(text) => AttemptError::Transient(place(&text)),
+                    AttemptError::Permanent(text) => AttemptError::Permanent(place(&text)),
+                    AttemptError::Invalid { summary, details } => {
+                        AttemptError::invalid(place(&summary), shorten(&details))
+                    }
                 }
             };
             let BuiltImage { inputs_digest, image } =
@@ -411,8 +412,7 @@ async fn receive_result(
                 let cause = status.message();
                 let output = String::from_utf8_lossy(&output);
                 let details = add_advice(format!("{cause}\n{output}"), &status);
-                let message = DeploymentMessage { summary: "the build has failed", details: &details };
-                return Err(AttemptError::Permanent(message.encode()));
+                return Err(AttemptError::invalid("the build has failed", details));
             }
             Err(status) => {
                 return Err(AttemptError::Transient(add_advice(status.message().to_owned(), &status)));

@@ -18,7 +18,7 @@ use std::{
 use prost::Message;
 
 use super::{
-    AttemptError, MAX_MESSAGE_LENGTH, SourceWork,
+    AttemptError, SourceWork,
     builds::Builder,
     checkout::check_out,
     find_rights,
@@ -47,7 +47,7 @@ use wharf_cluster::{
     keywords::Keyword,
     level::Level,
     model::{Commit, Deployment, DeploymentState, PullPolicy, ServiceName, Source, SourceStack},
-    sources::{plan_skip, separate_networks},
+    sources::{DeploymentMessage, plan_skip, separate_networks},
     state::State,
 };
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
@@ -87,13 +87,22 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
         let attempt = Attempt { core: &core, source: &source, name: &name, stack, deployment };
         let mut commit = deployment.commit.clone();
         let Err(error) = attempt.deploy(&mut commit).await else { return };
-        let message = shorten_text(&error.to_string(), MAX_MESSAGE_LENGTH);
+        let (summary, details) = error.to_parts();
+        let reported = DeploymentMessage { summary: &summary, details: &details };
+        let is_known = reported == DeploymentMessage::of(deployment);
+        let (message, details) = if core.published.state().level() >= Level::DEPLOYMENT_DETAILS {
+            (summary, Some(details))
+        } else {
+            (reported.to_string(), None)
+        };
         // Record the error. `Delay` keeps the deployment in preparation, and `Refuse` ends it, which also
         // ends this loop. The same transient error is recorded only once.
         let step = match error {
-            AttemptError::Transient(_) if message == deployment.message => None,
-            AttemptError::Transient(_) => Some(DeploymentStep::Delay { commit, message }),
-            AttemptError::Permanent(_) => Some(DeploymentStep::Refuse { commit, message }),
+            AttemptError::Transient(_) if is_known => None,
+            AttemptError::Transient(_) => Some(DeploymentStep::Delay { commit, message, details }),
+            AttemptError::Permanent(_) | AttemptError::Invalid { .. } => {
+                Some(DeploymentStep::Refuse { commit, message, details })
+            }
         };
         if let Some(step) = step
             && let Err(error) = attempt.take_step(step).await
@@ -418,10 +427,10 @@ fn check_repetition(
     let Some(repeated) = repeated else { return Ok(()) };
     match repeated.state {
         DeploymentState::Deploying => Err(AttemptError::Transient(REPEATS_TRIAL.to_owned())),
-        DeploymentState::RolledBack | DeploymentState::Failed => Err(AttemptError::Permanent(format!(
-            "{REPEATS_FAILURE}; to try it again: wharf source deploy {name}\n{}",
-            repeated.message
-        ))),
+        DeploymentState::RolledBack | DeploymentState::Failed => Err(AttemptError::invalid(
+            format!("{REPEATS_FAILURE}; to try it again: wharf source deploy {name}"),
+            DeploymentMessage::of(repeated),
+        )),
         _ => Ok(()),
     }
 }
@@ -441,7 +450,7 @@ mod tests {
             check_repetition("shop", &stack, &next, fingerprint)
         };
         assert!(matches!(check(DeploymentState::Deploying, false, "a"), Err(AttemptError::Transient(_))));
-        assert!(matches!(check(DeploymentState::RolledBack, false, "a"), Err(AttemptError::Permanent(_))));
+        assert!(matches!(check(DeploymentState::RolledBack, false, "a"), Err(AttemptError::Invalid { .. })));
         assert!(check(DeploymentState::RolledBack, true, "a").is_ok());
         assert!(check(DeploymentState::RolledBack, false, "b").is_ok());
         assert!(check(DeploymentState::Deployed, false, "a").is_ok());

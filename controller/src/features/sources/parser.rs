@@ -21,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{AttemptError, MAX_MESSAGE_LENGTH, project::ProjectRequest, run_blocking, shorten_text};
+use super::{AttemptError, project::ProjectRequest, run_blocking};
 use wharf_build::wire::BuildRequest;
 use wharf_client::apply::Stack;
 
@@ -44,8 +44,8 @@ enum Question {
     Build(Box<BuildRequest>),
 }
 
-/// Images of a build (empty for a project), or the reason why the files are invalid.
-type Answer = Result<BTreeSet<String>, String>;
+/// Images of a build (empty for a project), or the summary and the details of why the files are invalid.
+type Answer = Result<BTreeSet<String>, (String, String)>;
 
 /// Reads a question about the files of a commit from standard input, and writes the answer to standard
 /// output.
@@ -59,21 +59,22 @@ pub fn run_source_parser() -> io::Result<()> {
     }
     let mut input = Vec::new();
     io::stdin().read_to_end(&mut input)?;
-    let answer: Answer = match serde_json::from_slice(&input)? {
+    let result = match serde_json::from_slice(&input)? {
         Question::Project(request) => match request.load() {
             // Exiting without an answer tells the parent that a limit is reached.
             Ok(stack) if stack.spec.encoded_len() > MAX_STACK_BYTES => {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
             Ok(_) => Ok(BTreeSet::new()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         },
-        Question::Build(request) => {
-            request.list_used_images().map_err(|error| format!("the Dockerfile is invalid\n{error}"))
-        }
+        Question::Build(request) => request
+            .list_used_images()
+            .map_err(|error| AttemptError::invalid("the Dockerfile is invalid", error)),
     };
+    let answer: Answer = result.map_err(|error| error.to_parts());
     let mut output = io::stdout();
-    serde_json::to_writer(&mut output, &answer.map_err(|text| shorten_text(&text, MAX_MESSAGE_LENGTH)))?;
+    serde_json::to_writer(&mut output, &answer)?;
     output.flush()
 }
 
@@ -98,7 +99,7 @@ pub(super) async fn list_used_images(request: &BuildRequest) -> Result<BTreeSet<
 async fn ask(question: &Question, subject: &str) -> Result<BTreeSet<String>, AttemptError> {
     let _permit = PARSER_PERMIT.acquire().await;
     match timeout(TIMEOUT, start_parser(question)).await.unwrap_or(Ok(None)) {
-        Ok(Some(answer)) => answer.map_err(AttemptError::Permanent),
+        Ok(Some(answer)) => answer.map_err(|(summary, details)| AttemptError::Invalid { summary, details }),
         Ok(None) => Err(AttemptError::Permanent(format!(
             "the {subject} is too large; with its variables replaced, it must be readable with {} MiB of memory in {} seconds",
             MAX_MEMORY_BYTES >> 20,

@@ -128,10 +128,7 @@ impl ProjectRequest {
         let mut stack = loader.load_stack(&input).map_err(|error| {
             let cause =
                 if matches!(error, ApplyError::InvalidFile(_)) { "Compose files are" } else { "stack is" };
-            AttemptError::Permanent(format!(
-                "the {cause} invalid\n{}",
-                checkout.shorten_paths(&error.to_string())
-            ))
+            AttemptError::invalid(format!("the {cause} invalid"), checkout.shorten_paths(&error.to_string()))
         })?;
         if stack.spec.services.is_empty() {
             return Err(AttemptError::Permanent(format!(

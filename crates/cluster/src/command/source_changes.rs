@@ -72,9 +72,19 @@ pub struct Preparation {
 #[expect(missing_docs, reason = "the fields are those of a deployment")]
 pub enum DeploymentStep {
     /// The preparation has failed temporarily, and is retried.
-    Delay { commit: Commit, message: String },
+    Delay {
+        commit: Commit,
+        message: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<String>,
+    },
     /// The commit cannot be applied.
-    Refuse { commit: Commit, message: String },
+    Refuse {
+        commit: Commit,
+        message: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<String>,
+    },
     /// The commit gives the same stack as the running commit, so nothing is applied.
     Skip { prepared: Preparation },
     /// The commit gives the same stack as the running commit, but the stack does not run at the moment.

@@ -314,6 +314,8 @@ impl Level {
     pub const EMPTY_WRITERS: Level = Level::NINTH;
     /// A deployment from Git stores the warnings of its plan apart from its other lines.
     pub const DEPLOYMENT_WARNINGS: Level = Level::NINTH;
+    /// A deployment from Git stores the quotations of its message apart from the summary.
+    pub const DEPLOYMENT_DETAILS: Level = Level::NINTH;
     /// The baseline of a service follows from the releases of its stack, which keep unfinished changes
     /// listed.
     pub const RELEASE_BASELINES: Level = Level::NINTH;

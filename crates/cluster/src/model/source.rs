@@ -269,6 +269,10 @@ pub struct Deployment {
     /// Reason for the state. In the state `Preparing`, this is a temporary error, after which the leader
     /// tries again.
     pub message: String,
+    /// Quotations from files and builds for `message`, which may contain secrets. Below feature level 9, this
+    /// is `None`, and they follow the first line of `message`. `DeploymentMessage::of` reads both forms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details: Option<String>,
     /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
     /// The warnings of its plan. (Since feature level 9.)

@@ -1,6 +1,11 @@
-//! The two parts of a deployment's message, and their stored form.
+//! The two parts of a deployment's message.
 
-/// Message of a deployment. Its parts have different readers.
+use super::legacy_messages::split_message;
+use crate::model::Deployment;
+use std::fmt;
+
+/// Message of a deployment. Its parts have different readers. `Display` gives both, for those who may read
+/// the stack's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeploymentMessage<'a> {
     /// One line for everybody who may read the stack.
@@ -10,20 +15,19 @@ pub struct DeploymentMessage<'a> {
 }
 
 impl<'a> DeploymentMessage<'a> {
-    /// Returns the form that all versions store and send: the summary, a line break, and the details.
+    /// Returns the message of a deployment.
     #[must_use]
-    pub fn encode(self) -> String {
-        if self.details.is_empty() {
-            self.summary.to_owned()
-        } else {
-            format!("{}\n{}", self.summary, self.details)
+    pub fn of(deployment: &'a Deployment) -> Self {
+        match &deployment.details {
+            Some(details) => DeploymentMessage { summary: &deployment.message, details },
+            None => split_message(&deployment.message),
         }
     }
+}
 
-    /// Reverses [`Self::encode`]. Whatever follows the first line counts as details, so it stays hidden.
-    #[must_use]
-    pub fn decode(message: &'a str) -> Self {
-        let (summary, details) = message.split_once('\n').unwrap_or((message, ""));
-        DeploymentMessage { summary, details }
+impl fmt::Display for DeploymentMessage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.details.is_empty() { "" } else { "\n" };
+        write!(f, "{}{separator}{}", self.summary, self.details)
     }
 }

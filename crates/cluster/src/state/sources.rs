@@ -114,7 +114,7 @@ impl Domain for Sources {
                     DeploymentState::Failed | DeploymentState::RolledBack => &deployment.message,
                     _ => &deployment.commit.subject,
                 };
-                // Further lines can quote files, which not all readers of the history may see.
+                // Below feature level 9, further lines can quote files, which not all readers may see.
                 let detail = detail.lines().next().unwrap_or_default();
                 let message = format!("{}: {detail}", deployment.commit.describe());
                 Content::new("source", stack, &deployment.state.to_string(), &message)

@@ -20,8 +20,8 @@ use wharf_cluster::{
         StackSpec,
     },
     sources::{
-        Listing, Remote, adapt_for_preview, check_source, judge_trial, list_changes_by_hand,
-        list_poll_arguments, plan_poll, plan_skip,
+        DeploymentMessage, Listing, Remote, adapt_for_preview, check_source, judge_trial,
+        list_changes_by_hand, list_poll_arguments, plan_poll, plan_skip,
     },
     state::{Outcome, SnapshotItem},
 };
@@ -526,5 +526,23 @@ fn only_addresses_of_servers_are_accepted() {
         SourceSpec { max_previews: 101, ..valid.clone() },
     ] {
         assert!(check_source("shop", &invalid).is_err(), "{invalid:?}");
+    }
+}
+
+#[test]
+fn the_details_of_a_refusal_stay_apart_from_its_summary_in_both_stored_forms() {
+    let expected = DeploymentMessage { summary: "the build has failed", details: "RUN make\nTOKEN=made-up" };
+    let forms =
+        [(expected.summary.to_owned(), Some(expected.details.to_owned())), (expected.to_string(), None)];
+    for (message, details) in forms {
+        let mut world = start(SourceSpec::default());
+        look(&mut world, &[("heads/main", '1')]);
+        let has_parts = details.is_some();
+        let refuse =
+            |prepared: Preparation| DeploymentStep::Refuse { commit: prepared.commit, message, details };
+        take_step(&mut world, "shop", refuse).unwrap();
+        let refused = read_last(&world);
+        assert_eq!(DeploymentMessage::of(&refused), expected);
+        assert_eq!(refused.message.contains("TOKEN"), !has_parts);
     }
 }

@@ -200,10 +200,9 @@ pub(super) fn render_progress(source: &Source, stack: &str) -> Markup {
     }
 }
 
-/// Renders the lines after the first of a deployment's message. They quote a file, or the output of a build.
+/// Renders the details of a deployment's message. They quote a file, or the output of a build.
 fn render_output(deployment: &SourceDeployment) -> Markup {
-    let details = wharf_cluster::sources::DeploymentMessage::decode(&deployment.message).details;
-    html! { @if !details.is_empty() { (render_lines(details)) } }
+    html! { @if !deployment.details.is_empty() { (render_lines(&deployment.details)) } }
 }
 
 fn render_lines(text: &str) -> Markup {
@@ -225,7 +224,7 @@ pub(super) fn render_unapplied(source: &Source, stack: &str, rights: &Rights) ->
             li .release data-key="commit" {
                 p {
                     (render_result(deployment)) " " (render_commit(deployment))
-                    @if let Some(reason) = deployment.message.lines().next() { small { (reason) } }
+                    @if !deployment.summary.is_empty() { small { (deployment.summary) } }
                 }
                 (render_output(deployment))
                 @if rights.allows(Action::Deploy, stack) { div .actions { (link_build_log(stack, deployment.number)) } }
@@ -294,7 +293,7 @@ fn render_commits(stack: &SourceStack, may_deploy: bool) -> Markup {
             },
             html! {
                 (render_result(deployment))
-                @if let Some(reason) = deployment.message.lines().next() { small { (reason) } }
+                @if !deployment.summary.is_empty() { small { (deployment.summary) } }
                 @if may_deploy { (link_build_log(&stack.name, deployment.number)) }
             },
             html! {

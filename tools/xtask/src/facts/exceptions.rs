@@ -33,11 +33,6 @@ pub const EXCEPTIONS: &[Exception] = &[
     allow("crates/client/src/rollout.rs", "message", "only avoids printing the same reason twice"),
     allow("crates/cluster/src/backup/restic_errors.rs", "cause", "output of restic"),
     allow(
-        "crates/cluster/src/sources/message.rs",
-        "message",
-        "decodes the stored pair of a summary and its details",
-    ),
-    allow(
         "crates/image/src/distribution/docker_config.rs",
         "message",
         "output of Docker's credential helpers",

@@ -119,6 +119,9 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         {
             Level::DEPLOYMENT_WARNINGS
         }
+        DeploymentStep::Delay { details: Some(_), .. } | DeploymentStep::Refuse { details: Some(_), .. } => {
+            Level::DEPLOYMENT_DETAILS
+        }
         DeploymentStep::Recheck { .. } | DeploymentStep::Conclude { .. } => Level::SEVENTH,
         _ => Level::SIXTH,
     };
@@ -132,15 +135,19 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         let mut updated = (**current).clone();
         let mut events = Vec::new();
         updated.message.clear();
+        // Only a preparation quotes files and builds.
+        updated.details = (state.level() >= Level::DEPLOYMENT_DETAILS).then(String::new);
         match step {
-            DeploymentStep::Delay { commit, message } => {
+            DeploymentStep::Delay { commit, message, details } => {
                 updated.commit = commit.clone();
                 updated.message = message.clone();
+                updated.details.clone_from(details);
             }
-            DeploymentStep::Refuse { commit, message } => {
+            DeploymentStep::Refuse { commit, message, details } => {
                 updated.state = DeploymentState::Failed;
                 updated.commit = commit.clone();
                 updated.message = message.clone();
+                updated.details.clone_from(details);
             }
             // Both steps assume that the commit gives the same stack as the running commit.
             DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }
