@@ -9,11 +9,13 @@
 //!
 //! * `requests`: turns a request into the spec that is proposed; `legacy_clients`: the part for old clients
 //! * `change`: the kinds of changes
-//! * `notes`: notes that need more than the simulation; `image_volumes`: those that need the image
+//! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`: those that need
+//!   the image
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
+mod image_versions;
 mod image_volumes;
 pub(crate) mod legacy_clients;
 mod notes;
@@ -129,6 +131,7 @@ async fn create_plan(
     // This comes first, because later errors could reveal what the stack contains.
     requester.check(state, &command)?;
     check_stack_files(requester, state, &spec)?;
+    let moved_tags = image_versions::list_moved_tags(state, &spec);
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
     let simulated = run_preview(move || -> Result<_, Status> {
@@ -152,6 +155,7 @@ async fn create_plan(
         .await
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))??;
     plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
+    plan.notes.extend(image_versions::describe_versions(images, &moved_tags).await);
     Ok(plan)
 }
 

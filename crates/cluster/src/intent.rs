@@ -96,8 +96,8 @@ impl KeptImage {
             KeepReason::Data => {
                 let update = CommandLine::wharf(["update", &self.service.to_string(), "--image", tag]);
                 format!(
-                    "a newer image of {tag} exists, but data was written with the present one, so that stays; to \
-                     take it: {update}, or apply with --resolve-image always"
+                    "a newer image of {tag} exists, but a service of this stack has written data with the \
+                     present one, so that stays; to take it: {update}, or apply with --resolve-image always"
                 )
             }
             KeepReason::RolledBackBuild => format!(

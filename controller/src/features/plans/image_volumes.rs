@@ -24,7 +24,7 @@ use wharf_cluster::{
 };
 use wharf_proto::{
     remarks::NoteKind,
-    v1::{PlannedNote, ResolveImage, node_images_reply::Reply, node_images_request::What},
+    v1::{DeclaredVolumes, PlannedNote, ResolveImage, node_images_reply::Reply, node_images_request::What},
 };
 
 /// Longest wait for the registries. A plan does not fail for lack of these notes.
@@ -37,6 +37,11 @@ const MAX_READS: usize = 8;
 pub trait ImageReader: Sync {
     /// Returns the paths of an image's `VOLUME` instructions, or `None` if the image cannot be read.
     async fn read_volumes(&self, image: &str) -> Option<Vec<String>>;
+
+    /// Returns the version that an image names in its label, if it does, and can be read.
+    async fn read_version(&self, _image: &str) -> Option<String> {
+        None
+    }
 }
 
 /// Reads images through a trusted node. Only the leader can do that.
@@ -60,6 +65,16 @@ impl<'a> NodeImages<'a> {
 #[tonic::async_trait]
 impl ImageReader for NodeImages<'_> {
     async fn read_volumes(&self, image: &str) -> Option<Vec<String>> {
+        Some(self.ask(image).await?.paths)
+    }
+
+    async fn read_version(&self, image: &str) -> Option<String> {
+        Some(self.ask(image).await?.version).filter(|version| !version.is_empty())
+    }
+}
+
+impl NodeImages<'_> {
+    async fn ask(&self, image: &str) -> Option<DeclaredVolumes> {
         let sessions = require_sessions(self.core).ok()?;
         let node = {
             let state = self.core.published.state();
@@ -71,7 +86,7 @@ impl ImageReader for NodeImages<'_> {
             self.holder.as_ref().map(|holder| sessions.reserve_stream(node, holder)).transpose().ok()?;
         let answer = ask_node(&sessions, node, What::Volumes(ResolveImage { name: image.to_owned() })).await;
         let Some(Reply::Volumes(declared)) = answer.ok()?.reply else { return None };
-        Some(declared.paths)
+        Some(declared)
     }
 }
 

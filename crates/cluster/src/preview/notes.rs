@@ -259,11 +259,12 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
 pub fn describe_image_volume(path: &str) -> String {
     format!(
         "its image declares a volume at {path}, so the task stays on its node once it has written there; to back \
-         that data up, mount a named volume with x-wharf-backup there"
+         that data up, mount a named volume with x-wharf-backup there before the first write"
     )
 }
 
-/// Returns a warning if a slot leaves its data behind, because a mount without a source comes or goes.
+/// Returns a warning if a slot leaves its data behind, because a mount hides a `VOLUME` of its image, or a
+/// mount without a source goes.
 fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
     let previous = before.service(service.id).filter(|previous| before.follows_compose(previous))?;
     let (old, new) = (&previous.spec.template.container, &service.spec.template.container);
@@ -273,7 +274,12 @@ fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
     };
     for (name, mount) in previous.list_all_image_volumes(old) {
         let path = &mount.path;
-        if new_paths.contains(path) && **name != *format_name(path, mount.slot) {
+        let is_hidden = if new_paths.contains(path) {
+            **name != *format_name(path, mount.slot)
+        } else {
+            new.has_mount_at(path) && !new.mounts.iter().any(|other| other.volume_name() == Some(&**name))
+        };
+        if is_hidden {
             return Some(format!(
                 "its data in {path} stays behind in volume {name}; to keep it, mount that volume, or nothing, there"
             ));

@@ -324,3 +324,13 @@ fn an_untrusted_node_does_not_get_back_a_slot_that_runs_elsewhere() {
     assert!(list_volumes(&world).is_empty());
     assert!(world.state.task(second.id).unwrap().is_wanted());
 }
+
+#[test]
+fn a_plan_warns_if_a_new_mount_hides_the_data_at_a_path_of_the_image() {
+    let mut world = start(replicated("db:1", 1));
+    let mounting = crate::world::spec::with_volume(replicated("db:1", 1));
+    assert!(!list_warnings(&world, mounting.clone()).contains("stays behind"));
+    write(&mut world, &["/data"]);
+    let warnings = list_warnings(&world, mounting);
+    assert!(warnings.contains("its data in /data stays behind"), "{warnings}");
+}
