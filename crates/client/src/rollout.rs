@@ -22,7 +22,7 @@ use crate::{
     watch::{Update, Watch},
 };
 use futures::StreamExt;
-use monitor::TaskMonitor;
+use monitor::{TaskMonitor, monitor_new_tasks};
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
 use status::{
@@ -608,32 +608,6 @@ impl RolloutWatcher<'_> {
             .map(|(reason, task)| format!("\n  {} {}: {reason}", task.name, describe_state(task)))
             .collect();
         format!("{message}{lines}")
-    }
-}
-
-/// Returns the status of a service whose tasks all run. It is pending until its new tasks have stayed up for
-/// the monitoring `period`.
-fn monitor_new_tasks(
-    monitor: &mut TaskMonitor,
-    before: &StateBeforeChange,
-    service: &Service,
-    tasks: &[&Task],
-    period: Duration,
-) -> ServiceStatus {
-    let running: Vec<&Task> =
-        tasks.iter().copied().filter(|task| task.state() == Some(TaskState::Running)).collect();
-    let is_known_to_work =
-        |task: &Task| monitor.has_passed_health_check(service, task) || before.running.contains(&task.id);
-    let monitored: Vec<&Task> = running.iter().copied().filter(|task| !is_known_to_work(task)).collect();
-    if monitor.is_monitoring(monitored.into_iter(), period) {
-        let period = humantime::format_duration(period);
-        ServiceStatus::Pending(format!("monitoring new tasks for {period}"))
-    } else if running.len() < service.up_to_date as usize {
-        // Services and tasks are watched separately, so the service may still count a task that has just
-        // failed.
-        ServiceStatus::Pending(String::new())
-    } else {
-        ServiceStatus::Done
     }
 }
 

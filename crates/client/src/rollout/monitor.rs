@@ -1,6 +1,7 @@
 //! Monitoring of new tasks: a command only succeeds once they have stayed up for the monitoring period of
 //! updates.
 
+use super::{ServiceStatus, StateBeforeChange};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -60,5 +61,31 @@ impl TaskMonitor {
     /// clears it: [`TaskMonitor::is_monitoring`] sets the next one during that check.
     pub fn take_next_end(&mut self) -> Option<Instant> {
         self.next_end.take()
+    }
+}
+
+/// Returns the status of a service whose tasks all run. It is pending until its new tasks have stayed up for
+/// the monitoring `period`.
+pub(super) fn monitor_new_tasks(
+    monitor: &mut TaskMonitor,
+    before: &StateBeforeChange,
+    service: &Service,
+    tasks: &[&Task],
+    period: Duration,
+) -> ServiceStatus {
+    let running: Vec<&Task> =
+        tasks.iter().copied().filter(|task| task.state() == Some(TaskState::Running)).collect();
+    let is_known_to_work =
+        |task: &Task| monitor.has_passed_health_check(service, task) || before.running.contains(&task.id);
+    let monitored: Vec<&Task> = running.iter().copied().filter(|task| !is_known_to_work(task)).collect();
+    if monitor.is_monitoring(monitored.into_iter(), period) {
+        let period = humantime::format_duration(period);
+        ServiceStatus::Pending(format!("monitoring new tasks for {period}"))
+    } else if running.len() < service.up_to_date as usize {
+        // Services and tasks are watched separately, so the service may still count a task that has just
+        // failed.
+        ServiceStatus::Pending(String::new())
+    } else {
+        ServiceStatus::Done
     }
 }
