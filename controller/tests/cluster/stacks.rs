@@ -218,7 +218,8 @@ async fn only_a_request_with_an_intent_is_amended_but_each_gets_the_warnings() {
     let mut spec = create_stack("on-failure");
     let container =
         spec.services.get_mut("web").unwrap().template.as_mut().unwrap().container.as_mut().unwrap();
-    let socket = "/var/run/docker.sock".to_owned();
+    // Clients send this path for a mount of Docker's socket.
+    let socket = "/run/wharf/cluster.sock".to_owned();
     let bind = v1::mount::Kind::Bind(v1::BindMount { source: socket.clone(), ..Default::default() });
     container.mounts.push(v1::Mount { target: socket, kind: Some(bind), ..Default::default() });
     let intent = v1::PlanIntent {
