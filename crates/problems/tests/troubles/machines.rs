@@ -37,7 +37,7 @@ fn a_takeover_from_docker_is_critical_while_it_stands_still_or_has_two_writers()
 #[test]
 fn the_remedy_of_a_troubled_node_fits_the_cause() {
     for (cause, remedy) in
-        [("disk", "image prune"), ("network", "doctor"), ("database", "dmesg"), ("", "journalctl")]
+        [("disk", "image prune"), ("network", "doctor"), ("database", "journalctl -k"), ("", "journalctl")]
     {
         let problem = judge_trouble(cause);
         let commands = list_commands(&problem).join("\n");
