@@ -2,8 +2,8 @@
 //! check.
 
 // These replace the macros of the standard library, which panic when the reader has left, as after
-// `wharf build 2>&1 | head`. `eprintln!` also cleans its message, which may contain any user's text.
-// `eprint!` is for text that its caller has cleaned and laid out.
+// `wharf build 2>&1 | head`. `eprintln!` also cleans its message, which may contain any user's text,
+// and adds `--context` to its advice. `eprint!` is for text that its caller has cleaned and laid out.
 macro_rules! eprint {
     ($($argument:tt)*) => {
         drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($argument)*)))
@@ -14,7 +14,7 @@ macro_rules! eprintln {
         eprint!("\n")
     };
     ($($argument:tt)*) => {
-        eprint!("{}\n", wharf_units::text::clean_message(&format!($($argument)*)))
+        eprint!("{}\n", wharf_units::text::clean_message(&crate::output::add_context(&format!($($argument)*))))
     };
 }
 

@@ -99,25 +99,3 @@ impl Remedy {
         format!("{} {}", escape_value(&self.text), self.format_command(context))
     }
 }
-
-/// Adds `--context` to the `commands` that a sentence names. A command may be only the beginning of what the
-/// sentence has. Nothing else changes, so the sentence may quote a program's output.
-#[must_use]
-pub fn format_sentence(sentence: &str, commands: &[CommandLine], context: Option<&str>) -> String {
-    if context.is_none() {
-        return sentence.to_owned();
-    }
-    let forms = Vec::from_iter(commands.iter().map(|command| (command.to_string(), command.format(context))));
-    let mut result = String::new();
-    let mut rest = sentence;
-    // One pass, so that no command is changed twice.
-    loop {
-        let found = forms.iter().filter(|(plain, _)| !plain.is_empty());
-        let first =
-            found.filter_map(|form| Some((rest.find(&form.0)?, form))).min_by_key(|(start, _)| *start);
-        let Some((start, (plain, with_context))) = first else { return result + rest };
-        result.push_str(&rest[..start]);
-        result.push_str(with_context);
-        rest = &rest[start + plain.len()..];
-    }
-}

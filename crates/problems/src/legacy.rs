@@ -2,10 +2,7 @@
 //! are stored, so they must not change.
 
 use wharf_cluster::{model::Deployment, releases::NO_EARLIER_VERSION};
-use wharf_proto::v1::{Problem, Rollout, RouteOutcomes};
-use wharf_units::CommandLine;
-
-use crate::{Kind, Subject, TypedProblem, find_subject};
+use wharf_proto::v1::{Rollout, RouteOutcomes};
 
 /// Message of a deployment that waits, because it would only repeat the one that is on trial.
 pub const REPEATS_TRIAL: &str = "the same commit is still being deployed, and gives the same stack";
@@ -15,25 +12,6 @@ pub const REPEATS_FAILURE: &str = "nothing was deployed, because the commit has 
 const UNSHARED: &str = "the directory is not shared: ";
 /// Start of the part of a good backup's message that says why the registry's backup has failed.
 const NO_IMAGES: &str = "the backup of the registry has failed: ";
-
-/// Beginnings of the commands in the stored reasons of the scheduler, of routes and of nodes.
-const STORED_COMMANDS: &[&[&str]] = &[
-    &["adopt"],
-    &["backup", "--repository"],
-    &["get", "certificates"],
-    &["machine", "add"],
-    &["network", "create"],
-    &["network", "ls"],
-    &["node", "rm"],
-    &["permit", "ls"],
-    &["proxy", "set"],
-    &["proxy", "show"],
-    &["restore", "--original-is-gone"],
-    &["rm", "service"],
-    &["status"],
-    &["upgrade"],
-    &["volume"],
-];
 
 /// Returns the warning for a backup that `writer` has stored in a directory, and that `others` do not find.
 /// It becomes a problem if it is the first part of the backup's message.
@@ -85,49 +63,4 @@ pub(crate) fn names_image_of(message: &str, host: &str) -> bool {
 /// Returns whether the kernel has refused the last connection of a proxy to a task.
 pub(crate) fn is_refused(outcomes: &RouteOutcomes) -> bool {
     outcomes.cause.contains("Connection refused")
-}
-
-/// Returns the beginnings of the commands that the stored text in the reason of a problem can name. If the
-/// reason can quote a program, each has the name of the problem's object, so that the quotation stays.
-pub(crate) fn list_stored_commands(problem: &Problem) -> Vec<CommandLine> {
-    let create = |arguments: &[&str]| CommandLine::wharf(arguments.iter().copied());
-    if !problem.kind().is_none_or(can_quote_program) {
-        return STORED_COMMANDS.iter().map(|arguments| create(arguments)).collect();
-    }
-    let (services, volumes) = (format!("{}/", problem.stack), format!("{}_", problem.stack));
-    let mut commands = vec![create(&["rollout", "undo", &services])];
-    commands.extend(["restart", "update"].map(|verb| create(&[verb, &services])));
-    commands.extend(["restore", "rm", "use"].map(|verb| create(&["volume", verb, &volumes])));
-    if !problem.node.is_empty() {
-        commands.push(create(&["node", "rm", &problem.node]));
-    }
-    match find_subject(problem) {
-        Some(Subject::Volume(name)) => {
-            commands.extend(["backup", "restore", "use"].map(|verb| create(&["volume", verb, name])));
-        }
-        Some(Subject::Source(name)) => {
-            commands.extend(["deploy", "set"].map(|verb| create(&["source", verb, name])));
-        }
-        _ => {}
-    }
-    commands
-}
-
-fn can_quote_program(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::SourceFailing
-            | Kind::CommitFailed
-            | Kind::CommitDelayed
-            | Kind::ImageUpdateFailing
-            | Kind::ServiceFailing
-            | Kind::ServiceWaiting
-            | Kind::SlowStart
-            | Kind::UpdateStopped
-            | Kind::UpdateRolledBack
-            | Kind::JobFailed
-            | Kind::ContainerFailing
-            | Kind::BackupFailing
-            | Kind::TargetFailing
-    )
 }

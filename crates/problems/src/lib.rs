@@ -13,7 +13,7 @@
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent release as a suspect, and what a rollback has left
-//! * `unplaced`: why a task finds no node; `commands`: commands within sentences
+//! * `unplaced`: why a task finds no node
 //! * `legacy`: the facts that stored state and agents have only as text
 //! * `states`: the state of a service or a stack in one word
 //! * `causes`: finds the problem of which another problem is a consequence
@@ -24,7 +24,6 @@ mod backups;
 mod causes;
 mod certificates;
 mod clocks;
-mod commands;
 mod containers;
 mod crash_loops;
 mod delivery;
@@ -58,7 +57,6 @@ mod volume_copies;
 pub use backups::{NodeAbsence, StrandedVolume, find_backup_problem, find_overdue_time};
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
-pub use commands::list_named_commands;
 pub use crash_loops::is_settled;
 pub use delivery::{find_image_problem, find_repeated_deployment, find_source_problems, find_target_problem};
 pub use directories::{

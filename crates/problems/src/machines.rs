@@ -15,7 +15,6 @@ use wharf_proto::v1::{Controller, Node, NodeDescription, Problem};
 
 use crate::{
     Kind, Severity, Work,
-    commands::name_command,
     disks::list_disk_remedies,
     problem::{advise, advise_on_machine, create_problem, offer_node_removal},
 };
@@ -128,10 +127,9 @@ pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId
             1 => "1 volume".to_owned(),
             _ => format!("{count} volumes"),
         };
-        let list = name_command(problem, &["volume", "ls"]);
         problem.remedies[removal]
             .text
-            .insert_str(0, &format!("It holds the {data} of {volumes} (see {list}). "));
+            .insert_str(0, &format!("It holds the {data} of {volumes} (see wharf volume ls). "));
     }
 }
 

@@ -11,6 +11,7 @@
 //! width.
 
 use super::{
+    advice::find_commands,
     cells::{measure, take_end, take_start},
     table::clean_row,
 };
@@ -83,10 +84,12 @@ impl Grid {
         table
     }
 
-    /// Returns the table with the sentences of its last column wrapped. If they have too little room, they go
-    /// below their rows.
+    /// Returns the table with the sentences of its last column wrapped. If they have too little room, or a
+    /// command would be split, they go below their rows.
     pub fn into_wrapped_table(mut self, width: usize) -> super::Table {
-        if self.fits_when_wrapped(width) || !self.ends_with_sentences() {
+        let splits_command = self.find_excess(width) > 0
+            && self.rows.iter().filter_map(|row| row.last()).any(|text| !find_commands(text).is_empty());
+        if (self.fits_when_wrapped(width) && !splits_command) || !self.ends_with_sentences() {
             let wrapped_width = self.find_wrapped_width(width);
             return self.into_table(wrapped_width);
         }

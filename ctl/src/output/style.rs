@@ -1,6 +1,7 @@
 //! Colours and line wrapping for human-readable output. Output for scripts has neither.
 
 use super::{
+    advice::{add_context, find_commands},
     cells::{measure, split_after_wide_letters},
     fit::find_terminal_width,
     use_colours,
@@ -58,7 +59,7 @@ impl Style {
         let mut column = measure(&clean_output(start));
         let mut is_first = true;
         for (ink, part) in parts {
-            let part = escape_value(part);
+            let part = escape_value(&add_context(part));
             let mut words = String::new();
             for (spaces, word) in self.split_words(part.trim_matches(' '), indent) {
                 let length = measure(word);
@@ -84,12 +85,23 @@ impl Style {
     }
 
     /// Returns the pieces of a text between which a line may end, each with the number of spaces before it.
+    /// A command is one piece, because its first line alone could do something else when it is pasted.
     fn split_words(self, text: &str, indent: usize) -> Vec<(usize, &str)> {
         let mut pieces = Vec::new();
         let mut spaces = 0;
-        for word in text.split(' ') {
+        let commands = find_commands(text);
+        let (mut start, mut end) = (0, 0);
+        for part in text.split(' ') {
+            end += part.len();
+            let (word, space) = (&text[start..end], end);
+            end += 1;
+            if space < text.len() && commands.iter().any(|command| command.contains(&space)) {
+                continue;
+            }
+            let is_command = commands.iter().any(|command| (start..space).contains(&command.start));
+            start = end;
             spaces += 1;
-            if self.width.is_some_and(|width| indent + measure(word) > width) {
+            if !is_command && self.width.is_some_and(|width| indent + measure(word) > width) {
                 pieces
                     .extend(split_after_wide_letters(word).map(|piece| (std::mem::take(&mut spaces), piece)));
             } else if !word.is_empty() {
@@ -106,9 +118,13 @@ mod tests {
 
     #[test]
     fn wrapping_keeps_spaces_and_counts_cells() {
-        let wrap = |text| Style { width: Some(10), has_colours: false }.wrap("", 2, &[(Ink::Plain, text)]);
+        let wrap =
+            |text: &str| Style { width: Some(10), has_colours: false }.wrap("", 2, &[(Ink::Plain, text)]);
         assert_eq!(wrap("a  b\nc"), "a  b\\nc");
         assert_eq!(wrap("東京 東京 東京"), "東京 東京\n  東京");
         assert_eq!(wrap("東京東京東京"), "東京東京東\n  京");
+        let command = "wharf --context a volume rm 東京 --node a2";
+        let sentence = format!("or else ({command}) wait");
+        assert_eq!(wrap(&sentence), format!("or else\n  ({command})\n  wait"));
     }
 }

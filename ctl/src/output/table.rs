@@ -5,7 +5,7 @@
 //! the layout of their first table, so that later rows line up with it.
 
 use super::{
-    Ink, Style, find_terminal_width,
+    Ink, Style, add_context, find_terminal_width,
     fit::{KEPT_COLUMNS, SPACING},
     measure, use_colours,
 };
@@ -216,7 +216,8 @@ impl Table {
 pub(super) fn clean_row(headers: &[impl AsRef<str>], cells: &mut [String]) {
     for (column, cell) in cells.iter_mut().enumerate() {
         let is_output = headers.get(column).is_some_and(|header| OUTPUT_COLUMNS.contains(&header.as_ref()));
-        *cell = if is_output { clean_output_line(cell) } else { escape_value(cell) };
+        let text = add_context(cell);
+        *cell = if is_output { clean_output_line(&text) } else { escape_value(&text) };
     }
 }
 

@@ -99,13 +99,14 @@ pub fn check(root: &Path) -> Result<Vec<String>> {
 
 /// Returns whether a path is code of the product for the present version.
 fn is_checked(path: &str) -> bool {
-    let is_exempt = |part: &str| {
-        let name = part.trim_end_matches(".rs");
-        name.starts_with("legacy")
-            || name.ends_with("_tests")
-            || matches!(name, "tests" | "examples" | "benches" | "fixture")
-    };
-    !path.starts_with("tools/") && !path.split('/').any(is_exempt)
+    !path.starts_with("tools/") && !is_test(path) && !path.split('/').any(|part| part.starts_with("legacy"))
+}
+
+/// Returns whether a path belongs to tests or examples.
+pub fn is_test(path: &str) -> bool {
+    path.split('/')
+        .map(|part| part.trim_end_matches(".rs"))
+        .any(|name| name.ends_with("_tests") || matches!(name, "tests" | "examples" | "benches" | "fixture"))
 }
 
 /// Word, literal or other character of the code.
@@ -206,7 +207,7 @@ fn split_tokens(code: &str) -> Vec<(usize, Token<'_>)> {
 }
 
 /// Returns the length of the string literal with which `code` begins.
-fn measure_string(code: &str) -> Option<usize> {
+pub fn measure_string(code: &str) -> Option<usize> {
     if let Some(raw) = code.strip_prefix('r').or_else(|| code.strip_prefix("br")) {
         let content = raw.trim_start_matches('#').strip_prefix('"')?;
         let end = format!("\"{}", "#".repeat(raw.len() - content.len() - 1));

@@ -1,5 +1,6 @@
 //! Chores of developers. `cargo xtask` lists them.
 
+mod advice;
 mod dependencies;
 mod facts;
 mod layers;
@@ -22,7 +23,7 @@ enum Work {
 }
 
 /// Name, description and work of each chore.
-const CHORES: [(&str, &str, Work); 16] = [
+const CHORES: [(&str, &str, Work); 17] = [
     (
         "check",
         "check the format, all lints, the libraries and the manual",
@@ -35,6 +36,7 @@ const CHORES: [(&str, &str, Work); 16] = [
         Work::Script("tools/scripts/prove.py"),
     ),
     ("tidy", "check only the project's own rules", Work::Function(tidy)),
+    ("advice", "renew the list of the messages that advise a command", Work::Function(write_advice)),
     ("book", "build the manual as a book: [--open]", Work::Script("tools/scripts/book")),
     ("fuzz", "fuzz the parsers: [SECONDS [TARGET...]] (root)", Work::Script("tools/scripts/fuzz")),
     ("pictures", "renew the pictures of the console (root)", Work::Script("tools/scripts/pictures")),
@@ -91,6 +93,10 @@ fn main() -> Result<()> {
     }
 }
 
+fn write_advice() -> Result<()> {
+    advice::write_list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?)
+}
+
 fn print_licences() -> Result<()> {
     let metadata = MetadataCommand::new().exec().context("cannot read the workspace")?;
     print!("{}", licences::list(&metadata)?);
@@ -98,8 +104,8 @@ fn print_licences() -> Result<()> {
 }
 
 /// Checks the dependencies, the layers, the source files, the links and line widths of the documentation,
-/// that pure crates use no clock, randomness or I/O, and that no fact is read from a sentence. Prints every
-/// problem before it fails.
+/// that pure crates use no clock, randomness or I/O, that no fact is read from a sentence, and that advice
+/// can get `--context`. Prints every problem before it fails.
 fn tidy() -> Result<()> {
     let metadata = MetadataCommand::new().no_deps().exec().context("cannot read the workspace")?;
     let root = metadata.workspace_root.as_std_path();
@@ -108,6 +114,7 @@ fn tidy() -> Result<()> {
     problems.extend(sources::check(&metadata, root)?);
     problems.extend(layers::check(&metadata)?);
     problems.extend(facts::check(root)?);
+    problems.extend(advice::check(root)?);
     problems.extend(replay::check(root)?);
     problems.extend(links::check(root)?);
     problems.extend(prose::check(root)?);

@@ -9,18 +9,16 @@ use crate::{
     commands::machine::redundancy::fetch_hint,
     failure::{FAILED, Failure, Result},
     output::{
-        Ink, Style, advise_wharf, find_advice_context, print_json_line, print_line, print_name, print_value,
+        Ink, Style, add_context, advise_wharf, find_advice_context, print_json_line, print_line, print_name,
+        print_value,
         time::{format_age, format_distance, format_timestamp, now_millis},
     },
 };
 use std::time::Duration;
 use wharf_client::{ErrorKind, problems::list_problems};
-use wharf_problems::{Severity, TypedProblem, list_named_commands, split_consequences};
-use wharf_proto::{
-    remedies::format_sentence,
-    v1::{GetRequest, Kind, Problem, Problems},
-};
-use wharf_units::{CommandLine, text::clean_output_line};
+use wharf_problems::{Severity, TypedProblem, split_consequences};
+use wharf_proto::v1::{GetRequest, Kind, Problem, Problems};
+use wharf_units::text::clean_output_line;
 
 /// Time between two requests of `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -109,9 +107,7 @@ fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
     }
     print_line(&summarize(list, ""))?;
     if !list.without_backup.is_empty() {
-        let commands = [CommandLine::wharf(["status", "STACK"])];
-        let hint = format_sentence(&list.without_backup, &commands, find_advice_context());
-        let lines = Style::detect().wrap("", 2, &[(Ink::Plain, &hint)]) + "\n";
+        let lines = Style::detect().wrap("", 2, &[(Ink::Plain, &list.without_backup)]) + "\n";
         eprint!("{lines}");
     }
     Ok(())
@@ -166,20 +162,15 @@ fn format_problem(problem: &Problem, indent: &str, time: &str) -> String {
     let mut lines = vec![style.wrap(&format!("{indent}{time}"), indent.len() + 2, &head)];
     let inner = format!("{indent}    ");
     let wrap = |ink, text: &str| style.wrap(&inner, inner.len() + 2, &[(ink, text)]);
-    let context = find_advice_context();
-    let commands = list_named_commands(problem);
     if !problem.reason.is_empty() {
-        lines.push(wrap(
-            Ink::Plain,
-            &format_sentence(&clean_output_line(&problem.reason), &commands, context),
-        ));
+        lines.push(wrap(Ink::Plain, &clean_output_line(&problem.reason)));
     }
     lines.extend(
         problem.details.iter().map(|line| wrap(Ink::Faint, &format!("> {}", clean_output_line(line)))),
     );
     for remedy in &problem.remedies {
-        let text = format_sentence(&remedy.text, &commands, context);
-        let command = remedy.format_command(context);
+        let text = add_context(&remedy.text);
+        let command = remedy.format_command(find_advice_context());
         // A command stays on one line, so that it can be copied.
         let gap = if style.fits(&format!("{inner}{text} {command}")) {
             " ".to_owned()

@@ -44,7 +44,7 @@ fn load_with(loader: &Loader<'_>, files: &ComposeFileArgs) -> Result<(LoadInput,
     }
     let mut loaded = loader.load_project(&input).map_err(|diagnostics| {
         // Each diagnostic cleans its own text, and begins its own line.
-        eprint!("{}\n", diagnostics.to_string().trim_end());
+        eprint!("{}\n", crate::output::add_context(diagnostics.to_string().trim_end()));
         Failure::failed("the Compose file is invalid; nothing was changed")
     })?;
     loaded.warnings.extend(wharf_compose::convert::find_unknown_placeholders(&loaded.project));

@@ -22,7 +22,6 @@ use wharf_client::rollout::describe_reason;
 use wharf_cluster::diff::Disclosure;
 use wharf_proto::{
     display::{describe_kept, find_verdict},
-    remedies::format_sentence,
     v1::{PlanUndoRequest, Release, UndoPlan, UndoRolloutRequest},
 };
 use wharf_units::CommandLine;
@@ -222,23 +221,13 @@ fn print_others(stack: &str, undo: &UndoPlan) {
 
 async fn plan_undo(client: &Client, request: PlanUndoRequest, disclosure: Disclosure) -> Result<UndoPlan> {
     let request = &PlanUndoRequest { show_values: disclosure == Disclosure::All, ..request };
-    let mut undo: UndoPlan = client
-        .call(|mut api| async move { api.plan_undo(request.clone()).await })
-        .await
-        .map_err(add_context)?;
+    let mut undo: UndoPlan =
+        client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await?;
     // Older controllers send all values.
     if let Some(plan) = &mut undo.plan {
         plan.disclose(disclosure);
     }
     Ok(undo)
-}
-
-/// Adds `--context` to the commands with which the controller refuses an undo.
-fn add_context(error: impl Into<Failure>) -> Failure {
-    let failure = error.into();
-    let starts =
-        [["rollout", "history"], ["rollout", "undo"], ["get", "controllers"]].map(CommandLine::wharf);
-    Failure { message: format_sentence(&failure.message, &starts, find_advice_context()), ..failure }
 }
 
 /// Sends an undo, and returns the release that it has made. Controllers below feature level 8 make none.
