@@ -1,7 +1,9 @@
 //! The cluster of a script: the simulation's quick control plane, the search for problems, and the machines.
 //! While time passes, it records what a user would see happen.
 
-use crate::{controller::release_view::convert_releases, machine::Machine, registry::Registry, text};
+use crate::{
+    controller::release_view::convert_releases, ledger::Start, machine::Machine, registry::Registry, text,
+};
 use anyhow::{Context, Result, anyhow};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -62,6 +64,8 @@ pub struct Cluster {
     pub registry: Registry,
     pub machines: BTreeMap<String, Machine>,
     pub problems: ProblemList,
+    /// Starts of programs that write, oldest first.
+    pub starts: Vec<Start>,
     examiner: Examiner,
     /// Last recorded state of each node and outcome of each release, by its description.
     seen: BTreeMap<String, String>,
@@ -76,6 +80,7 @@ impl Cluster {
             registry: Registry::default(),
             machines: BTreeMap::new(),
             problems: ProblemList::default(),
+            starts: Vec::new(),
             examiner: Examiner::default(),
             seen: BTreeMap::new(),
             last_change: (0, Timestamp(0)),
@@ -162,6 +167,7 @@ impl Cluster {
         let (state, now) = (self.control.state(), self.control.now());
         for machine in self.machines.values_mut() {
             machine.run_tasks(&state, &self.registry, now, &mut events);
+            self.starts.append(&mut machine.starts);
         }
         for machine in self.machines.values_mut() {
             for command in machine.report(&self.control.state(), now) {

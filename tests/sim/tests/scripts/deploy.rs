@@ -12,7 +12,7 @@ use wharf_client::{
 use wharf_proto::{
     display::describe_kept,
     plan_text::{PlainStyle, format_plan},
-    v1::{PlanDrainRequest, PlanIntent, PlanUndoRequest, UndoRolloutRequest},
+    v1::{PlanDrainRequest, PlanIntent, PlanUndoRequest, PlannedNote, UndoRolloutRequest},
 };
 
 fn load_stack(directory: &Path, options: &Deployment) -> Result<Stack, ApplyError> {
@@ -58,8 +58,14 @@ pub async fn plan(
     Ok(planned)
 }
 
-/// Prints the plan for the undo of a stack or of a service, and makes that change.
-pub async fn undo(client: &Client, name: &str, to: Option<u64>, output: &mut String) -> Result<()> {
+/// Prints the plan for the undo of a stack or of a service, and makes that change. Returns the notes of
+/// the plan.
+pub async fn undo(
+    client: &Client,
+    name: &str,
+    to: Option<u64>,
+    output: &mut String,
+) -> Result<Vec<PlannedNote>> {
     let (stack, service) = if name.contains('/') { ("", name) } else { (name, "") };
     let (stack, service) = (stack.to_owned(), service.to_owned());
     let request =
@@ -84,7 +90,8 @@ pub async fn undo(client: &Client, name: &str, to: Option<u64>, output: &mut Str
         expected_version: None,
         accepts_converted_data,
     };
-    client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await.map(drop)
+    client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await?;
+    Ok(undo.plan.map(|plan| plan.notes).unwrap_or_default())
 }
 
 /// Prints what the drain of a node will do to its tasks.

@@ -6,6 +6,7 @@
 //!   data and the images
 //! * `api`, `calls`, `controller`: the controller's handlers of requests, without Raft and a network
 //! * `remedies`: turns the advice of problems into steps
+//! * `stories`, `story_project`: generate scripts about data; `ledger` judges them
 //! * `text`: the layout of the output
 
 mod api;
@@ -13,11 +14,14 @@ mod cluster;
 mod controller;
 mod deploy;
 mod disk;
+mod ledger;
 mod machine;
 mod registry;
 mod remedies;
 mod script;
 mod session;
+mod stories;
+mod story_project;
 mod text;
 
 // The controller's source files find each other under these names.

@@ -21,6 +21,9 @@ pub struct Image {
     /// Text that its program cannot read. If its data has this text at a start, it exits with the code 1.
     #[arg(long)]
     pub rejects: Option<String>,
+    /// Path at which its program writes with each start.
+    #[arg(long)]
+    pub writes: Option<String>,
     /// Time that its program needs to stop.
     #[arg(long, value_parser = wharf_units::parse_duration, default_value = "1s")]
     pub stop_time: Duration,

@@ -43,15 +43,7 @@ pub fn run(lines: &[Line]) -> Result<String, Fault> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("it needs no I/O");
     let mut session = Session::new().expect("a temporary directory can be written");
-    for Line { number, text, step } in lines {
-        let Some(step) = step else {
-            session.output += &format!("{text}\n");
-            continue;
-        };
-        session.output += &format!("> {text}\n");
-        let taken = runtime.block_on(session.take(step));
-        taken.map_err(|error| Fault { line: *number, message: format!("{error:#}") })?;
-    }
+    runtime.block_on(session.run_lines(lines))?;
     Ok(session.output.replace(&*session.home.to_string_lossy(), "~"))
 }
 
@@ -63,18 +55,22 @@ struct Access {
     is_writable: bool,
 }
 
-struct Session {
-    cluster: Cluster,
+pub struct Session {
+    pub cluster: Cluster,
     client: Client,
     /// Directory that contains the projects, and the current one of them.
     home: PathBuf,
     directory: PathBuf,
-    output: String,
+    pub output: String,
+    /// Notes of the last plan that was applied.
+    pub notes: Vec<v1::PlannedNote>,
+    /// True if Wharf has refused the last step.
+    pub was_refused: bool,
     _files: TempDir,
 }
 
 impl Session {
-    fn new() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         let files = tempfile::tempdir()?;
         let cluster = Cluster::new();
         // The versions of secrets and of a project's files depend on the key.
@@ -86,12 +82,28 @@ impl Session {
         let client = calls::connect(Call { core: Arc::new(core) });
         let home = files.path().canonicalize()?;
         let directory = home.join(FIRST_DIRECTORY);
-        Ok(Session { cluster, client, home, directory, output: String::new(), _files: files })
+        let (output, notes, was_refused) = Default::default();
+        Ok(Session { cluster, client, home, directory, output, notes, was_refused, _files: files })
+    }
+
+    pub async fn run_lines(&mut self, lines: &[Line]) -> Result<(), Fault> {
+        for Line { number, text, step } in lines {
+            let Some(step) = step else {
+                self.output += &format!("{text}\n");
+                continue;
+            };
+            self.output += &format!("> {text}\n");
+            self.take(step).await.map_err(|error| Fault { line: *number, message: format!("{error:#}") })?;
+        }
+        Ok(())
     }
 
     async fn take(&mut self, step: &Step) -> Result<()> {
         let commands = self.cluster.control.view().index;
-        if let Err(error) = self.act(&step.action).await {
+        self.notes.clear();
+        let acted = self.act(&step.action).await;
+        self.was_refused = acted.is_err();
+        if let Err(error) = acted {
             let refusal: wharf_client::Error = error.downcast()?;
             self.output += &format!("error: {}\n", refusal.message.trim_end());
         }
@@ -118,9 +130,10 @@ impl Session {
             Action::Plan(options) => drop(deploy::plan(client, directory, options, output).await?),
             Action::Apply(options) => {
                 let PlannedStack { spec, plan } = deploy::plan(client, directory, options, output).await?;
+                self.notes.clone_from(&plan.notes);
                 client.apply_stack(spec, plan.version).await?;
             }
-            Action::Undo { name, to } => deploy::undo(client, name, *to, output).await?,
+            Action::Undo { name, to } => self.notes = deploy::undo(client, name, *to, output).await?,
             Action::Scale { replicas } => {
                 let replicas = replicas.iter().cloned().collect();
                 write_request!(client, scale_services, ScaleServicesRequest { replicas: replicas });

@@ -1,0 +1,177 @@
+//! Generates stories in which a user edits a project with a database, for each kind of storage. The ledger
+//! judges each start of the database. A failure prints the story as a script.
+
+use crate::{
+    ledger::{Breach, Consent, Ledger},
+    script,
+    session::Session,
+    story_project::{Edit, Project, StorageKind},
+};
+use fastrand::Rng;
+use std::{collections::BTreeMap, env};
+use wharf_proto::v1::PlannedNote;
+
+const DEFAULT_SEEDS: u64 = 24;
+const CHAPTERS: usize = 6;
+const NODES: [&str; 3] = ["a1", "a2", "a3"];
+
+type Outcome = Result<(), (Breach, String)>;
+
+struct Story {
+    session: Session,
+    rng: Rng,
+    project: Project,
+    ledger: Ledger,
+    /// True if the files may name other data than the database has, as after an undo or a refusal.
+    has_other_data_in_files: bool,
+}
+
+impl Story {
+    fn new(kind: StorageKind, seed: u64) -> Self {
+        Story {
+            session: Session::new().expect("a temporary directory can be written"),
+            rng: Rng::with_seed(seed),
+            project: Project::new(kind),
+            ledger: Ledger::default(),
+            has_other_data_in_files: false,
+        }
+    }
+
+    async fn tell(&mut self) -> Outcome {
+        let nodes = NODES.map(|node| format!("node {node}\n")).concat();
+        let push = self.project.format_push();
+        self.run(&format!("{nodes}image web:good\nimage web:broken --exit 1\n{push}")).await;
+        self.apply().await?;
+        for _ in 0..CHAPTERS {
+            match self.rng.u8(..10) {
+                0 => self.undo().await?,
+                1 => self.remove_and_apply().await?,
+                2 => self.reboot().await?,
+                _ => self.edit_and_apply().await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self, steps: &str) {
+        let Ok(lines) = script::parse(steps) else { panic!("the steps are invalid:\n{steps}") };
+        self.session.output += &steps
+            .lines()
+            .filter(|line| line.starts_with(' '))
+            .fold(String::new(), |contents, line| contents + line + "\n");
+        if let Err(fault) = self.session.run_lines(&lines).await {
+            panic!("{}\n{}", self.session.output, fault.message);
+        }
+    }
+
+    /// Returns whether the last plan has warned about data.
+    fn has_warned(&self) -> bool {
+        self.session.notes.iter().any(|note: &PlannedNote| note.kind == "data" && note.is_warning)
+    }
+
+    async fn edit(&mut self) {
+        for _ in 0..self.rng.u8(1..=2) {
+            let edit = Edit::choose(&mut self.rng);
+            self.has_other_data_in_files |= edit == Edit::ChangeMount;
+            let pushes = self.project.edit(edit);
+            self.run(&pushes).await;
+        }
+    }
+
+    async fn edit_and_apply(&mut self) -> Outcome {
+        self.edit().await;
+        self.project.has_failing_web = self.rng.u8(..3) == 0;
+        self.apply().await
+    }
+
+    async fn apply(&mut self) -> Outcome {
+        self.run(&format!("{}apply\n", self.project.format_file())).await;
+        let mut has_warned = self.has_warned();
+        if self.project.kind == StorageKind::Image && self.has_other_data_in_files {
+            // The file does not show that the path has moved, so a warning is not enough.
+            has_warned = self.session.was_refused;
+        }
+        if self.session.was_refused && self.has_other_data_in_files {
+            self.run("apply --accept-loss --quiet\n").await;
+        }
+        let consent = Consent {
+            takes_other_data: self.has_other_data_in_files && has_warned,
+            tag: Some(self.project.format_tag()),
+            takes_any_image: false,
+        };
+        // A rollback may come before the database has started on the data that the files name.
+        self.has_other_data_in_files &= self.project.has_failing_web;
+        assert!(!self.session.was_refused, "a harmless change is refused:\n{}", self.session.output);
+        self.judge(consent)
+    }
+
+    async fn undo(&mut self) -> Outcome {
+        self.run(&format!("undo {}\n", self.project.stack)).await;
+        self.has_other_data_in_files = true;
+        self.judge(Consent { takes_other_data: self.has_warned(), tag: None, takes_any_image: true })
+    }
+
+    async fn remove_and_apply(&mut self) -> Outcome {
+        // Without waiting, the next apply meets tasks that are still stopping.
+        let detach = if self.rng.bool() { " --detach" } else { "" };
+        self.run(&format!("down {}{detach}\n", self.project.stack)).await;
+        if self.rng.bool() {
+            self.project.stack.push('x');
+            // As under Compose, the names of volumes begin with that of the stack. The user has done this
+            // on purpose, and only an absolute path has to follow.
+            if self.project.kind != StorageKind::Absolute {
+                self.ledger = Ledger::default();
+            }
+        } else {
+            self.edit().await;
+        }
+        // A first release has nothing to return to.
+        self.project.has_failing_web = false;
+        self.apply().await
+    }
+
+    async fn reboot(&mut self) -> Outcome {
+        let node = NODES[self.rng.usize(..NODES.len())];
+        self.run(&format!("lose {node}\nreturn {node}\n")).await;
+        self.judge(Consent::default())
+    }
+
+    fn judge(&mut self, mut consent: Consent) -> Outcome {
+        for start in std::mem::take(&mut self.session.cluster.starts) {
+            self.ledger.record(start, &mut consent)?;
+        }
+        let machines = self.session.cluster.machines.values();
+        let mut containers = machines.flat_map(|machine| machine.containers.values());
+        if containers.any(|container| container.is_running() && container.image.writes.is_some()) {
+            return Ok(());
+        }
+        self.session.output += &crate::text::format_list(&self.session.cluster, script::List::Problems);
+        Err((Breach::Outage, "no task of the database runs".to_owned()))
+    }
+}
+
+fn read_number(variable: &str, default: u64) -> u64 {
+    env::var(variable).map_or(default, |text| text.parse().expect("seeds are numbers"))
+}
+
+#[test]
+fn a_database_finds_its_last_write_whatever_its_user_edits() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let first = read_number("WHARF_SIM_FIRST", 0);
+    let seeds = first..first + read_number("WHARF_STORY_SEEDS", DEFAULT_SEEDS);
+    let mut failures: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    let mut shortest: Option<String> = None;
+    for seed in seeds {
+        let kind = StorageKind::ALL[usize::try_from(seed % 4).unwrap()];
+        let mut story = Story::new(kind, seed);
+        let Err((breach, detail)) = runtime.block_on(story.tell()) else {
+            assert!(story.ledger.count_writes() > 0, "seed {seed} has started no database");
+            continue;
+        };
+        failures.entry(format!("{breach:?} with {kind:?}")).or_default().push(seed);
+        let report = format!("{}\nseed {seed}: {breach:?}: {detail}", story.session.output);
+        shortest = shortest.into_iter().chain([report]).min_by_key(String::len);
+    }
+    let advice = "to repeat one: WHARF_SIM_FIRST=SEED WHARF_STORY_SEEDS=1";
+    assert!(failures.is_empty(), "{}\nseeds: {failures:?}; {advice}", shortest.unwrap_or_default());
+}

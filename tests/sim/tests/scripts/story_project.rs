@@ -1,0 +1,136 @@
+//! The project of a generated story: a database with one kind of storage, and a web server that may fail.
+
+use fastrand::Rng;
+
+/// Names that the database has in turn.
+const DATABASE_NAMES: [&str; 3] = ["db", "postgres", "store"];
+
+/// Way in which the database gets its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageKind {
+    Named,
+    Project,
+    Absolute,
+    /// Only the image declares the path.
+    Image,
+}
+
+impl StorageKind {
+    pub const ALL: [Self; 4] = [Self::Named, Self::Project, Self::Absolute, Self::Image];
+}
+
+/// Change that a user makes to the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit {
+    Variable,
+    RenameService,
+    /// Another volume or directory at the same path. An image declares another path instead.
+    ChangeMount,
+    Upgrade,
+    /// Somebody else pushes another build of the database's tag.
+    MoveTag,
+    Replicas,
+}
+
+impl Edit {
+    pub fn choose(rng: &mut Rng) -> Self {
+        use Edit::{ChangeMount, MoveTag, RenameService, Replicas, Upgrade, Variable};
+        let edits = [Variable, RenameService, RenameService, ChangeMount, Upgrade, MoveTag, Replicas];
+        edits[rng.usize(..edits.len())]
+    }
+}
+
+#[derive(Clone)]
+pub struct Project {
+    pub kind: StorageKind,
+    pub stack: String,
+    /// Numbers of the edits of each kind so far.
+    renames: usize,
+    mounts: u32,
+    revision: u32,
+    version: u32,
+    replicas: u32,
+    pub has_failing_web: bool,
+}
+
+impl Project {
+    pub fn new(kind: StorageKind) -> Self {
+        let stack = "shop".to_owned();
+        Project {
+            kind,
+            stack,
+            renames: 0,
+            mounts: 0,
+            revision: 0,
+            version: 1,
+            replicas: 1,
+            has_failing_web: false,
+        }
+    }
+
+    pub fn get_database(&self) -> &'static str {
+        DATABASE_NAMES[self.renames % DATABASE_NAMES.len()]
+    }
+
+    pub fn format_tag(&self) -> String {
+        format!("postgres:{}", self.version)
+    }
+
+    /// Returns the step that pushes a build of the database's present tag.
+    pub fn format_push(&self) -> String {
+        let (tag, path) = (self.format_tag(), format!("/data{}", self.mounts));
+        match self.kind {
+            StorageKind::Image => format!("image {tag} --volume {path} --writes {path} --stop-time 3s\n"),
+            _ => format!("image {tag} --writes /data --stop-time 3s\n"),
+        }
+    }
+
+    /// Makes an edit, and returns the steps that push the images which it needs.
+    pub fn edit(&mut self, edit: Edit) -> String {
+        let has_only_image = self.kind == StorageKind::Image;
+        match edit {
+            Edit::Variable => self.revision += 1,
+            Edit::RenameService => self.renames += 1,
+            Edit::ChangeMount if has_only_image => {
+                self.mounts += 1;
+                return self.edit(Edit::Upgrade);
+            }
+            Edit::ChangeMount => self.mounts += 1,
+            Edit::Upgrade => {
+                self.version += 1;
+                return self.format_push();
+            }
+            Edit::MoveTag => return self.format_push(),
+            // Each replica has its own directory of the image, as under Docker.
+            Edit::Replicas if has_only_image => {}
+            Edit::Replicas => self.replicas = 3 - self.replicas,
+        }
+        String::new()
+    }
+
+    /// Returns the step that writes the Compose file.
+    pub fn format_file(&self) -> String {
+        let Project { stack, revision, replicas, .. } = self;
+        // The third mount is the first again, with older data.
+        let number = self.mounts % 2;
+        let volumes = match self.kind {
+            StorageKind::Named => format!("'data{number}:/data'"),
+            StorageKind::Project => format!("'./data{number}:/data'"),
+            StorageKind::Absolute => format!("'/srv/data{number}:/data'"),
+            StorageKind::Image => String::new(),
+        };
+        let (database, tag) = (self.get_database(), self.format_tag());
+        let web = if self.has_failing_web { "web:broken" } else { "web:good" };
+        let common = format!("restart: always, environment: {{REVISION: '{revision}'}}");
+        let mut lines = vec![
+            format!("name: {stack}"),
+            "services:".to_owned(),
+            format!("  {database}: {{image: '{tag}', {common}, volumes: [{volumes}], scale: {replicas}}}"),
+            format!("  web: {{image: '{web}', {common}, depends_on: [{database}]}}"),
+        ];
+        if self.kind == StorageKind::Named {
+            lines.push(format!("volumes: {{data{number}: {{}}}}"));
+        }
+        format!("file compose.yaml\n  {}\n", lines.join("\n  "))
+    }
+}
