@@ -94,6 +94,7 @@ impl Leader {
             node_trouble: false,
             unhealthy: false,
             hindrances: wharf_cluster::model::Hindrances::default(),
+            data: std::collections::BTreeMap::new(),
             never_started: false,
             exposed_port: None,
             image_volumes: None,

@@ -78,6 +78,7 @@ pub async fn create(member: &Member, size: Size) -> Result<(), Failure> {
             node_trouble: false,
             unhealthy: false,
             hindrances: wharf_cluster::model::Hindrances::default(),
+            data: std::collections::BTreeMap::new(),
             never_started: false,
             exposed_port: None,
             image_volumes: None,

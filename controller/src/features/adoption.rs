@@ -173,9 +173,9 @@ impl Relay {
         });
         for adopted in records.flat_map(|record| &record.volumes).filter(|volume| !volume.is_returned) {
             let (name, node) = (&adopted.target, &self.name);
-            let Some(volume) = state.volume(name).filter(|volume| !volume.nodes.is_empty()) else { continue };
+            let Some(volume) = state.volume(name).filter(|volume| volume.data.has_home()) else { continue };
             let has_data = state.node(self.node).is_some_and(|node| node.volumes.has_data_of(name));
-            if !volume.nodes.contains_key(&self.node) || volume.moving.is_some() || !has_data {
+            if !volume.data.is_on(self.node) || volume.moving.is_some() || !has_data {
                 return Err(Status::failed_precondition(format!(
                     "the data of volume {name} is not on node {node}, where Docker needs it; first run: \
                      wharf volume move {name} --to {node}"
@@ -206,8 +206,8 @@ impl Relay {
             let volume = state.volume(&name);
             let is_only_here = state.nodes_with_volume_data(&name).all(|node| node.id == self.node);
             (
-                volume.is_some_and(|volume| volume.nodes.contains_key(&self.node)),
-                is_only_here && volume.is_some_and(|volume| volume.found && volume.nodes.is_empty()),
+                volume.is_some_and(|volume| volume.data.is_on(self.node)),
+                is_only_here && volume.is_some_and(|volume| volume.found && !volume.data.has_home()),
             )
         };
         if is_assigned {

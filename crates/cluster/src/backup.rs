@@ -84,15 +84,10 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
     // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
     let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
     let is_done = volume.backups.last_good.is_some() && planted_bugs::is_active(Bug::BackupMadeOnce);
-    if !has_data(volume) || is_busy || is_done {
+    if !volume.data.is_used() || is_busy || is_done {
         return None;
     }
     volume.backups.find_due_time(schedule, now)
-}
-
-/// Returns whether a task has used the volume on one of its nodes, so that it may have data.
-fn has_data(volume: &Volume) -> bool {
-    volume.nodes.keys().any(|node| !volume.unused_on.contains(node))
 }
 
 /// Returns advice with the command that restores a volume whose node is lost. Returns `None` if the volume
@@ -109,7 +104,7 @@ pub fn advise_restore(volume: &Volume) -> Option<String> {
 #[must_use]
 pub fn list_nodes_with_restic(state: &State) -> BTreeSet<NodeId> {
     let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
-    saved.flat_map(|volume| volume.nodes.keys().copied()).collect()
+    saved.flat_map(|volume| volume.data.list_homes()).collect()
 }
 
 impl Volume {

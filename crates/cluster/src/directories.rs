@@ -127,7 +127,7 @@ pub fn format_volume_name(stack: &str, path: &str) -> String {
 /// it.
 #[must_use]
 pub fn has_data(state: &State, volume: &Volume) -> bool {
-    !volume.nodes.is_empty()
+    volume.data.has_home()
         || volume.find_origin().is_some()
         || state.nodes_with_relevant_data(&volume.name).next().is_some()
 }

@@ -236,7 +236,7 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
         // A job has no task after a rollback or before its first run, so the volumes of the spec count too,
         // if they are on a node.
         let declared = changed.spec.template.container.volume_names().filter_map(|name| state.volume(name));
-        names.extend(declared.filter(|volume| !volume.nodes.is_empty()).map(|volume| volume.name.clone()));
+        names.extend(declared.filter(|volume| volume.data.has_home()).map(|volume| volume.name.clone()));
     }
     let volumes = names.iter().filter_map(|name| state.volume(name));
     volumes

@@ -7,6 +7,7 @@
 //! * `isolation`, `kernel_settings`, `hooks`, `shared_namespaces`: parts of a container's settings
 //! * `standalone_container`: containers of `docker run`
 //! * `allocation`: the devices and namespaces that a task got on its node
+//! * `data`: where the data of a volume or an absolute path is, and who has written it
 //! * `directory`: the node that has the data of a slot's bind mount
 //! * `file`: secrets and configs
 //! * `access`, `provider`: accounts, their rights, and the identity providers through which they log in
@@ -26,6 +27,7 @@ mod console_session;
 mod container;
 mod controller;
 mod csi;
+mod data;
 mod delegate;
 mod dependency;
 mod device;
@@ -106,6 +108,7 @@ pub use csi::{
     CSI_DIR, CSI_SOCKET, CsiAttachment, CsiCopy, CsiCopyState, CsiDriver, CsiHandle, CsiObject, CsiOrigin,
     CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
 };
+pub use data::{DataFinding, DataId, DataMount, DataRecord, DataWriter, MAX_DATA_WRITERS};
 pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};

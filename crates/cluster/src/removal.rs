@@ -96,7 +96,7 @@ pub fn list_losses(state: &State, removal: &Removal) -> Vec<Loss> {
             let is_backed_up = |volume: &&Arc<Volume>| {
                 volume.stack.as_deref() == Some(stack.as_str())
                     && state.active_backup_policy(volume).is_some()
-                    && (!volume.nodes.is_empty() || volume.csi.is_some())
+                    && (volume.data.has_home() || volume.csi.is_some())
             };
             let volumes = state.volumes().filter(is_backed_up);
             let create = |name: &str| Loss { name: name.to_owned(), node: None, kind: LossKind::Backups };
@@ -197,10 +197,10 @@ fn judge_copies(state: &State, volume: &Volume, node: &Node) -> Vec<LossKind> {
 /// on which its data has vanished.
 fn list_homes_with_data(state: &State, volume: &Volume) -> BTreeSet<NodeId> {
     let has_data = |node: &&Arc<Node>| {
-        let is_empty = volume.unused_on.contains(&node.id) || volume.missing_on.contains(&node.id);
+        let is_empty = volume.data.is_reserved_on(node.id) || volume.data.is_missing_on(node.id);
         !is_empty || node.volumes.has_data_of(&volume.name)
     };
-    volume.nodes.keys().filter_map(|id| state.node(*id)).filter(has_data).map(|node| node.id).collect()
+    volume.data.list_homes().filter_map(|id| state.node(id)).filter(has_data).map(|node| node.id).collect()
 }
 
 /// Returns what is deleted with a volume, or with its unused copy on `only_node`.

@@ -27,6 +27,7 @@ mod cluster;
 pub(crate) mod cluster_repository;
 mod console_sessions;
 pub(crate) mod csi;
+mod data;
 pub mod dependency;
 mod dependents;
 mod device_needs;
@@ -141,6 +142,8 @@ pub struct State {
     volumes: OrdMap<Arc<str>, Arc<Volume>>,
     /// Bind-mounted directories with data, each of which ties a slot to a node.
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
+    /// Records of the absolute paths that bind mounts write to.
+    paths: OrdMap<Arc<str>, Arc<crate::model::DataRecord>>,
     networks: OrdMap<Arc<str>, Arc<Network>>,
     registries: OrdMap<Arc<str>, Arc<Registry>>,
     /// Git repositories from which stacks are deployed.
@@ -183,6 +186,8 @@ pub struct State {
     device_needs: OrdMap<DeviceNeed, u64>,
     /// Pairs of a volume and a node that reported data of it.
     volume_holders: OrdSet<(Arc<str>, NodeId)>,
+    /// Pairs of a stack and data that one of its services has written.
+    written_data: OrdSet<(Arc<str>, crate::model::DataId)>,
     /// Directories in `directories`, by their node.
     node_directories: OrdSet<(NodeId, DirectoryKey)>,
     /// Ports that are published on every node now, with their services.

@@ -23,8 +23,7 @@ const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 /// has no schedule or no data yet.
 #[must_use]
 pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
-    // `unused_on` contains the nodes to which the volume is assigned, but on which no task has used it yet.
-    let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
+    let has_data = volume.data.is_used();
     if !has_data {
         return None;
     }

@@ -117,7 +117,7 @@ pub fn warn_about_volume_data(problem: &mut Problem, state: &State, node: NodeId
     let removal = problem.remedies.iter().position(|remedy| remedy.kind() == RemedyKind::RemoveNode);
     let Some(removal) = removal else { return };
     let local = state.volumes().filter(|volume| !volume.is_shared() && !volume.removing);
-    let held = local.filter(|volume| volume.nodes.contains_key(&node) && !volume.unused_on.contains(&node));
+    let held = local.filter(|volume| volume.data.is_on(node) && !volume.data.is_reserved_on(node));
     let newer =
         state.volumes().filter(|volume| !volume.removing).filter_map(|volume| state.find_newer_copy(volume));
     let latest = newer.filter(|copy| copy.node.id == node);

@@ -46,9 +46,9 @@ pub fn find_standby_problems(state: &State, volume: &Volume, now: Timestamp) -> 
     let recent =
         volume.standby_history.failovers.iter().filter(|failover| now < failover.at.plus(FAILOVER_TIME));
     // A volume has no writer before its first use. A writer that was removed from the cluster is lost, too.
-    let writer = volume.nodes.keys().next();
+    let writer = volume.data.list_homes().next();
     let is_writer_lost =
-        writer.is_some_and(|id| state.node(*id).is_none_or(|node| node.status.state == NodeState::Down));
+        writer.is_some_and(|id| state.node(id).is_none_or(|node| node.status.state == NodeState::Down));
     // A writer that answers may have lost its data.
     let delay = volume.standby.as_ref().and_then(|record| record.delay.as_ref());
     let current = if let Some(choice) = crate::volume_copies::find_waiting_choice(state, volume, now) {
@@ -105,7 +105,7 @@ fn has_gone_back(volume: &Volume, kept: &KnownCopy<'_>) -> bool {
     let history = &volume.standby_history;
     let is_by_failover =
         |snapshot: &str| history.failovers.iter().any(|failover| failover.snapshot == snapshot);
-    volume.nodes.contains_key(&kept.node.id)
+    volume.data.is_on(kept.node.id)
         && history.left_last.as_ref().is_some_and(|left| !is_by_failover(&left.snapshot))
 }
 
@@ -227,7 +227,7 @@ pub(crate) fn explain_takeover(problem: &mut Problem, state: &State, name: &str)
 fn find_waiting_failover(state: &State, volume: &Volume) -> Option<Problem> {
     let unit = state.find_standby_unit(&volume.standby.as_ref()?.order.unit)?;
     let name = &volume.name;
-    let writer = volume.nodes.values().next()?;
+    let (_, writer) = volume.data.list_named_homes().next()?;
     let wait =
         if state.node(unit.record.order.writer).is_some_and(|node| node.status.state == NodeState::Ready) {
             let text = format!("To lose nothing, repair the disk of {writer}. On its machine, read:");

@@ -101,7 +101,7 @@ fn a_backup_is_overdue_when_the_next_one_is_due_or_after_six_hours() {
             Some(Arc::new(model::BackupPolicy { schedule, ..model::BackupPolicy::default() }));
         volume.backups.handled_until = Timestamp(0);
         assert_eq!(find_overdue_time(&volume), None, "it has no data");
-        volume.nodes.insert(NodeId(1), "a1".into());
+        volume.data = model::DataRecord::create_on(NodeId(1), "a1");
         assert_eq!(find_overdue_time(&volume), Some(Timestamp(hours * HOUR)));
     }
 }

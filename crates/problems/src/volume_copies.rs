@@ -25,7 +25,7 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
     if let Some(problem) = find_missing_data(state, volume, now) {
         return Some(problem);
     }
-    if volume.copies.is_empty() || volume.removing {
+    if !volume.data.has_reported_copies() || volume.removing {
         return None;
     }
     let name = &volume.name;
@@ -60,7 +60,7 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
         return create(format!("Volume {name} has later data on {}", newer.node.name), reason, remedies);
     }
     let copy = find_former_copy(state, volume)?;
-    let home = volume.nodes.keys().find_map(|id| state.node(*id));
+    let home = volume.data.list_homes().find_map(|id| state.node(id));
     let is_stranded = match home {
         Some(home) => home.status.state == NodeState::Down && volume.spec.standby.is_some(),
         None => state.nodes_with_volume_data(name).next().is_none(),
@@ -82,7 +82,7 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
 
 /// Returns a problem if the data of a volume has vanished on its node.
 fn find_missing_data(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
-    let node = volume.missing_on.iter().find_map(|id| state.node(*id)).filter(|_| !volume.removing)?;
+    let node = volume.data.list_missing().find_map(|id| state.node(id)).filter(|_| !volume.removing)?;
     let name = &volume.name;
     let mut copies = state.list_copies(volume);
     // Each node of a global service has other data.

@@ -50,6 +50,7 @@ impl v1::TaskReport {
                 failed_first_check: self.failed_first_check,
                 lacks_networks: self.lacks_networks,
             },
+            data: std::collections::BTreeMap::new(),
             never_started: self.never_started,
             // 0 means that the image exposes no TCP port.
             exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),

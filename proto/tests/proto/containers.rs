@@ -46,6 +46,7 @@ fn create_report() -> TaskReport {
         node_trouble: true,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

@@ -92,7 +92,7 @@ impl World {
         for volume in state.volumes().filter(|volume| is_moved_volume(&volume.name)) {
             let name = &*volume.name;
             for machine in &self.nodes {
-                let has_volume = machine.id.is_some_and(|id| volume.nodes.contains_key(&id));
+                let has_volume = machine.id.is_some_and(|id| volume.data.is_on(id));
                 let copy = machine.volumes.get(name);
                 let is_right = if has_volume {
                     self.checks.volumes.is_latest(name, &copy.copied().unwrap_or_default())
@@ -100,7 +100,11 @@ impl World {
                     copy.is_none()
                 };
                 ensure(is_right, || {
-                    format!("{name} is on {:?}, and {:?} has {copy:?}", volume.nodes, machine.id)
+                    format!(
+                        "{name} is on {:?}, and {:?} has {copy:?}",
+                        Vec::from_iter(volume.data.list_homes()),
+                        machine.id
+                    )
                 })?;
             }
         }

@@ -18,10 +18,8 @@ use wharf_proto::v1;
 impl View for v1::Volume {
     fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
         let selected = state.volumes().filter(|volume| {
-            let is_on = |node| {
-                volume.nodes.contains_key(&node)
-                    || state.nodes_with_copies(volume).any(|copy| copy.id == node)
-            };
+            let is_on =
+                |node| volume.data.is_on(node) || state.nodes_with_copies(volume).any(|copy| copy.id == node);
             filter.selects_stack(volume.stack.as_deref(), || find_volume_owner(volume))
                 && filter.selects_any_node(state, is_on)
                 && filter.selects_name(&volume.name)
@@ -88,16 +86,17 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
     // The nodes to which a CSI volume is attached are homes too.
     let attachments =
         volume.csi.iter().flat_map(|csi| &csi.attachments).filter(|(_, attachment)| attachment.is_active());
-    let attached = attachments.map(|(id, attachment)| (id, attachment.node_name.as_str()));
+    let attached = attachments.map(|(id, attachment)| (*id, attachment.node_name.as_str()));
     // The volume records the name of each node, so that a node that was removed can still be named.
-    let homes = volume.nodes.iter().map(|(id, name)| (id, &**name)).chain(attached).map(|(id, name)| {
-        let node = state.node(*id);
-        v1::VolumeHome {
-            node_id: id.to_string(),
-            node: node.map_or_else(|| name.to_string(), |node| node.name.clone()),
-            state: node.map_or_else(|| "gone".to_owned(), |node| node.status.state.to_string()),
-        }
-    });
+    let homes =
+        volume.data.list_named_homes().map(|(id, name)| (id, &**name)).chain(attached).map(|(id, name)| {
+            let node = state.node(id);
+            v1::VolumeHome {
+                node_id: id.to_string(),
+                node: node.map_or_else(|| name.to_string(), |node| node.name.clone()),
+                state: node.map_or_else(|| "gone".to_owned(), |node| node.status.state.to_string()),
+            }
+        });
     v1::Volume {
         spec: Some((&volume.spec).into()),
         homes: homes.collect(),
@@ -119,7 +118,7 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
 fn list_tied_volumes(state: &State, indexes: &Indexes<'_>, volume: &model::Volume) -> Vec<String> {
     // The volumes of a standby unit are handed over together, so they need not follow each other.
     let moves_alone = |volume: &model::Volume| {
-        volume.nodes.len() == 1
+        volume.data.count_homes() == 1
             && volume.spec.is_directory()
             && volume.standby.is_none()
             && !volume.removing
@@ -206,7 +205,7 @@ pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volu
 
 /// Returns the status of the volume's standby copy on another node, if the volume should have one.
 fn convert_standby(state: &State, volume: &model::Volume) -> Option<v1::StandbyStatus> {
-    if volume.spec.standby.is_none() || volume.nodes.is_empty() || volume.removing {
+    if volume.spec.standby.is_none() || !volume.data.has_home() || volume.removing {
         return None;
     }
     // `record.order` assigns the roles: it names the standby node, and the phase of a failover.

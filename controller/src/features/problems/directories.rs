@@ -31,14 +31,16 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn list_volume_homes<'a>(state: &'a State, task: &Task) -> Vec<(&'a str, &'a str)> {
     let names = state.volumes_of(task);
     let mut volumes = Vec::from_iter(names.iter().filter_map(|name| state.volume(name)));
-    volumes.retain(|volume| volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none());
+    volumes.retain(|volume| volume.data.count_homes() == 1 && !volume.is_shared() && volume.csi.is_none());
     volumes.sort_by(|first, second| {
         (first.spec.is_directory(), &first.name).cmp(&(second.spec.is_directory(), &second.name))
     });
     volumes.dedup_by(|first, second| first.name == second.name);
     let homes = volumes.into_iter();
     homes
-        .filter_map(|volume| Some((&*volume.name, state.node(*volume.nodes.keys().next()?)?.name.as_str())))
+        .filter_map(|volume| {
+            Some((&*volume.name, state.node(volume.data.list_homes().next()?)?.name.as_str()))
+        })
         .collect()
 }
 
@@ -57,7 +59,7 @@ impl Examination {
         }
         // Only the volumes of such paths have a binding, which tells when they are assigned to a node.
         let Some(binding) = volume.find_binding() else { return self };
-        let nodes_with_data = volume.nodes.len() + state.nodes_with_copies(volume).count();
+        let nodes_with_data = volume.data.count_homes() + state.nodes_with_copies(volume).count();
         // Data on several nodes is expected in two cases: `PerNode` volumes have it by design, and during a
         // move both nodes have it.
         let is_split = nodes_with_data > 1 && binding != Binding::PerNode && volume.moving.is_none();

@@ -349,7 +349,7 @@ fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination
     let view = crate::access::views::convert_backups(state, volume);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     // If the volume's node is down or drained, name that node as the cause.
-    let absence = find_absent_node(state, volume.nodes.keys().copied());
+    let absence = find_absent_node(state, volume.data.list_homes());
     if let (Some(problem), Some(absence)) = (&mut problem, absence) {
         absence.explain(problem);
     }

@@ -174,7 +174,7 @@ fn excludes_other_nodes(state: &State, task: &Task, name: &str) -> bool {
         return false;
     };
     let candidate = Candidate { template, service: task.service, slot: task.slot };
-    let mut others = state.nodes().filter(|node| !volume.nodes.contains_key(&node.id)).peekable();
+    let mut others = state.nodes().filter(|node| !volume.data.is_on(node.id)).peekable();
     others.peek().is_some() && others.all(|node| check_placement_rules(candidate, node).is_err())
 }
 
@@ -191,12 +191,12 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
     let names = state.volumes_of(task);
     let volumes = || names.iter().filter_map(|name| state.volume(name));
     volumes().find_map(|volume| {
-        let is_local = volume.nodes.len() == 1 && !volume.is_shared() && volume.csi.is_none();
+        let is_local = volume.data.count_homes() == 1 && !volume.is_shared() && volume.csi.is_none();
         if !is_local {
             return None;
         }
-        let (id, recorded_name) = volume.nodes.iter().next()?;
-        let absence = match state.node(*id) {
+        let (id, recorded_name) = volume.data.list_named_homes().next()?;
+        let absence = match state.node(id) {
             None => NodeAbsence::Removed,
             Some(node) if node.status.state != NodeState::Ready => NodeAbsence::Lost,
             Some(node) if node.availability == Availability::Drained => NodeAbsence::Drained,
@@ -211,7 +211,7 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
         };
         // Suggest a node for the restore. The task needs all its volumes on one node, so prefer the nodes of
         // its other volumes.
-        let homes = volumes().flat_map(|other| other.nodes.keys()).filter_map(|id| state.node(*id));
+        let homes = volumes().flat_map(|other| other.data.list_homes()).filter_map(|id| state.node(id));
         Some(StrandedVolume {
             name: &volume.name,
             node: state.node(*id).map_or(&**recorded_name, |node| node.name.as_str()),
@@ -266,7 +266,7 @@ fn is_slot_healthy(state: &State, service: &Service, tasks: &[&Arc<Task>], now: 
 fn list_nodes_of_slot(state: &State, tasks: &[&Arc<Task>]) -> Vec<NodeId> {
     let names = tasks.last().map(|task| state.volumes_of(task)).unwrap_or_default();
     let of_volumes =
-        names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.nodes.keys().copied());
+        names.iter().filter_map(|name| state.volume(name)).flat_map(|volume| volume.data.list_homes());
     // After a failover, the slot would not go back to its last node, so it does not wait for that.
     let has_failed_over = |node: &NodeId| {
         let mut volumes = names.iter().filter_map(|name| state.volume(name));

@@ -28,8 +28,11 @@ impl Examination {
     pub(super) fn with_failovers(mut self, state: &State, node: NodeId, now: Timestamp) -> Self {
         let is_writer = || state.list_standby_units().iter().any(|unit| unit.record.order.writer == node);
         // Its copy becomes the latest data if the writer returns with an older disk.
-        let has_copy =
-            || state.volumes().any(|volume| volume.standby.is_some() && volume.copies.contains_key(&node));
+        let has_copy = || {
+            state
+                .volumes()
+                .any(|volume| volume.standby.is_some() && volume.data.find_reported(node).is_some())
+        };
         if !self.problems.is_empty() && (is_writer() || has_copy()) {
             self.repeat_by(now.plus(INTERVAL));
         }

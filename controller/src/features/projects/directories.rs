@@ -387,7 +387,7 @@ impl<'a> Staging<'a> {
 
     /// Returns whether a volume exists and is placed on a node.
     fn has_node(&self, volume: &str) -> bool {
-        self.contents.state.volume(volume).is_some_and(|volume| !volume.nodes.is_empty())
+        self.contents.state.volume(volume).is_some_and(|volume| volume.data.has_home())
     }
 
     /// Returns `mount` with the version and the lineage of the files that the node merges into its volume. If

@@ -258,9 +258,8 @@ impl<'a> Staging<'a> {
             )));
         }
         let is_same_path = bind.path == path;
-        let node = state
-            .volume(name)
-            .and_then(|volume| volume.nodes.keys().next().copied().or(volume.find_origin()));
+        let node =
+            state.volume(name).and_then(|volume| volume.data.list_homes().next().or(volume.find_origin()));
         // A directory that the stack has had is never created again, because its data may only be elsewhere.
         let is_whole_volume = |other: &OfferedMount| {
             format_volume_name(self.contents.stack, &other.source) == *name

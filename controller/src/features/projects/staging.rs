@@ -262,7 +262,7 @@ fn choose_upload_node(
     volume: &str,
 ) -> Option<String> {
     if let Some(volume) = state.volume(volume)
-        && let Some(node) = volume.nodes.keys().find_map(|node| state.node(*node))
+        && let Some(node) = volume.data.list_homes().find_map(|node| state.node(node))
     {
         return Some(node.name.clone());
     }

@@ -213,7 +213,7 @@ pub(crate) async fn plan_loss(
     let state = call.read_latest().await?.state;
     let nodes = request.nodes.iter().map(|name| find_node(call, name)).collect::<Result<BTreeSet<_>, _>>()?;
     let mut notes = describe_standby_losses(&state, &nodes);
-    for volume in state.volumes().filter(|volume| !volume.copies.is_empty()) {
+    for volume in state.volumes().filter(|volume| volume.data.has_reported_copies()) {
         let copies = state.list_copies(volume);
         let lost = copies.iter().filter(|copy| nodes.contains(&copy.node.id) && !copy.snapshot.is_empty());
         let now = call.core.proposer.now();

@@ -67,7 +67,7 @@ pub(crate) async fn move_volume(
             /* stack */ None,
         ),
     };
-    let homes = state.volume(&request.name).into_iter().flat_map(|volume| volume.nodes.keys().copied());
+    let homes = state.volume(&request.name).into_iter().flat_map(|volume| volume.data.list_homes());
     for node in homes.chain([to]) {
         client.running.hold(sessions.reserve_stream(node, &call.to_holder())?);
     }
@@ -80,8 +80,7 @@ pub(crate) async fn move_volume(
 fn check_followers(state: &State, request: &MoveVolumeRequest, to: NodeId) -> Result<(), Status> {
     let name = &request.name;
     let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
-    let left_behind =
-        companions.iter().filter(|other| !other.nodes.contains_key(&to)).map(|other| &*other.name);
+    let left_behind = companions.iter().filter(|other| !other.data.is_on(to)).map(|other| &*other.name);
     let left_behind = Vec::from_iter(
         left_behind.filter(|other| !request.followers.iter().any(|follower| follower == other)),
     );
@@ -310,8 +309,8 @@ fn describe_selection(CopiedVolumes { names, unwritten, in_place }: &CopiedVolum
 fn check_new_node(state: &State, restored: &JobVolume) -> Result<(), Status> {
     let name = &restored.name;
     let companions = state.volume(name).map(|volume| list_companions(state, volume)).unwrap_or_default();
-    for other in companions.iter().filter(|other| !other.nodes.contains_key(&restored.node)) {
-        if let Some(node) = other.nodes.keys().find_map(|node| state.node(*node)) {
+    for other in companions.iter().filter(|other| !other.data.is_on(restored.node)) {
+        if let Some(node) = other.data.list_homes().find_map(|node| state.node(node)) {
             return Err(Status::failed_precondition(format!(
                 "services need volume {name} together with {}, which is on {1}: restore it with --node {1}, or if that node is \
                  lost: wharf node rm {1}",
@@ -457,7 +456,7 @@ fn find_volumes(
 /// password of the repository, so it must be trusted. Nodes that have made backups come first, because they
 /// have restic.
 fn choose_reader(state: &State, sessions: &Sessions, volume: &Volume) -> Option<NodeId> {
-    if volume.nodes.keys().any(|node| sessions.is_responding(*node)) {
+    if volume.data.list_homes().any(|node| sessions.is_responding(node)) {
         return None;
     }
     let with_restic = list_nodes_with_restic(state);

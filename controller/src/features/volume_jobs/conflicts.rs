@@ -15,7 +15,7 @@ pub(super) fn find_copies(state: &State, request: &VolumeJobRequest) -> Result<V
     let mut copies = Vec::new();
     // In a plain volume, the agent would delete a user's own directory.
     if let Some(volume) = state.volume(name).filter(|volume| volume.spec.directory.is_some()) {
-        let nodes = volume.nodes.keys().filter_map(|id| state.node(*id));
+        let nodes = volume.data.list_homes().filter_map(|id| state.node(id));
         let conflicting = nodes.filter(|node| node.volumes.conflicts.contains_key(&volume.name));
         copies.extend(conflicting.map(|node| JobVolume::new(state, volume, node.id)));
     }

@@ -19,7 +19,7 @@ impl VolumeMover {
                 .send_note(format!("stopping its tasks, and sending the last changes to its standby {to}"));
             let check = |state: &State| {
                 let volume = state.volume(&self.name);
-                if volume.is_some_and(|volume| volume.nodes.contains_key(&self.to)) {
+                if volume.is_some_and(|volume| volume.data.is_on(self.to)) {
                     return Some(Ok(()));
                 }
                 // The volume is not on the new node. If the phase of the handover has ended nevertheless, it

@@ -80,7 +80,7 @@ impl JobVolume {
                 Level::NODE_PATH_BACKUPS
             );
         }
-        let nodes: Vec<NodeId> = volume.nodes.keys().copied().collect();
+        let nodes: Vec<NodeId> = volume.data.list_homes().collect();
         let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
         let reason = match nodes[..] {
             _ if state.is_volume_lost(volume) => format!(
@@ -98,7 +98,7 @@ impl JobVolume {
     /// Returns a volume for a job on a node that need not have it.
     pub(crate) fn find_for_node(state: &State, volume: &Volume, node: NodeId) -> Result<Self> {
         // `find` handles a volume that the node has, and explains why the other cases are impossible.
-        if volume.removing || !can_copy(state, volume) || volume.nodes.contains_key(&node) {
+        if volume.removing || !can_copy(state, volume) || volume.data.is_on(node) {
             return JobVolume::find(state, volume);
         }
         Ok(JobVolume { is_elsewhere: true, ..JobVolume::new(state, volume, node) })
@@ -132,7 +132,7 @@ impl JobVolume {
     /// Fails if the volume was moved or removed since the start of the job.
     pub(super) fn check_is_on_node(&self, state: &State) -> Result<()> {
         let is_in_place =
-            |volume: &Volume| self.is_csi || self.is_elsewhere || volume.nodes.keys().eq([&self.node]);
+            |volume: &Volume| self.is_csi || self.is_elsewhere || volume.data.list_homes().eq([self.node]);
         if state.volume(&self.name).is_some_and(|volume| !volume.removing && is_in_place(volume)) {
             Ok(())
         } else {

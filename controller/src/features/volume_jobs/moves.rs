@@ -108,7 +108,7 @@ impl VolumeMover {
         let volume = state.volume(&self.name);
         match volume.and_then(|volume| volume.moving).filter(|moving| moving.to == self.to) {
             Some(moving) => Ok(Some(moving)),
-            None if volume.is_some_and(|volume| volume.nodes.contains_key(&self.to)) => Ok(None),
+            None if volume.is_some_and(|volume| volume.data.is_on(self.to)) => Ok(None),
             None => {
                 Err(Status::aborted(format!("the move of volume {} was interrupted: try again", self.name)))
             }

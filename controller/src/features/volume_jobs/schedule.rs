@@ -47,7 +47,7 @@ pub(super) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> LoopResult 
         }
         let are_connected = |names: &[Arc<str>]| {
             let volumes = names.iter().filter_map(|name| state.volume(name));
-            volumes.flat_map(|volume| volume.nodes.keys()).all(|node| sessions.is_responding(*node))
+            volumes.flat_map(|volume| volume.data.list_homes()).all(|node| sessions.is_responding(node))
         };
         for backup in find_due_backups(&state, core.proposer.now()) {
             if are_connected(&backup.volumes) || started.elapsed() > CONNECT_TIME {

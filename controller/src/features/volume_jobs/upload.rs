@@ -86,7 +86,7 @@ impl Uploader {
         };
         timeout(REPORT_TIMEOUT, reported).await.context("the node has not reported the data; try again")?;
         // The report of an untrusted node places no volume, but this leader has sent the data there itself.
-        if self.core.published.state().volume(&self.name).is_some_and(|volume| volume.nodes.is_empty()) {
+        if self.core.published.state().volume(&self.name).is_some_and(|volume| !volume.data.has_home()) {
             let command = Command::AcceptVolumeData { name: self.name.clone(), node: self.node };
             self.core.proposer.propose(/* request */ None, command).await?;
         }

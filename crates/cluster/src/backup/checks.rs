@@ -3,7 +3,7 @@
 //! A repository is checked after its first backup, and then weekly. Volumes that reach the same repository in
 //! the same way share one check.
 
-use super::{Repository, has_data, locate_repository};
+use super::{Repository, locate_repository};
 use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
@@ -111,7 +111,7 @@ fn find_untried_directory(state: &State, volume: &Volume) -> Option<UntriedDirec
     } else {
         &policy.repository
     };
-    let is_needed = has_data(volume) && !volume.removing && volume.csi.is_none() && is_directory(path);
+    let is_needed = volume.data.is_used() && !volume.removing && volume.csi.is_none() && is_directory(path);
     (is_needed && !is_tried).then(|| UntriedDirectory {
         volume: volume.name.clone(),
         node,
@@ -121,10 +121,10 @@ fn find_untried_directory(state: &State, volume: &Volume) -> Option<UntriedDirec
 
 /// Returns the node of a volume, if it has exactly one node, and that node is ready.
 fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
-    if volume.nodes.len() != 1 {
+    if volume.data.count_homes() != 1 {
         return None;
     }
-    let node = state.node(*volume.nodes.keys().next()?)?;
+    let node = state.node(volume.data.list_homes().next()?)?;
     (node.status.state == NodeState::Ready).then_some(node.id)
 }
 
@@ -136,7 +136,7 @@ fn find_ready_node(state: &State, volume: &Volume) -> Option<NodeId> {
 #[must_use]
 pub fn is_repository_known(state: &State, volume: &Volume, location: &str) -> bool {
     let is_directory = is_directory(location);
-    let shares_place = |other: &Volume| !is_directory || other.nodes.keys().eq(volume.nodes.keys());
+    let shares_place = |other: &Volume| !is_directory || other.data.list_homes().eq(volume.data.list_homes());
     state.volumes().any(|other| shares_place(other) && other.had_backup_in(location))
 }
 

@@ -1,11 +1,11 @@
 //! Writes a hint for users that lists what has no backup: volumes, bind mounts, and the replicated state of
 //! the cluster. A missing backup may be intended, so it is only a hint, and is not reported as a problem.
 
-use super::{has_data, locate_repository};
+use super::locate_repository;
 use crate::{
     access::{Action, Rights, find_service_owner, find_volume_owner},
     ids::NodeId,
-    model::{DirectoryEvidence, PREVIEW_MARK, Volume, is_system_directory},
+    model::{DirectoryEvidence, PREVIEW_MARK, Volume},
     state::State,
 };
 use std::{collections::BTreeSet, path::Path};
@@ -60,14 +60,12 @@ fn join_names(noun: &str, names: &[String], limit: usize) -> Option<String> {
 
 /// Returns whether a volume has lasting data of which Wharf has made no backup.
 fn lacks_backup(volume: &Volume) -> bool {
-    let option = |name: &str| volume.spec.options.get(name).map_or("", String::as_str);
-    let is_system_path = volume.spec.directory.is_none()
-        && volume.spec.find_node_path().is_some_and(|path| is_system_directory(Path::new(path)));
-    let is_read_only = option("o").split(',').any(|flag| flag == "ro");
-    let is_data = option("type") != "tmpfs" && !is_read_only && !is_system_path;
     // The backups of a volume with data on several nodes can only be from before that.
-    let has_backup = volume.backups.last_good.is_some() && volume.nodes.len() <= 1;
-    is_data && (has_data(volume) || volume.csi.is_some()) && !volume.removing && !has_backup
+    let has_backup = volume.backups.last_good.is_some() && volume.data.count_homes() <= 1;
+    volume.spec.can_hold_data()
+        && (volume.data.is_used() || volume.csi.is_some())
+        && !volume.removing
+        && !has_backup
 }
 
 /// Returns whether a volume has backups, but none in the repository that it declares now. A restore would not
@@ -88,7 +86,7 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
     let saved = state.volumes().filter(|volume| volume.backups.last_good.is_some());
     let saved: Vec<_> = saved.filter(|volume| volume.spec.find_node_path().is_some()).collect();
     let is_saved = |path: &str, node: NodeId| {
-        let on_node = saved.iter().filter(|volume| volume.nodes.contains_key(&node));
+        let on_node = saved.iter().filter(|volume| volume.data.is_on(node));
         on_node
             .filter_map(|volume| volume.spec.find_node_path())
             .any(|outer| Path::new(path).starts_with(outer))

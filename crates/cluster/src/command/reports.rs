@@ -3,10 +3,16 @@
 use crate::{
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{ContainerState, Exit, Hindrances, PortBinding, PublishedPort, TaskState, is_default},
+    model::{
+        ContainerState, DataFinding, Exit, Hindrances, PortBinding, PublishedPort, TaskState, is_default,
+    },
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 /// Directory of a node that a task uses through a bind mount, reported by an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +90,10 @@ pub struct TaskReport {
     /// Troubles of a task that goes on. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub hindrances: Hindrances,
+    /// What the node has found at the task's mounts, by their targets. So it can only speak about the data of
+    /// its own tasks. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub data: BTreeMap<String, DataFinding>,
 }
 
 impl TaskReport {
@@ -109,7 +119,11 @@ impl TaskReport {
             exposed_port,
             image_volumes,
             hindrances,
+            data,
         } = self;
+        if !data.is_empty() {
+            return Level::DATA_RECORDS;
+        }
         if !is_default(hindrances) {
             return Level::NINTH;
         }
@@ -135,6 +149,9 @@ impl TaskReport {
 
     /// Removes fields that controllers of `level` do not support.
     pub fn lower_to(&mut self, level: Level) {
+        if level < Level::DATA_RECORDS {
+            self.data.clear();
+        }
         if level < Level::NINTH {
             self.hindrances = Hindrances::default();
         }

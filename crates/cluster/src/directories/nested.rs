@@ -87,7 +87,7 @@ pub fn list_companions<'a>(state: &'a State, volume: &'a Volume) -> Vec<&'a Volu
     };
     // Volumes without a node, or with several, are not tied to one node, so they are left out.
     declared()
-        .filter(|other| other.name != volume.name && other.nodes.len() == 1 && contains(outer, other))
+        .filter(|other| other.name != volume.name && other.data.count_homes() == 1 && contains(outer, other))
         .collect()
 }
 

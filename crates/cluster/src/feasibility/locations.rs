@@ -135,7 +135,7 @@ impl<'a> Locations<'a> {
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
-        if volume.missing_on.contains(&node.id) {
+        if volume.data.has_vanished_on(node.id) {
             let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
             return Err(Reason::Volume(format!(
                 "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {})",
@@ -161,7 +161,7 @@ impl<'a> Locations<'a> {
             return Err(Reason::Volume(format!("volume plugin {driver} is not global")));
         }
         // The first placement records the scope of the plugin.
-        let becomes_shared = volume.nodes.is_empty() && scope == Some(PluginScope::Global);
+        let becomes_shared = !volume.data.has_home() && scope == Some(PluginScope::Global);
         // A task of a global service is only tied to the volume's node by a directory that is not `PerNode`.
         let needs_node_of_volume =
             is_replica || volume.find_binding().is_some_and(|binding| binding != Binding::PerNode);
@@ -189,21 +189,22 @@ impl<'a> Locations<'a> {
         }
         let name = &*volume.name;
         let added = self.added_nodes.get(name);
-        if volume.nodes.contains_key(&node.id) && node.volumes.awaits_report {
+        if volume.data.is_on(node.id) && node.volumes.awaits_report {
             return Err(Reason::Volume(format!(
                 "volume {name} was on the node, which has not connected since the cluster was restored"
             )));
         }
-        if volume.nodes.contains_key(&node.id) || added.is_some_and(|nodes| nodes.contains(&node.id)) {
+        if volume.data.is_on(node.id) || added.is_some_and(|nodes| nodes.contains(&node.id)) {
             return Ok(());
         }
-        if volume.nodes.is_empty() && added.is_none() {
+        if !volume.data.has_home() && added.is_none() {
             return self.check_existing_data(volume, node);
         }
         if self.state.is_volume_lost(volume) {
             return Err(self.describe_lost_volume(volume));
         }
-        Err(self.describe_location(name, volume.nodes.keys().chain(added.into_iter().flatten()).copied()))
+        Err(self
+            .describe_location(name, volume.data.list_homes().chain(added.into_iter().flatten().copied())))
     }
 
     /// Checks whether a volume that is on no node yet may be placed on `node`. If a node already has data of
@@ -277,9 +278,12 @@ impl<'a> Locations<'a> {
             if other.spec.directory.as_ref().is_none_or(|directory| directory.group != group) {
                 continue;
             }
-            let nodes = other.nodes.keys().chain(self.added_nodes.get(&other.name).into_iter().flatten());
-            let origin = if other.nodes.is_empty() { other.find_origin() } else { None };
-            for id in nodes.copied().chain(origin).filter(|id| self.state.node(*id).is_some()) {
+            let nodes = other
+                .data
+                .list_homes()
+                .chain(self.added_nodes.get(&other.name).into_iter().flatten().copied());
+            let origin = if !other.data.has_home() { other.find_origin() } else { None };
+            for id in nodes.chain(origin).filter(|id| self.state.node(*id).is_some()) {
                 if id == node.id {
                     return Ok(());
                 }
@@ -347,7 +351,8 @@ impl<'a> Locations<'a> {
 
     /// Describes a volume whose nodes have all left the cluster.
     fn describe_lost_volume(&self, volume: &Volume) -> Reason {
-        let nodes: Vec<&str> = volume.nodes.values().take(MAX_NAMED_NODES).map(|name| &**name).collect();
+        let nodes: Vec<&str> =
+            volume.data.list_named_homes().take(MAX_NAMED_NODES).map(|(_, name)| &**name).collect();
         let name = &volume.name;
         let nodes = nodes.join(", ");
         if let Some(copy) = self.state.find_spare_copy(volume).filter(|copy| !copy.snapshot.is_empty()) {
@@ -404,7 +409,7 @@ impl<'a> Locations<'a> {
             if !has_data && volume.is_some_and(|volume| is_placed_on_write(volume, candidate)) {
                 continue;
             }
-            if volume.is_some_and(|volume| volume.nodes.contains_key(&node)) {
+            if volume.is_some_and(|volume| volume.data.is_on(node)) {
                 continue;
             }
             let is_first_placement = !self.added_nodes.contains_key(name);

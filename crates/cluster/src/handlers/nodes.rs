@@ -90,9 +90,9 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
             // A volume that is being removed waits until its nodes have deleted the data. If only this node
             // is left, that report would never come, so the volume is removed now.
             let is_only_here = |volume: &&Arc<Volume>| {
-                // `volume.nodes` also contains nodes that have left the cluster.
-                let remaining = volume.nodes.keys().filter(|node| state.node(**node).is_some());
-                volume.removing && remaining.eq([&id])
+                // The homes include nodes that have left the cluster.
+                let remaining = volume.data.list_homes().filter(|node| state.node(*node).is_some());
+                volume.removing && remaining.eq([id])
             };
             let removed = state.volumes().filter(is_only_here);
             events.extend(removed.map(|volume| Event::VolumeRemoved { name: volume.name.clone() }));
@@ -134,7 +134,7 @@ pub(crate) fn replace(old: NodeId, new: NodeId, volumes: bool) -> Handler<'stati
         if !volumes {
             return Ok(events);
         }
-        for volume in state.volumes().filter(|volume| volume.nodes.contains_key(&old)) {
+        for volume in state.volumes().filter(|volume| volume.data.is_on(old)) {
             super::volumes::copies::check_successor(state, volume, successor)?;
             // If the new node reports no data of the volume, its backups are paused, so that backups of an
             // empty volume do not make the good ones expire.

@@ -163,7 +163,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
         return csi::remove(state, volume, record == VolumeRecord::DeleteNow);
     }
     let name = || volume.name.clone();
-    let current_nodes = volume.nodes.keys().copied().filter(|node| state.node(*node).is_some());
+    let current_nodes = volume.data.list_homes().filter(|node| state.node(*node).is_some());
     let nodes_with_data: BTreeSet<NodeId> =
         current_nodes.chain(state.nodes_with_volume_data(&volume.name).map(|node| node.id)).collect();
     // These nodes have not reported their volumes since the cluster was restored from a backup, so they may
@@ -177,7 +177,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     if record == VolumeRecord::Keep {
         // Backups of the empty volume would make the good backups expire, so they are paused.
         events.extend(backups::pause(state, volume));
-        events.extend(volume.nodes.keys().map(|node| Event::VolumeUnplaced { name: name(), node: *node }));
+        events.extend(volume.data.list_homes().map(|node| Event::VolumeUnplaced { name: name(), node }));
         events.extend(nodes_with_data.into_iter().chain(unreported).map(request_deletion));
     } else if record == VolumeRecord::DeleteNow || nodes_with_data.is_empty() {
         events.push(Event::VolumeRemoved { name: name() });
@@ -185,7 +185,7 @@ fn remove_everywhere(state: &State, volume: &Volume, record: VolumeRecord) -> Ve
     } else if !volume.removing {
         // The record stays until each node of the volume has confirmed the deletion (`confirm_deletion`).
         // Nodes with a stale copy are added to the volume, so that the removal waits for them too.
-        let copies = nodes_with_data.into_iter().filter(|node| !volume.nodes.contains_key(node));
+        let copies = nodes_with_data.into_iter().filter(|node| !volume.data.is_on(*node));
         events.extend(copies.map(|node| Event::VolumePlaced { name: name(), node }));
         events.extend(unreported.into_iter().map(request_deletion));
         events.push(Event::VolumeRemoving { name: name() });
@@ -218,12 +218,12 @@ pub(crate) fn confirm_deletion(node: NodeId, names: &[String]) -> Handler<'_> {
                 events.push(Event::VolumeDeletionConfirmed { name: name.as_str().into(), node });
             }
             let Some(volume) = state.volume(name) else { continue };
-            if !volume.removing || !volume.nodes.contains_key(&node) {
+            if !volume.removing || !volume.data.is_on(node) {
                 continue;
             }
             events.push(Event::VolumeDeletedOnNode { name: volume.name.clone(), node });
-            let mut others = volume.nodes.keys().filter(|other| **other != node);
-            if !others.any(|other| state.node(*other).is_some()) {
+            let mut others = volume.data.list_homes().filter(|other| *other != node);
+            if !others.any(|other| state.node(other).is_some()) {
                 events.push(Event::VolumeRemoved { name: volume.name.clone() });
             }
         }
@@ -325,7 +325,7 @@ fn is_created(state: &State, volume: &Volume) -> bool {
     let is_in_plugin =
         !volume.spec.driver.is_empty() && state.nodes_with_volume_data(&volume.name).next().is_some();
     let is_in_csi = volume.csi.as_ref().is_some_and(|csi| csi.storage.handle.is_some());
-    is_in_plugin || is_in_csi || !volume.nodes.is_empty()
+    is_in_plugin || is_in_csi || volume.data.has_home()
 }
 
 /// Returns whether `stack` may give a volume another driver. This is allowed for a found volume, and for a

@@ -322,3 +322,9 @@ impl Level {
     /// A rollback stores whether a user has accepted it.
     pub const RELEASE_ACCEPTANCE: Level = Level::NINTH;
 }
+
+/// Features of level 9 for the record of data.
+impl Level {
+    /// Nodes report whether the mounts of a task are written or missing, and the state records the writers.
+    pub const DATA_RECORDS: Level = Level::NINTH;
+}

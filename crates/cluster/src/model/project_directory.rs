@@ -111,14 +111,14 @@ impl Volume {
     /// to any node.
     #[must_use]
     pub fn is_unwritten_directory(&self) -> bool {
-        self.find_binding() == Some(Binding::OnWrite) && self.nodes.is_empty()
+        self.find_binding() == Some(Binding::OnWrite) && !self.data.has_home()
     }
 
     /// Returns whether the volume is a directory whose only place is another node.
     #[must_use]
     pub fn is_directory_elsewhere(&self, node: NodeId) -> bool {
         matches!(self.find_binding(), Some(Binding::OnWrite | Binding::AtStart))
-            && !self.nodes.is_empty()
-            && !self.nodes.contains_key(&node)
+            && self.data.has_home()
+            && !self.data.is_on(node)
     }
 }

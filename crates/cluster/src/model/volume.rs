@@ -3,11 +3,15 @@
 //! [`VolumeSpec`] is what a user declares, [`Volume`] adds what the cluster has done with it, and
 //! [`NodeVolumes`] is the data that one node has.
 
-use super::{BackupHistory, BackupPolicy, CsiSpec, CsiVolume, DirectorySpec, is_default};
+use super::{
+    BackupHistory, BackupPolicy, CsiSpec, CsiVolume, DataRecord, DirectorySpec, data::StoredVolume,
+    is_default, is_system_directory,
+};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::Arc,
 };
 
@@ -77,6 +81,17 @@ impl VolumeSpec {
         super::is_directory_volume(&self.driver, &self.options)
     }
 
+    /// Returns whether tasks can leave lasting data in the volume. They cannot if it is in memory or read-only,
+    /// or mounts a system directory.
+    #[must_use]
+    pub fn can_hold_data(&self) -> bool {
+        let option = |name: &str| self.options.get(name).map_or("", String::as_str);
+        let is_system_path = self.directory.is_none()
+            && self.find_node_path().is_some_and(|path| is_system_directory(Path::new(path)));
+        let is_read_only = option("o").split(',').any(|flag| flag == "ro");
+        option("type") != "tmpfs" && !is_read_only && !is_system_path
+    }
+
     fn is_network_file_system(&self) -> bool {
         if !self.driver.is_empty() {
             return false;
@@ -92,14 +107,15 @@ impl VolumeSpec {
 ///
 /// | storage | fields |
 /// |---|---|
-/// | a plain directory on a node | `nodes`; `moving` during a move; `standby` if it is replicated |
-/// | a mount from `options`, such as NFS | `nodes` |
-/// | a volume plugin | `nodes`; `global` if all nodes see the same data |
-/// | a CSI driver | `csi`, while `nodes` stays empty |
+/// | a plain directory on a node | `data`; `moving` during a move; `standby` if it is replicated |
+/// | a mount from `options`, such as NFS | `data` |
+/// | a volume plugin | `data`; `global` if all nodes see the same data |
+/// | a CSI driver | `csi`, while `data` has no home |
 ///
 /// `moving` and `hold` exclude each other, and neither begins while `removing` is set. A volume with
 /// `standby` changes its node by a handover instead of `moving`. `removing` clears `standby`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredVolume", into = "StoredVolume")]
 pub struct Volume {
     /// Full name.
     pub name: Arc<str>,
@@ -107,61 +123,34 @@ pub struct Volume {
     pub spec: VolumeSpec,
     /// Stack that first declared the volume; `None` if a user created the volume directly.
     pub stack: Option<Arc<str>>,
-    /// Nodes that the volume is on, with their names. Nodes that have left stay listed until the volume is
-    /// removed. Empty before the first use. Tasks of replicated services run on these nodes; a task of a
-    /// global service adds its own node.
-    pub nodes: BTreeMap<NodeId, Arc<str>>,
+    /// Where its data is, and who has written it.
+    pub data: DataRecord,
     /// True if the volume is being removed. It is deleted once its nodes have deleted the data.
     pub removing: bool,
     /// Creation time.
     pub created: Timestamp,
     /// True if the volume is known only because a node reported its data. The next stack that declares the
     /// volume determines its settings. (Since feature level 4.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub found: bool,
     /// Move to another node. No task may use the volume until the move has ended. (Since feature level 4.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub moving: Option<VolumeMove>,
-    /// Nodes on which the placement of a task has reserved the volume, and on which no task has started with
-    /// it yet. If the task ends before it starts, the volume leaves the node. (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub unused_on: BTreeSet<NodeId>,
     /// True if the volume's plugin has [`PluginScope::Global`], so that all nodes see the same data. (Since
     /// feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub global: bool,
     /// Number of the *hold* on the volume, if there is one. A hold keeps all tasks away while an operation
     /// such as a restore copies or replaces the data. The operation releases its volumes by this number.
     /// (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub hold: Option<u64>,
     /// Last backups. (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub backups: BackupHistory,
-    /// Progress in a CSI driver, from the first use on. `nodes` then stays empty. (Since feature level 5.)
-    #[serde(default, skip_serializing_if = "is_default")]
+    /// Progress in a CSI driver, from the first use on. `data` then has no home. (Since feature level 5.)
     pub csi: Option<Arc<CsiVolume>>,
     /// State of its replication to a second node, the standby, if it has one or is to get one. (Since feature
     /// level 7.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub standby: Option<Arc<super::Standby>>,
     /// Past changes to its standby. (Since feature level 7.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub standby_history: super::StandbyHistory,
-    /// Copies that nodes have reported. `State::list_copies` adds those that follow from other fields. (Since
-    /// feature level 8.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub copies: BTreeMap<NodeId, Vec<super::VolumeCopy>>,
-    /// True if the volume had data in a state that was recovered, and no node has confirmed that since.
-    /// (Since feature level 8.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub had_data_at_backup: bool,
-    /// Those of `nodes` on which the data has vanished. Tasks wait until it is back, or a person lets the
-    /// volume start empty. (Since feature level 8.)
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub missing_on: BTreeSet<NodeId>,
     /// Present if the volume has the data at a path that only an image declares. (Since feature level 8.)
-    #[serde(default, skip_serializing_if = "is_default")]
     pub image_mount: Option<Arc<super::ImageMount>>,
 }
 

@@ -78,6 +78,6 @@ impl Volume {
     /// Returns the first copy with this role that a node has reported.
     #[must_use]
     pub fn find_reported_copy(&self, node: NodeId, role: CopyRole) -> Option<&VolumeCopy> {
-        self.copies.get(&node)?.iter().find(|copy| copy.role == role)
+        self.data.find_reported(node)?.iter().find(|copy| copy.role == role)
     }
 }

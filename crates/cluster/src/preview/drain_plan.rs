@@ -183,7 +183,7 @@ fn find_volumes_used_with(state: &State, name: &str) -> VolumeSet {
 /// Returns whether the tasks of a volume have to run on `node`.
 fn is_bound_to(state: &State, name: &str, node: NodeId) -> bool {
     state.volume(name).is_some_and(|volume| {
-        volume.nodes.contains_key(&node) && !volume.removing && !volume.is_shared() && volume.csi.is_none()
+        volume.data.is_on(node) && !volume.removing && !volume.is_shared() && volume.csi.is_none()
     })
 }
 

@@ -249,7 +249,7 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
     // One volume serves as the example for all. The tasks of a global service never leave their nodes.
     let mut volumes = service.list_all_image_volumes(&service.spec.template.container);
     let (name, mount) = volumes.find(|(_, mount)| matches!(mount.slot, Slot::Replica(_)))?;
-    let node = after.volume(name)?.nodes.values().next()?;
+    let (_, node) = after.volume(name)?.data.list_named_homes().next()?;
     Some(format!("the data in {}, which its image declares, is in volume {name} on {node}", mount.path))
 }
 

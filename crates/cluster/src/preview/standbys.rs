@@ -118,7 +118,7 @@ fn find_effect(before: &State, after: &State, volume: &Volume) -> Option<Standby
         return Some(StandbyEffect::Hindered(format!("volume {name} has no standby: {obstacle}")));
     }
     // A volume that is on no node yet has no data to copy, so it needs no note.
-    let previous = before.volume(name).filter(|previous| !previous.nodes.is_empty())?;
+    let previous = before.volume(name).filter(|previous| previous.data.has_home())?;
     let change = match (previous.spec.standby, volume.spec.standby) {
         (None, Some(_)) => "gets a standby",
         // If the request never took effect, there is nothing to undo.

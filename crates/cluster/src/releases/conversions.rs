@@ -70,7 +70,7 @@ fn has_data(state: &State, service: &Service, spec: &ServiceSpec) -> bool {
     let is_unwritten = |mount: &Mount| {
         let volume = mount.volume_name().and_then(|name| state.volume(name));
         // Such a volume gets its node with the first write.
-        matches!(mount.kind, MountKind::Directory(_)) && volume.is_some_and(|volume| volume.nodes.is_empty())
+        matches!(mount.kind, MountKind::Directory(_)) && volume.is_some_and(|volume| !volume.data.has_home())
     };
     service.has_image_volumes(container)
         || container.mounts.iter().any(|mount| mount.holds_writable_data() && !is_unwritten(mount))

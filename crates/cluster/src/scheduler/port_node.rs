@@ -131,7 +131,7 @@ fn list_new_volumes<'a>(state: &State, service: &'a Service) -> Vec<&'a str> {
     }
     let names = service.spec.template.container.volume_names();
     names
-        .filter(|name| state.volume(name).is_none_or(|volume| volume.nodes.is_empty() && !volume.is_shared()))
+        .filter(|name| state.volume(name).is_none_or(|volume| !volume.data.has_home() && !volume.is_shared()))
         .collect()
 }
 

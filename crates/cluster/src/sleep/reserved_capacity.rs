@@ -115,7 +115,7 @@ fn find_data_node(state: &State, service: &Service) -> Option<NodeId> {
     let of_image = service.list_all_image_volumes(container).map(|(name, _)| (&**name).into());
     let of_volume = expand_volume_names(container, Some(context)).chain(of_image).find_map(|name| {
         let volume = state.volume(&name).filter(|volume| !volume.is_shared() && volume.csi.is_none())?;
-        if volume.nodes.len() == 1 { volume.nodes.keys().next().copied() } else { None }
+        if volume.data.count_homes() == 1 { volume.data.list_homes().next() } else { None }
     });
     of_volume.or_else(|| {
         let mut directories = state.directories_of(&service.name, 1);

@@ -34,7 +34,7 @@ pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     state.volume(name).is_none_or(|volume| {
         // A recovered state can name a node that was lost before a failover to this node.
         let is_abandoned = volume.standby.is_none() && state.is_volume_lost(volume);
-        volume.nodes.is_empty() || volume.nodes.contains_key(&node) || is_abandoned
+        !volume.data.has_home() || volume.data.is_on(node) || is_abandoned
     })
 }
 
@@ -75,9 +75,9 @@ pub fn may_be_last_copy(state: &State, node: NodeId, epoch: u64, names: &[String
                 .nodes()
                 .any(|other| other.volumes.awaits_report && other.status.state == NodeState::Down);
         };
-        let is_nowhere = volume.nodes.is_empty() && state.nodes_with_volume_data(name).next().is_none();
-        let is_home_without_data = volume.nodes.contains_key(&node)
-            && state.node(node).is_some_and(|own| !own.volumes.has_data_of(name));
+        let is_nowhere = !volume.data.has_home() && state.nodes_with_volume_data(name).next().is_none();
+        let is_home_without_data =
+            volume.data.is_on(node) && state.node(node).is_some_and(|own| !own.volumes.has_data_of(name));
         let is_abandoned = volume.standby_history.abandoned_epochs.contains(&epoch);
         !volume.removing
             && (is_nowhere || is_home_without_data || is_abandoned || state.is_volume_lost(volume))
@@ -88,7 +88,7 @@ pub fn may_be_last_copy(state: &State, node: NodeId, epoch: u64, names: &[String
 /// real one so gets its lease from its standby, and a former one gets none. And a unit that the leader is
 /// about to resume is not taken apart.
 fn keeps_last_order(state: &State, node: NodeId, volume: &Volume) -> bool {
-    let mut homes = volume.nodes.keys().filter_map(|id| state.node(*id));
+    let mut homes = volume.data.list_homes().filter_map(|id| state.node(id));
     if homes.any(|home| home.volumes.awaits_report) || !state.list_possible_writers(volume).is_empty() {
         return true;
     }
@@ -111,11 +111,11 @@ pub fn list_safe_ancestors<'a>(state: &State, volume: &'a Volume) -> &'a [String
         Some(record) => record.has_copy && record.delay.is_none(),
         None => volume.spec.standby.is_none(),
     };
-    let home = volume.nodes.keys().next().and_then(|id| state.node(*id));
+    let home = volume.data.list_homes().next().and_then(|id| state.node(id));
     let home =
         home.filter(|home| home.status.state == NodeState::Ready && home.volumes.has_data_of(&volume.name));
     match home.and_then(|home| volume.find_reported_copy(home.id, CopyRole::Live)) {
-        Some(live) if is_protected && volume.nodes.len() == 1 && !live.is_outdated => &live.ancestors,
+        Some(live) if is_protected && volume.data.count_homes() == 1 && !live.is_outdated => &live.ancestors,
         _ => &[],
     }
 }

@@ -45,7 +45,7 @@ pub fn must_release_writer(state: &State, standby: NodeId) -> bool {
 pub fn list_limits(state: &State, volume: &Volume) -> Vec<String> {
     let Some(policy) = volume.spec.standby else { return Vec::new() };
     // Without a standby, there is neither a lease nor a failover.
-    if volume.removing || volume.nodes.is_empty() || state.explain_missing_standby(volume).is_some() {
+    if volume.removing || !volume.data.has_home() || state.explain_missing_standby(volume).is_some() {
         return Vec::new();
     }
     let unit = volume.standby.as_ref().and_then(|record| state.find_standby_unit(&record.order.unit));

@@ -104,7 +104,7 @@ pub fn find_abandoned_writes<'a>(
     volume: &'a Volume,
     failover: &Failover,
 ) -> Option<KnownCopy<'a>> {
-    state.node_named(&failover.from).filter(|node| volume.nodes.contains_key(&node.id))?;
+    state.node_named(&failover.from).filter(|node| volume.data.is_on(node.id))?;
     let to = state.node_named(&failover.to)?.id;
     let before = find_former_epoch(&failover.snapshot)?;
     let failovers = &volume.standby_history.failovers;

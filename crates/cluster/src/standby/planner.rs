@@ -253,7 +253,7 @@ impl Planner {
         let Some(record) = volume.standby.as_deref() else {
             // After a recovery, the nodes go on with their last order. `check_writer_known` has the result.
             let Some(order) = volume.find_ended_order() else { return true };
-            let mut reports = volume.nodes.keys().filter_map(|id| self.find_latest(order, Some(*id)));
+            let mut reports = volume.data.list_homes().filter_map(|id| self.find_latest(order, Some(id)));
             return !reports
                 .any(|(time, report)| report.is_unchecked && now.duration_since(*time) < FRESH_TIME);
         };

@@ -69,6 +69,6 @@ impl State {
 /// the Docker plugin already has the volume.
 pub(crate) fn is_csi_volume(volume: &Volume, is_declared: impl FnOnce() -> bool) -> bool {
     // A Docker plugin has the volume if it is on a node already, or is global (available on all nodes).
-    let is_driver_undecided = !volume.spec.driver.is_empty() && volume.nodes.is_empty() && !volume.global;
+    let is_driver_undecided = !volume.spec.driver.is_empty() && !volume.data.has_home() && !volume.global;
     volume.csi.is_some() || volume.spec.csi.is_some() || (is_driver_undecided && is_declared())
 }

@@ -112,7 +112,7 @@ impl State {
     fn list_bound_paths<'a>(&'a self, container: &'a ContainerSpec) -> impl Iterator<Item = &'a str> {
         let volumes = container.volume_names().filter_map(move |name| self.volume(name));
         let is_supported = self.level() >= Level::NODE_PATH_BACKUPS;
-        let unplaced = volumes.filter(move |volume| is_supported && volume.nodes.is_empty());
+        let unplaced = volumes.filter(move |volume| is_supported && !volume.data.has_home());
         container.data_directories().chain(unplaced.filter_map(|volume| volume.spec.find_node_path()))
     }
 

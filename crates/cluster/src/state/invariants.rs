@@ -79,6 +79,7 @@ impl State {
             loads,
             device_needs,
             volume_holders,
+            written_data,
             node_directories,
             published_ports,
             dependents,

@@ -70,6 +70,8 @@ pub enum SnapshotItem {
     Volume(Arc<Volume>),
     /// Directory of a node that belongs to a slot. (Since feature level 5.)
     Directory(Arc<SlotDirectory>),
+    /// Record of an absolute path. (Since feature level 9.)
+    Path(Arc<str>, Arc<crate::model::DataRecord>),
     /// Record of one network.
     Network(Arc<Network>),
     /// Registry settings.
@@ -137,6 +139,7 @@ impl SnapshotItem {
             | SnapshotItem::Token(..)
             | SnapshotItem::Task(_)
             | SnapshotItem::Directory(_)
+            | SnapshotItem::Path(..)
             | SnapshotItem::FileVersion(..)
             | SnapshotItem::Project(..)
             | SnapshotItem::ProjectContent(..)
@@ -187,6 +190,7 @@ impl SnapshotItem {
             | SnapshotItem::File(_)
             | SnapshotItem::Project(..)
             | SnapshotItem::Directory(_)
+            | SnapshotItem::Path(..)
             | SnapshotItem::Network(_)
             | SnapshotItem::Audit(_)
             | SnapshotItem::Silence(_)
@@ -219,6 +223,7 @@ impl State {
             project_contents,
             volumes,
             directories,
+            paths,
             networks,
             registries,
             sources,
@@ -245,6 +250,7 @@ impl State {
             loads: _,
             device_needs: _,
             volume_holders: _,
+            written_data: _,
             node_directories: _,
             published_ports: _,
             dependents: _,
@@ -274,6 +280,7 @@ impl State {
             }))
             .chain(volumes.values().cloned().map(SnapshotItem::Volume))
             .chain(directories.values().cloned().map(SnapshotItem::Directory))
+            .chain(paths.iter().map(|(path, record)| SnapshotItem::Path(path.clone(), record.clone())))
             .chain(networks.values().cloned().map(SnapshotItem::Network))
             .chain(registries.values().cloned().map(SnapshotItem::Registry))
             .chain(cluster_repository.clone().map(SnapshotItem::ClusterRepository))
@@ -324,6 +331,10 @@ impl State {
             }
             SnapshotItem::Volume(volume) => self.restore_volume(volume),
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
+            SnapshotItem::Path(path, record) => {
+                self.paths.insert(path.clone(), record);
+                self.index_writers(&crate::model::DataId::Path(path));
+            }
             SnapshotItem::Network(network) => drop(self.networks.insert(network.name.clone(), network)),
             SnapshotItem::Registry(registry) => drop(self.registries.insert(registry.host.clone(), registry)),
             SnapshotItem::ClusterRepository(repository) => self.cluster_repository = Some(repository),

@@ -116,7 +116,7 @@ impl State {
         let names = template.container.volume_names().chain(of_image.map(|(name, _)| &**name));
         names.filter_map(|name| self.volume(name)).any(|volume| {
             volume.moving.is_some()
-                || (!volume.is_shared() && !volume.nodes.is_empty() && !volume.nodes.contains_key(&node))
+                || (!volume.is_shared() && volume.data.has_home() && !volume.data.is_on(node))
         })
     }
 

@@ -82,7 +82,7 @@ impl State {
         let mounts_it = |task: &Arc<Task>| {
             task.node == Some(node.id) && self.volumes_of(task).iter().any(|mounted| mounted == name)
         };
-        volume.nodes.contains_key(&node.id)
+        volume.data.is_on(node.id)
             || self.services_using_volume(name).iter().any(|user| {
                 self.list_namesakes(user).flat_map(|service| self.tasks_of(service.id)).any(mounts_it)
             })
@@ -100,13 +100,13 @@ impl State {
     /// Returns the nodes that have data under a volume's name, while the volume is on other nodes or on none
     /// yet.
     pub fn nodes_with_copies<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Arc<Node>> {
-        self.nodes_with_volume_data(&volume.name).filter(|node| !volume.nodes.contains_key(&node.id))
+        self.nodes_with_volume_data(&volume.name).filter(|node| !volume.data.is_on(node.id))
     }
 
     /// Returns whether all nodes of a volume have left the cluster.
     #[must_use]
     pub fn is_volume_lost(&self, volume: &Volume) -> bool {
-        !volume.nodes.is_empty() && volume.nodes.keys().all(|node| !self.nodes.contains_key(node))
+        volume.data.has_home() && volume.data.list_homes().all(|node| !self.nodes.contains_key(&node))
     }
 
     /// Returns the tasks that have a node, have not ended and use a volume.

@@ -62,6 +62,7 @@ fn report(world: &World, id: ServiceId, phase: ContainerPhase, exit_code: Option
         node_trouble: false,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

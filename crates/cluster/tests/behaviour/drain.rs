@@ -200,7 +200,7 @@ fn unused_volumes_and_those_of_global_services_do_not_move() {
     let (mut world, [from, ..]) = start_on_first_node(services);
     world.apply("shop", vec![("logs", logs)]).unwrap();
     world.run_until_idle();
-    assert!(["data", "logs"].iter().all(|name| world.state.volume(name).unwrap().nodes.contains_key(&from)));
+    assert!(["data", "logs"].iter().all(|name| world.state.volume(name).unwrap().data.is_on(from)));
     assert_eq!(plan_drain(&world.state, from, true).unwrap().moves, []);
 }
 

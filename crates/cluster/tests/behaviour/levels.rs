@@ -58,6 +58,7 @@ fn reports_can_be_lowered_to_an_older_level() {
         node_trouble: false,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

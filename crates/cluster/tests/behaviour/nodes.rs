@@ -40,7 +40,7 @@ fn a_replacement_node_gets_name_labels_and_volumes_of_the_previous_node() {
     let has_volume_data = true;
     let (world, _, new) = replace_lost_node(has_volume_data);
     assert_eq!(world.running("shop/db")[0].node, Some(new));
-    assert_eq!(world.state.volume("shop_data").unwrap().nodes.keys().collect::<Vec<_>>(), [&new]);
+    assert_eq!(world.state.volume("shop_data").unwrap().data.list_homes().collect::<Vec<_>>(), [new]);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn tasks_do_not_start_if_volumes_were_not_copied() {
     assert!(world.running("shop/db").is_empty());
     let reason = world.unplaced_reason("shop/db");
     assert!(reason.contains("volume shop_data") && reason.contains("left the cluster"), "{reason}");
-    assert_eq!(world.state.volume("shop_data").unwrap().nodes.keys().collect::<Vec<_>>(), [&previous]);
+    assert_eq!(world.state.volume("shop_data").unwrap().data.list_homes().collect::<Vec<_>>(), [previous]);
 }
 
 #[test]

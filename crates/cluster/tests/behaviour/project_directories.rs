@@ -249,7 +249,7 @@ fn writers_that_an_earlier_leader_has_spread_go_on_and_keep_both_copies() {
     // The problem `data-split` counts the same nodes.
     let state = &shop.world.state;
     let volume = state.volume("shop_dir.a").unwrap();
-    assert_eq!(volume.nodes.len() + state.nodes_with_copies(volume).count(), 2, "{volume:?}");
+    assert_eq!(volume.data.count_homes() + state.nodes_with_copies(volume).count(), 2, "{volume:?}");
     assert_eq!(state.nodes_with_volume_data("shop_dir.a").count(), 2);
 }
 
@@ -320,7 +320,7 @@ fn each_node_keeps_what_a_global_service_writes() {
         shop.settle();
     }
     assert!(tasks.len() == 2 && shop.list_tasks("logs") == tasks);
-    assert_eq!(shop.world.state.volume("shop_dir.a").unwrap().nodes.len(), 2);
+    assert_eq!(shop.world.state.volume("shop_dir.a").unwrap().data.count_homes(), 2);
 }
 
 #[test]
@@ -466,8 +466,7 @@ fn an_untrusted_node_claims_a_directory_only_with_a_task() {
     shop.apply(Project::from([("web", declare_writer(1, &["./html"]))]));
     let task = shop.world.running("shop/web").remove(0);
     let name = shop.world.state.volumes().next().unwrap().name.to_string();
-    let list_homes =
-        |shop: &Shop| Vec::from_iter(shop.world.state.volume(&name).unwrap().nodes.keys().copied());
+    let list_homes = |shop: &Shop| Vec::from_iter(shop.world.state.volume(&name).unwrap().data.list_homes());
     let writer = task.node.unwrap();
     let liar = shop.world.agents.keys().copied().find(|node| *node != writer).unwrap();
     for (node, homes) in [(liar, Vec::new()), (writer, vec![writer])] {

@@ -79,6 +79,7 @@ fn set_phase(world: &mut World, name: &str, phase: ContainerPhase) {
         node_trouble: false,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

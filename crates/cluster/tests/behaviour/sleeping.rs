@@ -226,7 +226,7 @@ fn nobody_waits_for_a_service_whose_sleeping_dependency_has_lost_its_node() {
     let mut rig = Rig::new(2, vec![("db", with_volume(sleeper("db:1"))), ("web", web)]);
     rig.run(IDLE);
     assert_eq!(rig.activity(DB), Asleep);
-    let node = *rig.world.state.volume("shop_data").unwrap().nodes.keys().next().unwrap();
+    let node = rig.world.state.volume("shop_data").unwrap().data.list_homes().next().unwrap();
     rig.world.lose_node(node);
     rig.leased = Some(("shop/web", Purpose::Command));
     rig.run(3);
@@ -385,7 +385,7 @@ fn plans_of_a_loss_and_of_a_drain_count_sleeping_services() {
         2,
         vec![("db", reserve(with_volume(sleeper("db:1")), 600)), ("web", web), ("wiki", sleeper("wiki:1"))],
     );
-    let home = *rig.world.state.volume("shop_data").unwrap().nodes.keys().next().unwrap();
+    let home = rig.world.state.volume("shop_data").unwrap().data.list_homes().next().unwrap();
     let other = rig.world.agents.keys().copied().find(|node| *node != home).unwrap();
     for node in [home, other] {
         rig.world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();

@@ -247,7 +247,7 @@ fn a_lost_store_fails_over_unless_a_task_runs_or_the_standby_fails() {
             world.run_for(1_000);
         }
         let volume = world.state.volume(DATA).unwrap();
-        assert_eq!(volume.nodes.contains_key(&standby), fails_over, "{volume:?}");
+        assert_eq!(volume.data.is_on(standby), fails_over, "{volume:?}");
         assert!(volume.standby_history.failovers.iter().all(|failover| failover.count_lost_seconds() < 20));
     }
 }

@@ -113,7 +113,7 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
     (0..4).for_each(|_| lead(&mut world, Duration::from_secs(3)));
     for name in [DATA, LOGS] {
         let volume = world.state.volume(name).unwrap();
-        assert!(volume.nodes.keys().eq([&standby]), "{volume:?}");
+        assert!(volume.data.list_homes().eq([standby]), "{volume:?}");
         assert!(volume.standby_history.failovers.len() == 1 && !volume.backups.paused, "{volume:?}");
     }
     assert_eq!(list_wanted_nodes(&world), [Some(standby)]);
@@ -350,7 +350,7 @@ fn a_returning_former_writer_does_not_get_a_volume_with_a_later_copy() {
     world.propose(Command::RemoveNode { node: writer, force: true }).unwrap();
     report_volumes(&mut world, former, &[]);
     report_volumes(&mut world, former, &[DATA, LOGS]);
-    assert!(!world.state.volume(DATA).unwrap().nodes.contains_key(&former));
+    assert!(!world.state.volume(DATA).unwrap().data.is_on(former));
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn begin_move(world: &mut World, task: TaskId, to: NodeId) -> impl Fn(bool) -> C
 fn list_volume_nodes(world: &World) -> Vec<NodeId> {
     let volume = world.state.volumes().next().unwrap();
     assert!(volume.moving.is_none());
-    volume.nodes.keys().copied().collect()
+    volume.data.list_homes().collect()
 }
 
 #[test]

@@ -397,7 +397,7 @@ fn a_volume_name_with_a_slot_template_creates_a_volume_for_each_slot() {
     assert_eq!(before.iter().collect::<BTreeSet<_>>().len(), 3, "each volume is on another node: {before:?}");
     for (slot, node) in (1..=3).zip(&before) {
         let volume = world.state.volume(&format!("shop_db-{slot}")).unwrap();
-        assert_eq!(volume.nodes.keys().copied().next(), *node);
+        assert_eq!(volume.data.list_homes().next(), *node);
         assert_eq!(world.state.tasks_using_volume(&volume.name).count(), 1);
         assert_eq!(world.state.services_using_volume(&volume.name).len(), 1);
     }

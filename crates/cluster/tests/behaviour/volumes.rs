@@ -19,7 +19,7 @@ fn replicas_run_only_on_the_node_of_their_volume() {
     world.run_until_idle();
     let node = world.running("shop/db")[0].node.unwrap();
     assert!(world.running("shop/db").iter().all(|task| task.node == Some(node)));
-    assert_eq!(world.state.volume("shop_data").unwrap().nodes.keys().collect::<Vec<_>>(), [&node]);
+    assert_eq!(world.state.volume("shop_data").unwrap().data.list_homes().collect::<Vec<_>>(), [node]);
     world.lose_node(node);
     world.run_until_idle();
     let name = world.state.node(node).unwrap().name.clone();
@@ -52,7 +52,7 @@ fn a_global_service_has_a_volume_on_every_node() {
     world.apply("shop", vec![("agent", with_volume(global("agent:1")))]).unwrap();
     world.run_until_idle();
     assert_eq!(world.running("shop/agent").len(), 3);
-    assert_eq!(world.state.volume("shop_data").unwrap().nodes.len(), 3);
+    assert_eq!(world.state.volume("shop_data").unwrap().data.count_homes(), 3);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn volumes_of_the_first_level_are_recorded_when_the_level_is_raised() {
     let node = world.running("shop/db")[0].node.unwrap();
     assert!(world.state.volume("shop_data").is_none());
     world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
-    assert!(world.state.volume("shop_data").unwrap().nodes.contains_key(&node));
+    assert!(world.state.volume("shop_data").unwrap().data.is_on(node));
     // Checks that a snapshot contains the complete state.
     world.recreate_replica();
 }
@@ -123,7 +123,7 @@ fn a_volume_leaves_the_node_where_its_first_task_did_not_start() {
     while !is_failed(&world) {
         world.run_round();
     }
-    assert!(world.state.volume("shop_data").unwrap().nodes.is_empty());
+    assert!(!world.state.volume("shop_data").unwrap().data.has_home());
     let failed_on = world.tasks("shop/db")[0].node.unwrap();
     world.failing = false;
     world
@@ -138,7 +138,7 @@ fn a_volume_leaves_the_node_where_its_first_task_did_not_start() {
     world.apply("shop", vec![("db", with_volume(replicated("missing:2", 1)))]).unwrap();
     world.run_for(60_000);
     assert!(world.tasks("shop/db").iter().any(|task| task.is_final() && task.template_version == 2));
-    assert!(world.state.volume("shop_data").unwrap().nodes.keys().eq([&node]));
+    assert!(world.state.volume("shop_data").unwrap().data.list_homes().eq([node]));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_volume_stays_while_another_task_on_the_node_may_use_it() {
     world.apply("shop", services).unwrap();
     world.run_for(10_000);
     let node = world.running("shop/good")[0].node.unwrap();
-    assert!(world.state.volume("shop_data").unwrap().nodes.keys().eq([&node]));
+    assert!(world.state.volume("shop_data").unwrap().data.list_homes().eq([node]));
     assert!(world.tasks("shop/bad").iter().all(|task| task.node.is_none_or(|other| other == node)));
 }
 

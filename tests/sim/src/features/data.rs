@@ -55,7 +55,7 @@ pub(super) struct Ledger {
 /// Returns whether a task on `node` writes data that all later tasks of the volume need.
 fn is_written(volume: &Volume, task: &Task, node: NodeId) -> bool {
     // Each task of a global service has its own data, and a project's path is only read until it has a node.
-    let is_only_read = volume.spec.directory.is_some() && !volume.nodes.contains_key(&node);
+    let is_only_read = volume.spec.directory.is_some() && !volume.data.is_on(node);
     matches!(task.slot, Slot::Replica(_)) && volume.spec.is_directory() && !volume.removing && !is_only_read
 }
 

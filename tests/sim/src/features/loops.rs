@@ -259,7 +259,7 @@ impl Round<'_> {
 fn find_backup_obstacle(state: &State, name: &str) -> Option<&'static str> {
     let is_ready = |node| state.node(node).is_some_and(|node| node.status.state == NodeState::Ready);
     let volume = state.volume(name)?;
-    if !volume.nodes.keys().copied().all(is_ready) {
+    if !volume.data.list_homes().all(is_ready) {
         return Some("its node does not respond");
     }
     if volume.hold.is_some() {

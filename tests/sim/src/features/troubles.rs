@@ -197,7 +197,7 @@ impl Scenario {
         let state = &*self.state;
         let history = &volume.backups;
         state.active_backup_policy(volume)?.schedule.as_ref()?;
-        let has_data = volume.nodes.keys().any(|node| !volume.unused_on.contains(node));
+        let has_data = volume.data.is_used();
         if !has_data || history.last_good.as_ref().is_some_and(|good| good.at >= since) {
             return None;
         }

@@ -135,7 +135,7 @@ impl Scenario {
         }
         let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
         let Some(node) = self.rng.choose(&nodes).copied() else { return };
-        let has_data = state.volumes().any(|volume| volume.nodes.contains_key(&node))
+        let has_data = state.volumes().any(|volume| volume.data.is_on(node))
             || state.directories_on(node).next().is_some();
         let strands_task = || {
             let plan = plan_drain(&state, node, false);
@@ -159,7 +159,7 @@ impl Scenario {
             if !self.platform.has_answered() {
                 continue;
             }
-            let own = state.volumes().filter(|other| other.nodes.contains_key(&node));
+            let own = state.volumes().filter(|other| other.data.is_on(node));
             let held = Some(own.chain([volume]).map(|held| held.name.to_string()).collect());
 
             self.findings.count("first writes to directories");

@@ -187,8 +187,8 @@ impl Cluster {
     /// Adds the homes and all copies to the history.
     fn note_copies(&mut self) {
         for name in VOLUMES {
-            let homes = self.state.volume(name).into_iter().flat_map(|volume| volume.nodes.keys());
-            let homes = Vec::from_iter(homes.map(|id| self.state.node_name(*id))).join(", ");
+            let homes = self.state.volume(name).into_iter().flat_map(|volume| volume.data.list_homes());
+            let homes = Vec::from_iter(homes.map(|id| self.state.node_name(id))).join(", ");
             let copies = self.machines.iter().enumerate().flat_map(|(index, machine)| {
                 let copies = machine.disk.list_writes(name).into_iter();
                 copies.map(move |(kind, writes)| format!("m{index} {kind} {}", format_writes(writes)))

@@ -62,7 +62,7 @@ fn scale_database(replicas: u32) -> Command {
 }
 
 fn move_volume(state: &State) -> Command {
-    let is_home = |node| state.volume(VOLUME).is_some_and(|volume| volume.nodes.contains_key(&node));
+    let is_home = |node| state.volume(VOLUME).is_some_and(|volume| volume.data.is_on(node));
     let to = state.nodes().map(|node| node.id).find(|node| !is_home(*node)).expect("there are several nodes");
     Command::MoveVolume { name: VOLUME.to_owned(), to }
 }

@@ -2,11 +2,13 @@
 //! commands that the dispatcher would propose for its reports.
 
 use crate::{
-    disk::{Disk, MountPoint, Storage, list_mounts},
+    disk::{Disk, MountPoint, Storage, list_mounts, locate},
+    ledger::{Start, Write},
     registry::{Image, Registry},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::Arc,
 };
 use wharf_cluster::{
@@ -87,6 +89,8 @@ pub struct Machine {
     node: NodeId,
     pub containers: BTreeMap<TaskId, Container>,
     pub disk: Disk,
+    /// Starts of programs that write, until the cluster collects them.
+    pub starts: Vec<Start>,
     /// Time at which it has lost its power, while it is off.
     off_since: Option<Timestamp>,
     /// Names of the volumes that exist here, also without data.
@@ -95,8 +99,8 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(node: NodeId) -> Self {
-        let (containers, disk, volumes) = Default::default();
-        Machine { node, containers, disk, off_since: None, volumes }
+        let (containers, disk, starts, volumes) = Default::default();
+        Machine { node, containers, disk, starts, off_since: None, volumes }
     }
 
     pub fn is_on(&self) -> bool {
@@ -164,6 +168,7 @@ impl Machine {
         let container = self.containers.get(&task.id).filter(|found| found.state == TaskState::Ready)?;
         let data = list_data(state, task, &container.image);
         let mut sharing = String::new();
+        let mut rivals = Vec::new();
         for (id, other) in self.containers.iter().filter(|(_, other)| other.is_running()) {
             let others = list_data(state, state.task(*id)?, &other.image);
             if other.name == container.name && !data.is_empty() && !others.is_empty() {
@@ -172,6 +177,7 @@ impl Machine {
             for mount in data.iter().filter(|mount| others.iter().any(|theirs| theirs.source == mount.source))
             {
                 sharing += &format!(", while {} can write to {}", other.name, mount.source);
+                rivals.extend((state.task(*id)?.service != task.service).then(|| other.name.clone()));
             }
         }
         for mount in list_mounts(state, task, &container.image) {
@@ -191,7 +197,14 @@ impl Machine {
         let has_check = state.template_of(task)?.container.healthcheck.is_some();
         container.state = if has_check { TaskState::Starting } else { TaskState::Running };
         container.started = Some(now);
-        let Container { name, image: Image { tag, build, .. }, .. } = container;
+        let Container { name, image: image @ Image { tag, build, .. }, .. } = &*container;
+        if let Some(path) = &image.writes {
+            let (location, _) = locate(&list_mounts(state, task, image), Path::new(path))?;
+            let found = self.disk.read(&location).last().cloned();
+            let text = format!("{name} (task {}, {tag}#{build})", task.id);
+            self.disk.append(location, &text);
+            self.starts.push(Start { found, rivals, write: Write { text, tag: tag.clone(), build: *build } });
+        }
         Some(format!("{name} on {} starts with {tag}#{build}{sharing}", state.node_name(self.node)))
     }
 
@@ -232,7 +245,7 @@ impl Machine {
     fn report_data(&mut self, state: &State) -> Vec<Command> {
         let node = self.node;
         let mut commands = Vec::new();
-        let removing = state.volumes().filter(|volume| volume.removing && volume.nodes.contains_key(&node));
+        let removing = state.volumes().filter(|volume| volume.removing && volume.data.is_on(node));
         let given_up = state.node(node).into_iter().flat_map(|known| known.volumes.to_delete.keys());
         let names =
             Vec::from_iter(removing.map(|volume| &volume.name).chain(given_up).map(ToString::to_string));

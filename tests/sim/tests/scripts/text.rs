@@ -61,7 +61,7 @@ fn list_tasks(cluster: &Cluster, state: &State) -> Vec<String> {
 
 fn list_volumes(state: &State) -> Vec<String> {
     let lines = state.volumes().map(|volume| {
-        let nodes = Vec::from_iter(volume.nodes.keys().map(|node| state.node_name(*node))).join(", ");
+        let nodes = Vec::from_iter(volume.data.list_homes().map(|node| state.node_name(node))).join(", ");
         let users = Vec::from_iter(state.services_using_volume(&volume.name).iter().map(ToString::to_string));
         let nodes = if nodes.is_empty() { "no node" } else { &nodes };
         let users =

@@ -95,10 +95,10 @@ fn find_volume_from_earlier_name<'a>(state: &'a State, node: NodeId, name: &str)
 /// * no stack's Compose file declares it
 /// * the users of another node have not created it
 pub(super) fn may_use_volume(state: &State, node: NodeId, volume: &Volume) -> bool {
-    if volume.nodes.contains_key(&node) {
+    if volume.data.is_on(node) {
         return true;
     }
-    let fits_any_node = volume.nodes.is_empty() || volume.is_shared();
+    let fits_any_node = !volume.data.has_home() || volume.is_shared();
     fits_any_node && !is_declared(volume.stack.as_deref()) && !is_of_other_node(state, node, &volume.name)
 }
 

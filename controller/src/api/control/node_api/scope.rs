@@ -364,7 +364,7 @@ impl NodeScope {
     /// Fails unless a volume is on this node only, and users of a node have created it.
     pub(super) fn check_volume_removal(self, state: &State, name: &str) -> Result<(), Status> {
         let volume = state.volume(name).ok_or_else(|| missing_error("volume", name))?;
-        let is_elsewhere = volume.nodes.keys().any(|node| *node != self.0);
+        let is_elsewhere = volume.data.list_homes().any(|node| node != self.0);
         // `docker compose down -v` removes volumes by name, and so can hit the volume of a project with the
         // same name at the cluster's endpoint. This is reported as a conflict, because Compose continues
         // after that error.
@@ -375,7 +375,7 @@ impl NodeScope {
         // Besides the node's own volumes, this accepts those that users created at another node, or under an
         // earlier name of this node, if their data is here. `is_elsewhere` excludes data on other nodes.
         let is_of_node =
-            is_own(state, self.0, name) || (creating_node(name).is_some() && !volume.nodes.is_empty());
+            is_own(state, self.0, name) || (creating_node(name).is_some() && volume.data.has_home());
         if !is_of_node || is_elsewhere || is_declared(volume.stack.as_deref()) {
             return Err(Status::permission_denied(format!(
                 "volume {name} belongs to the cluster; to delete it with its data: wharf volume rm {name}"

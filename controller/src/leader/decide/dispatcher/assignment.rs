@@ -297,10 +297,7 @@ impl Assignment {
 /// reports the others only after a container has written to them.
 fn list_placed_directories(state: &State, container: &ContainerSpec, node: NodeId) -> Vec<String> {
     let names = container.directory_mounts().map(|mount| &mount.volume);
-    names
-        .filter(|name| state.volume(name).is_some_and(|volume| volume.nodes.contains_key(&node)))
-        .cloned()
-        .collect()
+    names.filter(|name| state.volume(name).is_some_and(|volume| volume.data.is_on(node))).cloned().collect()
 }
 
 /// Returns a container's volumes that have a standby copy, or are about to get one. The task waits until its

@@ -56,8 +56,8 @@ impl DispatcherState {
                 self.mark_tasks_changed(state, *id);
             }
             Event::VolumeRemoving { name } => {
-                let nodes = state.volume(name).map(|volume| volume.nodes.clone()).unwrap_or_default();
-                for node in nodes.into_keys() {
+                let homes = state.volume(name).into_iter().flat_map(|volume| volume.data.list_homes());
+                for node in Vec::from_iter(homes) {
                     self.update_outbox(node, |outbox| outbox.volumes_to_delete = true);
                 }
             }

@@ -102,6 +102,7 @@ pub(super) fn report(task: TaskId, node: NodeId, state: TaskState) -> TaskReport
         node_trouble: false,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

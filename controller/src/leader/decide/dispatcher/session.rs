@@ -265,7 +265,7 @@ impl Session {
     /// Returns the volumes that the agent has to delete, or `None` if there are none.
     fn volumes_to_remove(&self, context: &SessionContext<'_>) -> Option<RemoveVolumes> {
         let removing = context.state.volumes().filter(|volume| volume.removing);
-        let on_node = removing.filter(|volume| volume.nodes.contains_key(&self.key.node));
+        let on_node = removing.filter(|volume| volume.data.is_on(self.key.node));
         let mut remove = RemoveVolumes {
             names: on_node.map(|volume| volume.name.to_string()).collect(),
             ..RemoveVolumes::default()

@@ -69,5 +69,5 @@ fn may_keep(volume: &Volume, service: &Service) -> bool {
     (is_free || *owner == *service.name.stack)
         && volume.image_mount.is_none()
         && !volume.removing
-        && volume.nodes.keys().any(|node| !volume.unused_on.contains(node))
+        && volume.data.is_used()
 }

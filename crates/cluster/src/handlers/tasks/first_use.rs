@@ -97,7 +97,7 @@ fn find_unused_volumes(state: &State, task: &Task, node: NodeId) -> Vec<Arc<str>
     let names = state.volumes_of(task).into_iter().filter_map(|name| state.volume(&name));
     // A volume that is being removed stays on its nodes until they have deleted it.
     let unused = names
-        .filter(|volume| volume.unused_on.contains(&node) && !volume.removing && volume.moving.is_none());
+        .filter(|volume| volume.data.is_reserved_on(node) && !volume.removing && volume.moving.is_none());
     unused.map(|volume| volume.name.clone()).collect()
 }
 

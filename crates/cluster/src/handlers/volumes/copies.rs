@@ -32,7 +32,7 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
             }
             let is_spare = |copy: &VolumeCopy| matches!(copy.role, CopyRole::Standby | CopyRole::Former);
             match state.volume(name) {
-                Some(volume) if volume.copies.get(&id) != Some(reported) => {
+                Some(volume) if volume.data.find_reported(id) != Some(reported.as_slice()) => {
                     events.push(record(name, reported));
                 }
                 // The volume is younger than a recovered state, and must not start empty.
@@ -47,7 +47,7 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
         }
         for volume in state.volumes() {
             let name = &volume.name;
-            if !volume.copies.contains_key(&id) || copies.contains_key(name) {
+            if volume.data.find_reported(id).is_none() || copies.contains_key(name) {
                 continue;
             }
             events.push(record(name, &[]));
@@ -55,7 +55,7 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
             let is_last = state.list_copies(volume).iter().all(|copy| copy.node.id == id)
                 && state.nodes_with_volume_data(name).next().is_none();
             if volume.found
-                && volume.nodes.is_empty()
+                && !volume.data.has_home()
                 && is_last
                 && state.services_using_volume(name).is_empty()
             {
@@ -75,7 +75,7 @@ pub(crate) fn switch(name: &str, id: NodeId) -> Handler<'_> {
         if volume.removing || node.volumes.to_delete.contains_key(name) {
             return Err(still_deleting_error(name, node));
         }
-        let others = || volume.nodes.keys().copied().filter(|other| *other != id);
+        let others = || volume.data.list_homes().filter(|other| *other != id);
         // A node that does not answer cannot be told to stop its tasks, and they may need no lease.
         let mut homes = others().filter_map(|other| state.node(other));
         if let Some(silent) = homes.find(|home| home.status.state != NodeState::Ready) {

@@ -96,7 +96,7 @@ pub(super) fn check_declaration(
             return reject(format!("is still being removed; for the reason: wharf volume inspect {name}"));
         }
         Some(csi) => csi.storage.handle.is_some(),
-        None => !volume.nodes.is_empty(),
+        None => volume.data.has_home(),
     };
     // Once the volume exists, only the secrets and the options of snapshots can change. The other settings
     // are compared.

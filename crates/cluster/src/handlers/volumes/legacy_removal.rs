@@ -22,7 +22,7 @@ pub(super) fn remove(
     }
     let name = volume.name.clone();
     // A node that has left will never report the deletion.
-    if force || volume.nodes.keys().all(|node| state.node(*node).is_none()) {
+    if force || volume.data.list_homes().all(|node| state.node(node).is_none()) {
         return Ok(vec![Event::VolumeRemoved { name }]);
     }
     Ok(if volume.removing { Vec::new() } else { vec![Event::VolumeRemoving { name }] })

@@ -29,7 +29,7 @@ impl State {
 /// kinds.
 pub(super) fn follows_data(state: &State, volume: &Volume, node: NodeId) -> bool {
     let is_first_with_data = || {
-        volume.nodes.is_empty() && state.nodes_with_relevant_data(&volume.name).all(|other| other.id == node)
+        !volume.data.has_home() && state.nodes_with_relevant_data(&volume.name).all(|other| other.id == node)
     };
     volume.moving.is_none()
         && volume.find_binding().is_some_and(|binding| binding == Binding::PerNode || is_first_with_data())

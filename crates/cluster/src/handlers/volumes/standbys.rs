@@ -220,7 +220,7 @@ fn promote(state: &State, unit: &Unit<'_>, copied: Timestamp, loss: Millis) -> E
         let name = || volume.name.clone();
         let failover = (!is_handover).then(|| Failover {
             at: state.now(),
-            from: volume.nodes.get(&from).map(ToString::to_string).unwrap_or_default(),
+            from: volume.data.find_home_name(from).map(ToString::to_string).unwrap_or_default(),
             to: to.name.clone(),
             copied,
             loss,
@@ -363,15 +363,14 @@ pub(super) fn delete_on_former_nodes<'a>(
 ) -> impl Iterator<Item = Event> + 'a {
     let mut ids = volume.standby_history.former_nodes.clone();
     if state.level() >= Level::VOLUME_COPIES {
-        ids.extend(volume.copies.keys());
+        ids.extend(volume.data.list_reported().map(|(id, _)| id));
         ids.extend(volume.standby.as_ref().and_then(|record| record.order.standby));
         let leaving = state.nodes().filter(|node| node.volumes.keeps_snapshots.contains(&volume.name));
         ids.extend(leaving.map(|node| node.id));
     }
     let nodes = ids.into_iter().filter_map(|id| state.node(id));
     // The deletion of the volume reaches the other nodes anyway.
-    let nodes =
-        nodes.filter(|node| !volume.nodes.contains_key(&node.id) && !node.volumes.has_data_of(&volume.name));
+    let nodes = nodes.filter(|node| !volume.data.is_on(node.id) && !node.volumes.has_data_of(&volume.name));
     nodes.map(|node| Event::VolumeDeletionRequested {
         name: volume.name.clone(),
         node: node.id,

@@ -71,12 +71,12 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
             events.push(Event::VolumeFound { name: name.clone(), node: id });
             continue;
         };
-        if volume.missing_on.contains(&id) {
+        if volume.data.has_vanished_on(id) {
             events.push(Event::VolumeMissing { name: name.clone(), node: id, is_missing: false });
         }
         // Nothing else changes if the volume is on this node already. A CSI volume has its data in the
         // driver, so the node's data under the same name is unrelated.
-        if volume.nodes.contains_key(&id) || volume.csi.is_some() {
+        if volume.data.is_on(id) || volume.csi.is_some() {
             continue;
         }
         // After a restore, a node that has not reported yet may be the latest writer. This node's data may
@@ -92,8 +92,8 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
             && state.nodes_with_relevant_data(name).next().is_none()
             && !state.has_superseded_data(volume, id);
         if has_node_rejoined {
-            let old_ids = volume.nodes.keys();
-            events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node: *node }));
+            let old_ids = volume.data.list_homes();
+            events.extend(old_ids.map(|node| Event::VolumeUnplaced { name: name.clone(), node }));
         }
         if has_node_rejoined || volume.removing || project_directories::follows_data(state, volume, id) {
             events.push(Event::VolumePlaced { name: name.clone(), node: id });
@@ -111,14 +111,14 @@ fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>
         let Some(volume) = state.volume(name) else { continue };
         // The data was deleted on the volume's node, so it may go on as an empty volume, whose backups must
         // not replace the good ones. After a restore, `handle_missing_volumes` covers this case.
-        if volume.nodes.contains_key(&id) && !node.volumes.awaits_report {
+        if volume.data.is_on(id) && !node.volumes.awaits_report {
             events.extend(backups::pause(state, volume));
             if state.expects_data_on(volume, id) {
                 events.push(Event::VolumeMissing { name: name.clone(), node: id, is_missing: true });
             }
         }
         // An unused volume that is known only from reports is deleted when no node has data of it.
-        let is_only_reported = volume.found && volume.nodes.is_empty();
+        let is_only_reported = volume.found && !volume.data.has_home();
         let has_data_elsewhere = || state.nodes_with_volume_data(name).any(|other| other.id != id);
         if is_only_reported && !has_data_elsewhere() && state.services_using_volume(name).is_empty() {
             events.push(Event::VolumeRemoved { name: name.clone() });
@@ -131,7 +131,7 @@ fn handle_vanished_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>
 /// data of it, the volume was moved after the backup was made, and so were its tasks. The volume leaves the
 /// node. The tasks that the state still has there are stopped, because they would start with an empty volume.
 fn handle_missing_volumes(state: &State, id: NodeId, held: &BTreeSet<Arc<str>>) -> Vec<Event> {
-    let on_node = state.volumes().filter(|volume| volume.nodes.contains_key(&id) && !volume.removing);
+    let on_node = state.volumes().filter(|volume| volume.data.is_on(id) && !volume.removing);
     // The data of a volume with mount options or a plugin is elsewhere, so it is not missing.
     let missing = on_node.filter(|volume| !held.contains(&volume.name) && volume.spec.is_directory());
     let mut events = Vec::new();
@@ -156,14 +156,14 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
     Rules::for_users(Level::FOURTH, check, audit).with_effects(move |state| {
         let volume = find_volume(state, name)?;
         let node = find_node(state, id)?;
-        if volume.nodes.contains_key(&id) {
+        if volume.data.is_on(id) {
             return Err(Rejection::Precondition(format!(
                 "volume {name} is on {}; to delete its data everywhere: wharf volume rm {name}; to move it: wharf volume move \
                  {name} --to NODE",
                 node.name
             )));
         }
-        if volume.nodes.is_empty() && state.nodes_with_copies(volume).all(|copy| copy.id == id) {
+        if !volume.data.has_home() && state.nodes_with_copies(volume).all(|copy| copy.id == id) {
             return Err(Rejection::Precondition(format!(
                 "no other node has data of volume {name}; to delete its only copy: wharf volume rm {name}"
             )));
@@ -223,7 +223,7 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
         if let Some(result) = standbys::start_empty_writer(state, volume, node) {
             return result;
         }
-        if volume.missing_on.contains(&id) {
+        if volume.data.is_missing_on(id) {
             return Ok(start_empty(state, volume, id));
         }
         reassign(state, volume, node)
@@ -250,7 +250,7 @@ pub(super) fn start_empty(state: &State, volume: &Volume, node: NodeId) -> Vec<E
 fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let name = &*volume.name;
     let id = node.id;
-    let is_new_node = !volume.nodes.contains_key(&id);
+    let is_new_node = !volume.data.is_on(id);
     if is_new_node {
         standbys::check_no_waiting_copy(state, volume)?;
     }
@@ -258,7 +258,7 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     let switches_data =
         state.level() >= Level::VOLUME_COPIES && is_new_node && node.volumes.has_data_of(name);
     let is_stranded = |task: &Task| {
-        let lacks_data = task.node.is_some_and(|task_node| volume.missing_on.contains(&task_node));
+        let lacks_data = task.node.is_some_and(|task_node| volume.data.is_missing_on(task_node));
         lacks_data || (lost_standby_in_restore && node.volumes.has_data_of(name))
     };
     let can_stop = |task: &Task| {
@@ -281,9 +281,9 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     if tasks_elsewhere().any(|task| !is_stranded(task)) {
         check_users_start_again(state, volume)?;
     }
-    let other_nodes = volume.nodes.keys().filter(|other| **other != id);
+    let other_nodes = volume.data.list_homes().filter(|other| *other != id);
     let mut events: Vec<Event> =
-        other_nodes.map(|other| Event::VolumeUnplaced { name: volume.name.clone(), node: *other }).collect();
+        other_nodes.map(|other| Event::VolumeUnplaced { name: volume.name.clone(), node: other }).collect();
     // This event also clears `expects_data`, so it is needed even if the volume is on the node already.
     if is_new_node || lost_standby_in_restore {
         events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
@@ -304,9 +304,9 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
         let volume = find_volume(state, name)?;
         let node = find_node(state, id)?;
         let mut events = Vec::from_iter(standbys::leave_lost_store(state, volume, id));
-        if !volume.nodes.contains_key(&id) {
+        if !volume.data.is_on(id) {
             standbys::check_no_waiting_copy(state, volume)?;
-            if let Some(other) = volume.nodes.keys().find_map(|other| state.node(*other)) {
+            if let Some(other) = volume.data.list_homes().find_map(|other| state.node(other)) {
                 return Err(Rejection::Precondition(format!(
                     "volume {name} is on {0}; if that node is lost: wharf node rm {0}; otherwise leave out --node",
                     other.name
@@ -316,7 +316,7 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
                 return Err(still_deleting_error(name, node));
             }
             events.extend(
-                volume.nodes.keys().map(|old| Event::VolumeUnplaced { name: volume.name.clone(), node: *old }),
+                volume.data.list_homes().map(|old| Event::VolumeUnplaced { name: volume.name.clone(), node: old }),
             );
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
         }

@@ -45,7 +45,7 @@ pub(crate) fn start(name: &str, to: NodeId) -> Handler<'_> {
         let moving = VolumeMove { number: state.next_id(), from: from.id, to: to.id };
         let mut events = Vec::new();
         // The volume has no node yet, but `from` has reported data of it.
-        if !volume.nodes.contains_key(&from.id) {
+        if !volume.data.is_on(from.id) {
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: from.id });
         }
         events.push(Event::VolumeMoving { name: volume.name.clone(), moving: Some(moving) });
@@ -101,7 +101,7 @@ pub(crate) fn check_movable<'a>(
     if from.id == to.id {
         return reject(format!("is already on {}", to.name));
     }
-    if volume.missing_on.contains(&from.id) {
+    if volume.data.is_missing_on(from.id) {
         return reject(format!("has lost its data on {}; to see what you can do: wharf status", from.name));
     }
     check_node(from)?;
@@ -134,10 +134,10 @@ fn find_node_with_data<'a>(state: &'a State, volume: &'a Volume) -> Result<Optio
             "volume {name} was on a node that has left the cluster"
         )));
     }
-    let nodes: Vec<&Arc<Node>> = if volume.nodes.is_empty() {
+    let nodes: Vec<&Arc<Node>> = if !volume.data.has_home() {
         state.nodes_with_copies(volume).collect()
     } else {
-        volume.nodes.keys().filter_map(|node| state.node(*node)).collect()
+        volume.data.list_homes().filter_map(|node| state.node(node)).collect()
     };
     if nodes.len() > 1 {
         let nodes: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name.as_str()).collect();

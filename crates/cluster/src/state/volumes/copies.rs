@@ -106,12 +106,12 @@ impl State {
         };
         let copied = volume.standby.as_deref().filter(|record| record.has_copy);
         let mut copies = Vec::new();
-        let homes = volume.nodes.keys().filter_map(|id| self.node(*id));
+        let homes = volume.data.list_homes().filter_map(|id| self.node(id));
         // An old agent does not report its volumes.
         let homes =
             homes.filter(|node| node.volumes.held.is_none() || node.volumes.has_data_of(&volume.name));
         for node in homes.chain(self.nodes_with_copies(volume)) {
-            let is_home = volume.nodes.contains_key(&node.id);
+            let is_home = volume.data.is_on(node.id);
             let mut copy = create(node, if is_home { CopyRole::Live } else { CopyRole::Former });
             if let Some(reported) = volume.find_reported_copy(node.id, CopyRole::Live) {
                 copy.time = reported.time.or(copy.time);
@@ -137,7 +137,9 @@ impl State {
             let time = reported.or(record.delay.as_ref().and_then(|delay| delay.copied)).or(copy.time);
             copies.push(KnownCopy { time, epoch: record.order.epoch, ..copy });
         }
-        for (node, reported) in volume.copies.iter().filter_map(|(id, all)| Some((self.node(*id)?, all))) {
+        for (node, reported) in
+            volume.data.list_reported().filter_map(|(id, all)| Some((self.node(id)?, all)))
+        {
             for copy in reported {
                 let is_standby = standby.is_some_and(|standby| standby.id == node.id);
                 if copy.role == CopyRole::Live || (copy.role == CopyRole::Standby && is_standby) {
@@ -187,7 +189,7 @@ impl State {
     /// older disk, or if a recovered state has missed a failover whose new writer is gone.
     #[must_use]
     pub fn find_newer_copy<'a>(&'a self, volume: &'a Volume) -> Option<KnownCopy<'a>> {
-        if volume.copies.is_empty() {
+        if !volume.data.has_reported_copies() {
             return None;
         }
         let in_place = self.list_copies(volume).into_iter().filter(KnownCopy::is_in_place);
@@ -218,8 +220,8 @@ impl State {
             volume.standby.as_ref().is_some_and(|record| record.was_copied && !record.joining.contains(name));
         let is_plain = volume.spec.is_directory() && volume.find_origin().is_none() && !was_copied;
         // The agent removes a new volume whose first task does not start.
-        let was_used = volume.nodes.contains_key(&id) && !volume.unused_on.contains(&id) && !volume.removing;
-        let had_data = volume.missing_on.contains(&id)
+        let was_used = volume.data.is_on(id) && !volume.data.is_reserved_on(id) && !volume.removing;
+        let had_data = volume.data.has_vanished_on(id)
             || self.node(id).is_some_and(|node| node.volumes.has_data_of(name));
         self.level() >= Level::VOLUME_COPIES && is_plain && was_used && had_data
     }
@@ -240,7 +242,7 @@ impl State {
     /// Checks that a volume of which no node has data may be created empty, without asking anybody.
     pub(crate) fn check_empty_start(&self, volume: &Volume) -> Result<(), Obstacle> {
         let name = &volume.name;
-        if !volume.copies.is_empty()
+        if volume.data.has_reported_copies()
             && let Some(copy) = self.find_spare_copy(volume)
         {
             return Err(Obstacle(format!(
@@ -250,7 +252,7 @@ impl State {
                 copy.format_command(name)
             )));
         }
-        if volume.had_data_at_backup {
+        if volume.data.is_awaited() {
             return Err(Obstacle(format!(
                 "volume {name} had data when the cluster's backup was made, but no node has it now (join its \
                  machine again, or restore a backup of it; to start with an empty volume: wharf volume use \
@@ -272,7 +274,7 @@ impl State {
         let is_healthy =
             self.node(order.writer).is_some_and(|writer| writer.status.state == NodeState::Ready)
                 && record.delay.as_ref().is_none_or(|delay| delay.loss.is_none())
-                && !volume.missing_on.contains(&order.writer)
+                && !volume.data.is_missing_on(order.writer)
                 && !volume.standby_history.expects_data
                 && self.find_newer_copy(volume).is_none();
         if !would_begin || !is_healthy {
@@ -395,22 +397,22 @@ pub(crate) fn expect_present_data(state: &mut State) {
         return;
     }
     let has_data = |volume: &&Arc<Volume>| {
-        let mut homes = volume.nodes.keys().filter_map(|id| state.node(*id));
+        let mut homes = volume.data.list_homes().filter_map(|id| state.node(id));
         volume.spec.is_directory()
-            && (!volume.missing_on.is_empty() || homes.any(|node| node.volumes.has_data_of(&volume.name)))
+            && (volume.data.list_missing().next().is_some()
+                || homes.any(|node| node.volumes.has_data_of(&volume.name)))
     };
     let names = Vec::from_iter(state.volumes().filter(has_data).map(|volume| volume.name.clone()));
     for name in names {
-        change(&mut state.volumes, &name, |volume| volume.had_data_at_backup = true);
+        change(&mut state.volumes, &name, |volume| volume.data.set_awaited(true));
     }
 }
 
 /// Ends the wait for the volumes in `held` of which `node` is a home.
 pub(super) fn confirm_present_data(state: &mut State, node: NodeId, held: &BTreeSet<Arc<str>>) {
     for name in held {
-        if state.volume(name).is_some_and(|found| found.had_data_at_backup && found.nodes.contains_key(&node))
-        {
-            change(&mut state.volumes, name, |volume| volume.had_data_at_backup = false);
+        if state.volume(name).is_some_and(|found| found.data.is_awaited() && found.data.is_on(node)) {
+            change(&mut state.volumes, name, |volume| volume.data.set_awaited(false));
         }
     }
 }
@@ -421,11 +423,11 @@ pub(super) fn note_deletion(state: &mut State, name: &Arc<str>, id: NodeId) {
     if state.level() < Level::VOLUME_COPIES {
         return;
     }
-    let lives_on = state.volume(name).is_some_and(|volume| {
-        !volume.removing && !volume.nodes.is_empty() && !volume.nodes.contains_key(&id)
-    });
+    let lives_on = state
+        .volume(name)
+        .is_some_and(|volume| !volume.removing && volume.data.has_home() && !volume.data.is_on(id));
     if !lives_on {
-        change(&mut state.volumes, name, |volume| drop(volume.copies.remove(&id)));
+        change(&mut state.volumes, name, |volume| volume.data.set_reported(id, &[]));
     }
     let Some(node) = get_mut(&mut state.nodes, &id) else { return };
     if lives_on {

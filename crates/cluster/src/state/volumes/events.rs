@@ -1,4 +1,4 @@
-//! Applies events about volumes. `Volume::nodes` are the nodes that a volume is on, which limit where its
+//! Applies events about volumes. The homes in `Volume::data` are the nodes that a volume is on, which limit where its
 //! tasks run. `Node::volumes` is the data that a node has, according to its agent. The two can differ: a
 //! volume may have left a node that still has its data.
 //!
@@ -13,8 +13,8 @@ use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        BackupHistory, CsiVolume, NodeVolumes, PluginScope, Schedule, Service, Volume, VolumeSpec,
-        find_volume_owner,
+        BackupHistory, CsiVolume, DataId, DataRecord, NodeVolumes, PluginScope, Schedule, Service, Volume,
+        VolumeSpec, find_volume_owner,
     },
     state::{
         ReconcileQueue, State,
@@ -38,28 +38,23 @@ impl Domain for Volumes {
                     .and_then(|volume| state.node(*node)?.find_plugin_scope(&volume.spec.driver));
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.global |= scope == Some(PluginScope::Global);
-                    volume.nodes.insert(*node, node_name.into());
-                    volume.missing_on.remove(node);
+                    volume.data.add_home(*node, &node_name);
                     volume.standby_history.expects_data = false;
-                    volume.had_data_at_backup = false;
                 }
             }
             // A task has been placed on the node, but has not used the volume there yet.
             Event::VolumeReserved { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
-                    volume.unused_on.insert(*node);
+                    volume.data.set_reserved(*node, /* is_reserved */ true);
                 }
             }
             Event::VolumeUsed { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
-                    volume.unused_on.remove(node);
+                    volume.data.set_reserved(*node, /* is_reserved */ false);
                 }
             }
             Event::VolumeMissing { name, node, is_missing } => {
-                change(&mut state.volumes, name, |volume| {
-                    volume.missing_on.remove(node);
-                    volume.missing_on.extend(is_missing.then_some(*node));
-                });
+                change(&mut state.volumes, name, |volume| volume.data.set_vanished(*node, *is_missing));
             }
             Event::VolumeRemoving { name } => {
                 change(&mut state.volumes, name, |volume| {
@@ -69,9 +64,7 @@ impl Domain for Volumes {
             }
             Event::VolumeDeletedOnNode { name, node } => {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
-                    volume.nodes.remove(node);
-                    volume.missing_on.remove(node);
-                    volume.unused_on.remove(node);
+                    volume.data.remove_home(*node);
                     // Replication ends with the data on the writer.
                     if volume.standby.as_ref().is_some_and(|standby| standby.order.writer == *node) {
                         volume.standby = None;
@@ -81,6 +74,7 @@ impl Domain for Volumes {
             }
             Event::VolumeRemoved { name } => {
                 state.set_image_mount(name, /* mount */ None);
+                state.change_data(&DataId::Volume(name.clone()), |data| *data = DataRecord::default());
                 state.volumes.remove(name);
             }
             Event::ImageMountChanged { name, mount } => state.set_image_mount(name, mount.as_ref()),
@@ -92,13 +86,7 @@ impl Domain for Volumes {
                 }
             }
             Event::VolumeCopiesReported { name, node, copies } => {
-                if let Some(volume) = get_mut(&mut state.volumes, name) {
-                    if copies.is_empty() {
-                        volume.copies.remove(node);
-                    } else {
-                        volume.copies.insert(*node, copies.clone());
-                    }
-                }
+                change(&mut state.volumes, name, |volume| volume.data.set_reported(*node, copies));
             }
             // A node has reported data of a volume that the state does not know.
             Event::VolumeFound { name, .. } => {
@@ -275,11 +263,9 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
         volume.backups.failure = None;
         // A user has given up the lost data, or has chosen other data, so the volume no longer waits for it.
         volume.standby_history.expects_data = false;
-        volume.had_data_at_backup = false;
+        volume.data.set_awaited(false);
     }
-    volume.nodes.remove(&node);
-    volume.missing_on.remove(&node);
-    volume.unused_on.remove(&node);
+    volume.data.remove_home(node);
 }
 
 /// Creates the record of a volume, or gives the existing volume a new spec.

@@ -3,7 +3,7 @@
 
 use crate::{
     ids::{ServiceId, TaskId},
-    model::{ImageMount, ImageVolumeScope, Mode, Service, ServiceName, Volume},
+    model::{DataId, ImageMount, ImageVolumeScope, Mode, Service, ServiceName, Volume},
     state::{State, domain::change},
 };
 use std::sync::Arc;
@@ -86,20 +86,29 @@ impl State {
         if let Some(mount) = &volume.image_mount {
             self.change_namesakes(&mount.service, |service| add_to_index(service, &volume.name, mount));
         }
-        self.volumes.insert(volume.name.clone(), volume);
+        let name = volume.name.clone();
+        self.volumes.insert(name.clone(), volume);
+        self.index_writers(&DataId::Volume(name));
     }
 
     /// Gives a new service the image volumes that an earlier service of its name has left.
     pub(in crate::state) fn index_image_volumes(&self, service: &mut Service) {
-        let prefix: Arc<str> = format!("{}_{}_", service.name.stack, service.name.service).into();
-        let named = self.volumes.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&*prefix));
-        for (name, volume) in named {
-            if let Some(mount) = &volume.image_mount
-                && mount.service == service.name
-            {
-                add_to_index(service, name, mount);
-            }
+        let service_name = service.name.clone();
+        for (name, mount) in self.list_image_mounts_of(&service_name) {
+            add_to_index(service, name, mount);
         }
+    }
+
+    /// Returns the image volumes of all slots of a service, which need not exist, each with its name.
+    pub(in crate::state) fn list_image_mounts_of<'a>(
+        &'a self,
+        service: &'a ServiceName,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<ImageMount>)> {
+        let prefix: Arc<str> = format!("{}_{}_", service.stack, service.service).into();
+        let named =
+            self.volumes.range(prefix.clone()..).take_while(move |(name, _)| name.starts_with(&*prefix));
+        let mounts = named.filter_map(|(name, volume)| Some((name, volume.image_mount.as_ref()?)));
+        mounts.filter(move |(_, mount)| mount.service == *service)
     }
 
     fn change_namesakes(&mut self, name: &ServiceName, edit: impl Fn(&mut Service)) {

@@ -73,7 +73,7 @@ impl State {
     /// a container has changed them.
     #[must_use]
     pub fn list_conflicts(&self, volume: &Volume) -> Vec<String> {
-        let nodes = volume.nodes.keys().filter_map(|node| self.node(*node));
+        let nodes = volume.data.list_homes().filter_map(|node| self.node(node));
         let mut paths: Vec<String> =
             nodes.filter_map(|node| node.volumes.conflicts.get(&volume.name)).flatten().cloned().collect();
         paths.sort();

@@ -84,7 +84,7 @@ impl Unit<'_> {
             return Err(Obstacle(format!("its standby {} cannot start tasks at present", standby.name)));
         }
         for volume in &self.volumes {
-            let is_only_on_writer = volume.nodes.keys().eq([&order.writer]);
+            let is_only_on_writer = volume.data.list_homes().eq([order.writer]);
             if !is_only_on_writer {
                 return Err(Obstacle(format!("volume {} is on several nodes", volume.name)));
             }
@@ -138,10 +138,10 @@ impl State {
     /// node. That node must support standbys, unless the volume is in a unit already.
     #[must_use]
     pub fn find_standby_writer(&self, volume: &Volume) -> Option<NodeId> {
-        if volume.spec.standby.is_none() || volume.removing || volume.nodes.len() != 1 {
+        if volume.spec.standby.is_none() || volume.removing || volume.data.count_homes() != 1 {
             return None;
         }
-        let node = *volume.nodes.keys().next()?;
+        let node = volume.data.list_homes().next()?;
         let supports_standbys = self.node(node).is_some_and(|node| node.description.keeps_standbys);
         (supports_standbys || volume.standby.is_some()).then_some(node)
     }
@@ -296,11 +296,11 @@ impl State {
         if volume.spec.standby.is_none() || volume.removing {
             return None;
         }
-        let writer = self.node(*volume.nodes.keys().next()?)?;
+        let writer = self.node(volume.data.list_homes().next()?)?;
         if let Err(obstacle) = self.check_writer_known(volume) {
             return Some(obstacle);
         }
-        if volume.nodes.len() > 1 {
+        if volume.data.count_homes() > 1 {
             return Some(Obstacle("it has different data on several nodes".to_owned()));
         }
         if volume.standby.is_none()
@@ -346,7 +346,7 @@ impl State {
             return Err(describe_old_agent(volume, node));
         }
         let needs_first_writer = volume.spec.standby.is_some()
-            && volume.nodes.is_empty()
+            && !volume.data.has_home()
             && self.nodes_with_volume_data(&volume.name).next().is_none();
         // If no available node supports standbys, the service runs without a standby rather than not at all.
         if needs_first_writer

@@ -114,6 +114,7 @@ impl Agent {
             node_trouble: self.in_trouble && state == TaskState::Failed,
             unhealthy: fails_check && state == TaskState::Starting,
             hindrances: wharf_cluster::model::Hindrances::default(),
+            data: std::collections::BTreeMap::new(),
             never_started: state.is_final() && previous.is_none_or(|previous| previous < TaskState::Starting),
             exposed_port: None,
             image_volumes: None,

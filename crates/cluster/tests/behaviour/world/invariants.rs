@@ -188,9 +188,8 @@ fn check_volumes(state: &State) {
                 continue;
             }
             // A CSI volume follows its tasks.
-            let is_on_node = state
-                .volume(name)
-                .is_some_and(|volume| volume.csi.is_some() || volume.nodes.contains_key(&node));
+            let is_on_node =
+                state.volume(name).is_some_and(|volume| volume.csi.is_some() || volume.data.is_on(node));
             assert!(is_on_node, "{task:?} uses {name}: {:?}", state.volume(name));
         }
     }

@@ -310,6 +310,7 @@ fn task_commands() -> Vec<Command> {
         node_trouble: false,
         unhealthy: false,
         hindrances: wharf_cluster::model::Hindrances::default(),
+        data: std::collections::BTreeMap::new(),
         never_started: false,
         exposed_port: None,
         image_volumes: None,

@@ -216,7 +216,7 @@ impl Cluster {
 
     fn merge_files(&self, mount: &DirectoryMount, node: NodeId) {
         let copy = DirectoryCopy::new(&self.locate_volumes(node), &mount.volume);
-        copy.create(self.state.volume(&mount.volume).unwrap().nodes.contains_key(&node)).unwrap();
+        copy.create(self.state.volume(&mount.volume).unwrap().data.is_on(node)).unwrap();
         let listing = (!mount.version.is_empty()).then(|| self.read_listing(&mount.version));
         let delivery = Delivery {
             subpath: &mount.subpath,
@@ -347,7 +347,14 @@ impl Cluster {
     pub fn describe(&self) -> String {
         let mut text = format!("lost nodes: {:?}\n", self.lost);
         for volume in self.state.volumes() {
-            writeln!(text, "{}: {:?} on {:?}", volume.name, volume.spec.directory, volume.nodes).unwrap();
+            writeln!(
+                text,
+                "{}: {:?} on {:?}",
+                volume.name,
+                volume.spec.directory,
+                std::collections::BTreeMap::from_iter(volume.data.list_named_homes())
+            )
+            .unwrap();
         }
         for service in self.state.services() {
             let rollout = service.rollout.as_ref().map(|rollout| (rollout.state, &rollout.message));

@@ -165,7 +165,7 @@ impl Machine {
         let mut names = Vec::new();
         for name in VOLUMES {
             let is_removed =
-                state.volume(name).is_some_and(|volume| volume.removing && volume.nodes.contains_key(&node));
+                state.volume(name).is_some_and(|volume| volume.removing && volume.data.is_on(node));
             match known.volumes.to_delete.get(name) {
                 None if !is_removed => continue,
                 // A move that fails has copied nothing.

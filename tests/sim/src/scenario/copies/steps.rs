@@ -180,7 +180,7 @@ impl Cluster {
 
     /// Returns the machine whose data the tasks of a volume use, according to the state.
     pub(super) fn find_home(&self, name: &str) -> Option<usize> {
-        self.find_index(*self.state.volume(name)?.nodes.keys().next()?)
+        self.find_index(self.state.volume(name)?.data.list_homes().next()?)
     }
 
     pub(super) fn has_one_home(&self) -> bool {

@@ -119,7 +119,7 @@ fn a_new_leader_ends_the_moves_of_the_previous_one() {
     cluster.replace_leader(2);
     cluster.apply_proposals();
     let volume = cluster.state.volume(&name).unwrap();
-    assert!(volume.moving.is_none() && volume.nodes.keys().eq([&nodes[0]]));
+    assert!(volume.moving.is_none() && volume.data.list_homes().eq([nodes[0]]));
     cluster.open_session(to).unwrap();
     assert_eq!(list_volumes_to_delete(&mut cluster, to), (Vec::new(), vec![(name, number)]));
 }
