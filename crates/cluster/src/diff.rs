@@ -5,6 +5,7 @@
 mod difference;
 mod drift;
 mod objects;
+mod ports;
 mod settings;
 mod values;
 
@@ -25,8 +26,17 @@ use wharf_routes::labels::LIMITED_LABEL;
 /// specs are equal; replicated commands rely on that.
 #[must_use]
 pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
-    let collect = |spec| collect_settings(stack, spec, Notation::Exact);
+    let collect = |spec| {
+        let mut settings = collect_settings(stack, spec, Notation::Exact);
+        settings.remove(ports::SETTING);
+        settings
+    };
     let mut found = diff_settings(&collect(from), &collect(to));
+    let place = found.partition_point(|difference| difference.setting.as_str() < ports::SETTING);
+    found.splice(
+        place..place,
+        ports::diff_ports(&from.template.container.ports, &to.template.container.ports),
+    );
     // `wharf rollout restart` increments this counter and changes nothing else.
     if from.template.restarted != to.template.restarted {
         found.push(Difference::new("restart", DifferenceKind::Restart));
@@ -117,35 +127,16 @@ fn format_setting(setting: Option<&Setting>) -> String {
 /// Returns which items were added to a list and removed from it.
 fn diff_lists(name: &str, before: &[String], after: &[String]) -> Vec<Difference> {
     let (old_items, new_items) = (BTreeSet::from_iter(before), BTreeSet::from_iter(after));
-    let mut removed: Vec<&str> =
+    let removed: Vec<&str> =
         before.iter().filter(|item| !new_items.contains(item)).map(String::as_str).collect();
-    let mut added: Vec<&str> =
+    let added: Vec<&str> =
         after.iter().filter(|item| !old_items.contains(item)).map(String::as_str).collect();
     if removed.is_empty() && added.is_empty() {
         // Only the order or the number of repetitions differs.
         return Vec::from_iter(diff_texts(name, &before.join(", "), &after.join(", ")));
     }
-    let mut found = if name == "ports" { take_moved_ports(&mut removed, &mut added) } else { Vec::new() };
     let join = |items: &[&str]| (!items.is_empty()).then(|| items.join(", "));
-    if !removed.is_empty() || !added.is_empty() {
-        found.push(Difference::between(name, join(&removed), join(&added)));
-    }
-    found
-}
-
-/// Takes the ports out of both lists that are only published on another port of the node, and returns each
-/// as one change: a removed `8080:80` and an added `9090:80` become `8080 -> 9090`.
-fn take_moved_ports(removed: &mut Vec<&str>, added: &mut Vec<&str>) -> Vec<Difference> {
-    let mut found = Vec::new();
-    removed.retain(|old| {
-        let Some((from, target)) = old.rsplit_once(':') else { return true };
-        let is_same_target = |new: &&str| new.rsplit_once(':').is_some_and(|(_, other)| other == target);
-        let Some(at) = added.iter().position(is_same_target) else { return true };
-        let to = added.remove(at).rsplit_once(':').map_or("", |(to, _)| to);
-        found.push(Difference::between("ports", Some(from.to_owned()), Some(to.to_owned())));
-        false
-    });
-    found
+    vec![Difference::between(name, join(&removed), join(&added))]
 }
 
 /// Returns the change of a value, or `None` if there is none. An empty text is a missing value, which equals

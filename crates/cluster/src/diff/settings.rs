@@ -5,12 +5,12 @@
 //! tables below rename and format it. So a new field appears without a change here. The parts in
 //! `CUSTOM_FORMATS` have their own code.
 
-use super::values::{Notation, to_kebab_case};
-use crate::ids::Millis;
-use crate::model::{
-    Condition, Dependency, FileUse, HealthTest, Mode, MountKind, Port, PortMode, Protocol, ServiceSpec,
-    SourceRule,
+use super::{
+    ports::{self, format_port},
+    values::{Notation, to_kebab_case},
 };
+use crate::ids::Millis;
+use crate::model::{Condition, Dependency, FileUse, HealthTest, Mode, MountKind, ServiceSpec, SourceRule};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -197,7 +197,7 @@ fn add_lists(stack: &str, spec: &ServiceSpec, notation: Notation, settings: &mut
     let mounts = serde_json::to_value(mounts).unwrap_or(Value::Null);
     let mut add_list =
         |name: &str, values: Vec<String>| settings.insert(name.to_owned(), Setting::List(values));
-    add_list("ports", container.ports.iter().map(format_port).collect());
+    add_list(ports::SETTING, container.ports.iter().map(format_port).collect());
     add_list("x-wharf-allow", spec.allowed_sources.rules().iter().flat_map(format_sources).collect());
     add_list(
         "volumes",
@@ -370,20 +370,6 @@ fn format_decimal(value: u64, digits: usize) -> String {
     let (whole, fraction) = text.split_at(text.len() - digits);
     let fraction = fraction.trim_end_matches('0');
     if fraction.is_empty() { whole.to_owned() } else { format!("{whole}.{fraction}") }
-}
-
-/// Formats a port as in Compose's short syntax.
-fn format_port(port: &Port) -> String {
-    let mut text = port.host_ip.as_ref().map_or_else(String::new, |address| format!("{address}:"));
-    if let Some(published) = port.published.map(u32::from) {
-        text.push_str(&format!("{published}:"));
-    } else if let Some(range) = port.published_range {
-        text.push_str(&format!("{range}:"));
-    }
-    text.push_str(&port.target.to_string());
-    text.push_str(if port.protocol == Protocol::Udp { "/udp" } else { "" });
-    text.push_str(if port.mode == PortMode::Host { " (mode host)" } else { "" });
-    text
 }
 
 /// Returns an item for each range of addresses that a rule of `x-wharf-allow` lets connect.
