@@ -7,13 +7,14 @@ use crate::{
 };
 use std::fmt;
 use wharf_cluster::{diff::Difference, keywords::Keyword};
+use wharf_units::text::escape_value;
 
 pub use wharf_cluster::diff::{DifferenceKind, Disclosure};
 
 impl From<Difference> for v1::Difference {
     fn from(difference: Difference) -> Self {
         let Difference { setting, kind, before, after, is_sensitive } = difference;
-        v1::Difference { setting, kind: kind.keyword().to_owned(), before, after, is_sensitive }
+        v1::Difference { setting, kind: kind.keyword().to_owned(), before, after, is_sensitive, builds: None }
     }
 }
 
@@ -45,7 +46,12 @@ impl v1::Difference {
 
 impl fmt::Display for v1::Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&Difference::from(self), f)
+        match (&self.builds, &self.after) {
+            (Some(v1::BuildChange { before, after }), Some(image)) => {
+                f.write_str(&escape_value(&format!("{}: {image} {before} -> {after}", self.setting)))
+            }
+            _ => fmt::Display::fmt(&Difference::from(self), f),
+        }
     }
 }
 
@@ -58,6 +64,7 @@ pub fn disclose(settings: &mut Vec<v1::Difference>, texts: &mut Vec<String>, dis
     for difference in settings.iter_mut().filter(|difference| !disclosure.shows(difference.is_sensitive)) {
         difference.before = None;
         difference.after = None;
+        difference.builds = None;
     }
     settings.dedup();
     *texts = settings.iter().map(ToString::to_string).collect();

@@ -106,8 +106,9 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
 async fn list_volumes(images: &Arc<dyn ImageSource>, name: &str) -> Result<Reply, ImageError> {
     let variant = images.probe_variant(name, &Platform::host()).await?;
     let version = variant.as_ref().map(|variant| find_version(&variant.labels)).unwrap_or_default();
+    let built = variant.as_ref().and_then(|variant| variant.created).map_or(0, |millis| millis / 1000);
     let paths = variant.into_iter().flat_map(|variant| variant.volumes).take(MAX_IMAGE_VOLUMES).collect();
-    Ok(Reply::Volumes(DeclaredVolumes { paths, version }))
+    Ok(Reply::Volumes(DeclaredVolumes { paths, version, built }))
 }
 
 /// Returns the version that the labels of an image name, or an empty text.

@@ -155,7 +155,7 @@ async fn create_plan(
         .await
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))??;
     plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
-    plan.notes.extend(image_versions::describe_versions(images, &moved_tags).await);
+    image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
     Ok(plan)
 }
 

@@ -13,8 +13,8 @@ use wharf_cluster::model::ImageParts;
 use wharf_proto::{
     display::{shorten_image_digest, strip_digest},
     v1::{
-        Difference, ListNodeImages, NodeImage, NodeImagesRequest, Release, ReleaseService,
-        node_images_reply::Reply, node_images_request::What,
+        Difference, ListNodeImages, NodeImagesRequest, Release, ReleaseService, node_images_reply::Reply,
+        node_images_request::What,
     },
 };
 use wharf_units::text::escape_value;
@@ -60,7 +60,7 @@ async fn collect_builds(client: &Client, digests: &BTreeSet<&str>, builds: &mut 
         let Some(Reply::Images(list)) = reply.reply else { continue };
         for image in list.images {
             if digests.contains(image.digest.as_str())
-                && let Some(build) = describe_build(&image)
+                && let Some(build) = describe_build(&image.version, image.built)
             {
                 builds.insert(image.digest, build);
             }
@@ -69,13 +69,14 @@ async fn collect_builds(client: &Client, digests: &BTreeSet<&str>, builds: &mut 
     Ok(())
 }
 
-/// Returns the version and the date (in UTC) of an image, as far as it names them.
-fn describe_build(image: &NodeImage) -> Option<String> {
-    let date = (1..END_OF_DATES).contains(&image.built).then(|| {
-        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(image.built));
+/// Returns the version and the date (in UTC) of an image, as far as it names them. `built` is in seconds.
+#[must_use]
+pub fn describe_build(version: &str, built: u64) -> Option<String> {
+    let date = (1..END_OF_DATES).contains(&built).then(|| {
+        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(built));
         time.to_string().replace('T', " ").chars().take("2026-02-13 09:30".len()).collect::<String>()
     });
-    match (image.version.as_str(), date) {
+    match (version, date) {
         ("", date) => date.map(|date| format!("build of {date}")),
         (version, None) => Some(escape_value(version)),
         (version, Some(date)) => Some(format!("{} of {date}", escape_value(version))),
@@ -163,9 +164,7 @@ mod tests {
     fn images_are_told_apart_by_tag_or_label_or_digest() {
         let describe = |known: &[(&str, &str, u64)]| {
             let builds = known.iter().filter_map(|(image, version, built)| {
-                let stored =
-                    NodeImage { version: (*version).to_owned(), built: *built, ..NodeImage::default() };
-                Some((ImageParts::split(image).digest?.to_owned(), describe_build(&stored)?))
+                Some((ImageParts::split(image).digest?.to_owned(), describe_build(version, *built)?))
             });
             describe_images(OLD, NEW, &builds.collect())
         };

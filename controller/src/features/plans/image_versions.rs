@@ -1,4 +1,4 @@
-//! Notes that name the versions behind a moved tag, of which a difference only says "another build".
+//! Names the builds behind a moved tag in the differences of a plan. The specs have only their digests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,13 @@ use wharf_cluster::{
     model::{ServiceName, StackSpec},
     state::State,
 };
-use wharf_proto::{display::strip_digest, remarks::NoteKind, v1::PlannedNote};
-use wharf_units::text::escape_value;
+use wharf_proto::{
+    differences::DifferenceKind,
+    display::strip_digest,
+    v1::{BuildChange, PlannedChange},
+};
 
-/// Longest wait for the registries. A plan does not fail for lack of these notes.
+/// Longest wait for the registries. A plan does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest number of images that one plan reads at the same time.
 const MAX_READS: usize = 8;
@@ -42,8 +45,8 @@ pub(super) fn list_moved_tags(state: &State, spec: &StackSpec) -> Vec<MovedTag> 
     moved.collect()
 }
 
-/// Returns a note for each service whose two images name different versions in their labels.
-pub(super) async fn describe_versions(reader: &dyn ImageReader, moved: &[MovedTag]) -> Vec<PlannedNote> {
+/// Adds the version labels and dates to the difference of each service whose two images differ in these.
+pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], changes: &mut [PlannedChange]) {
     let mut images = BTreeSet::new();
     for tag in moved {
         images.extend([tag.present.clone(), tag.new.clone()]);
@@ -55,15 +58,20 @@ pub(super) async fn describe_versions(reader: &dyn ImageReader, moved: &[MovedTa
     let answers = stream::iter(reads).buffer_unordered(MAX_READS).take_until(tokio::time::sleep(TIMEOUT));
     let answers = answers.collect::<Vec<_>>().await;
     let versions: BTreeMap<String, String> = answers.into_iter().flatten().collect();
-    let notes = moved.iter().filter_map(|tag| {
-        let (present, new) = (versions.get(&tag.present)?, versions.get(&tag.new)?);
-        let text = format!("the version of its image changes: {present} -> {new}");
-        (present != new).then(|| PlannedNote::note(NoteKind::Image, &tag.service, text))
+    let builds = moved.iter().filter_map(|tag| {
+        let (before, after) = (versions.get(&tag.present)?.clone(), versions.get(&tag.new)?.clone());
+        (before != after).then(|| (tag.service.to_string(), BuildChange { before, after }))
     });
-    notes.collect()
+    let mut builds = BTreeMap::from_iter(builds);
+    for change in changes {
+        let mut settings = change.settings.iter_mut();
+        if let Some(image) = settings.find(|setting| setting.read_kind() == DifferenceKind::NewBuild) {
+            image.builds = builds.remove(&change.service);
+        }
+    }
 }
 
 async fn read_one(reader: &dyn ImageReader, image: String) -> Option<(String, String)> {
-    let version = reader.read_version(&image).await?;
-    Some((image, escape_value(&version)))
+    let build = reader.read_build(&image).await?;
+    Some((image, build))
 }

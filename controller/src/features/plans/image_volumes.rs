@@ -38,8 +38,8 @@ pub trait ImageReader: Sync {
     /// Returns the paths of an image's `VOLUME` instructions, or `None` if the image cannot be read.
     async fn read_volumes(&self, image: &str) -> Option<Vec<String>>;
 
-    /// Returns the version that an image names in its label, if it does, and can be read.
-    async fn read_version(&self, _image: &str) -> Option<String> {
+    /// Returns the version label and the date of an image, if it names one of them, and can be read.
+    async fn read_build(&self, _image: &str) -> Option<String> {
         None
     }
 }
@@ -68,8 +68,9 @@ impl ImageReader for NodeImages<'_> {
         Some(self.ask(image).await?.paths)
     }
 
-    async fn read_version(&self, image: &str) -> Option<String> {
-        Some(self.ask(image).await?.version).filter(|version| !version.is_empty())
+    async fn read_build(&self, image: &str) -> Option<String> {
+        let declared = self.ask(image).await?;
+        wharf_client::release_changes::describe_build(&declared.version, declared.built)
     }
 }
 
