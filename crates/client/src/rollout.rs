@@ -10,7 +10,8 @@
 
 mod legacy;
 mod legacy_counts;
-mod monitor;
+mod legacy_monitor;
+mod monitoring;
 mod removal;
 mod status;
 mod verdict;
@@ -22,12 +23,12 @@ use crate::{
     watch::{Update, Watch},
 };
 use futures::StreamExt;
-use monitor::{TaskMonitor, monitor_new_tasks};
+use monitoring::Monitoring;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
 use status::{
-    describe_state, explain_exhausted_attempts, explain_later_failures, is_worth_a_warning, monitor_time,
-    released_status, scheduled_job_status, service_status,
+    describe_state, explain_exhausted_attempts, explain_later_failures, is_worth_a_warning, released_status,
+    scheduled_job_status, service_status,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -230,7 +231,7 @@ pub async fn wait_until_running(
         services: BTreeMap::new(),
         tasks: BTreeMap::new(),
         removed_failures: BTreeMap::new(),
-        monitor: TaskMonitor::default(),
+        monitor: Monitoring::default(),
         failed_services: Vec::new(),
         unhealthy_services: BTreeSet::new(),
     };
@@ -253,7 +254,7 @@ struct RolloutWatcher<'a> {
     /// For each service, the last failed task that the cluster has removed during the wait. It is kept for
     /// the error, because a rollback can remove the task that has caused it, such as a database migration.
     removed_failures: BTreeMap<String, Task>,
-    monitor: TaskMonitor,
+    monitor: Monitoring,
     /// Names of the services that have failed.
     failed_services: Vec<String>,
     /// Names of the services for which [`Progress::Unhealthy`] was reported.
@@ -272,13 +273,15 @@ impl RolloutWatcher<'_> {
         let mut batches = pin!(updates.ready_chunks(MAX_BATCH));
         let mut unlisted = WATCHED_KINDS.to_vec();
         loop {
-            // At the end of a monitoring period, an empty batch causes another check.
-            let next = match self.monitor.take_next_end() {
-                Some(time) => timeout_at(time, batches.next()).await.unwrap_or_else(|_| Some(Vec::new())),
-                None => batches.next().await,
+            let next = match self.monitor.find_next_question() {
+                Some(time) => timeout_at(time, batches.next()).await.ok(),
+                None => Some(batches.next().await),
             };
+            if next.is_none() && self.monitor.take_question() {
+                self.read_again(client).await?;
+            }
             // The streams of updates do not end, so this is not reached.
-            let Some(batch) = next else { return Ok(()) };
+            let Some(batch) = next.unwrap_or_else(|| Some(Vec::new())) else { return Ok(()) };
             for (kind, update) in batch {
                 match update? {
                     Update::Listed => unlisted.retain(|other| *other != kind),
@@ -488,9 +491,8 @@ impl RolloutWatcher<'_> {
                 let reason = verdicts.explain_earlier_failure(&service.name, &tasks).filter(|_| is_stuck);
                 reason.map_or(status, ServiceStatus::Failed)
             };
-            // `monitor_time` is `None` for jobs, and for updates that the cluster monitors itself.
-            if let (ServiceStatus::Done, None, Some(period)) = (&status, change, monitor_time(&service)) {
-                status = monitor_new_tasks(&mut self.monitor, self.before, &service, &tasks, period);
+            if status == ServiceStatus::Done && change.is_none() {
+                status = self.monitor.judge(self.before, &service, &tasks);
             }
             report(Progress::Status(&service, &status));
             // A task of an earlier version says nothing about this change.

@@ -57,6 +57,7 @@ pub use backoff::calculate_restart_delay;
 pub use restart::MAX_COUNTED_RESTARTS;
 pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};
 pub use unreplaced_tasks::{find_unreplaced_tasks, list_repeated_failures};
+pub use verdict::find_monitored_task;
 
 use crate::{
     command::Command,

@@ -4,8 +4,8 @@
 use crate::support::{Cluster, plan, service, task};
 use std::time::{Duration, Instant};
 use wharf_proto::v1::{
-    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, Task,
-    TaskTemplate, UpdateConfig, object,
+    ContainerSpec, HealthCheck, Hook, Hooks, LogEntry, Object, Rollout, Service, ServiceSpec, ServiceVerdict,
+    Task, TaskTemplate, UpdateConfig, object,
 };
 
 /// Starts a cluster whose plan creates the service `shop/web` with one task.
@@ -58,6 +58,31 @@ fn the_tasks_of_a_new_stack_are_monitored() {
         objects.send_replace(vec![monitored(1, 60_000, |_| {}), attempt(1, "running")]);
     });
     cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
+}
+
+#[test]
+fn the_verdict_of_the_controller_ends_the_monitoring() {
+    // The client would wait for the period in the spec, if it did the timing.
+    let judge = |monitor_left: u64| {
+        let verdict = ServiceVerdict { monitor_left, monitored_task: "t1".to_owned(), ..Default::default() };
+        vec![monitored(1, 60_000, |service| service.verdict = Some(verdict)), attempt(1, "running")]
+    };
+    let cluster = start_cluster();
+    cluster.script.on_next_write(move |objects| {
+        objects.send_replace(judge(100));
+        let objects = objects.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            // As with a real controller, no watch learns of this.
+            objects.send_if_modified(|present| {
+                *present = judge(0);
+                false
+            });
+        });
+    });
+    let started = Instant::now();
+    cluster.run(&["apply", "--yes", "-f", "stack.yaml", "--timeout", "20s"]).expect_success();
+    assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
 }
 
 /// The client must not wait for a minute, the monitoring period of these services.

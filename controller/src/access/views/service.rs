@@ -27,7 +27,7 @@ use wharf_cluster::{
     image_updates::{Assessment, assess, find_policy},
     list_skipped_slots,
     model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
-    orchestrator::{find_unreplaced_tasks, list_repeated_failures},
+    orchestrator::{find_monitored_task, find_unreplaced_tasks, list_repeated_failures},
     scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
     timetable::Timetable,
@@ -36,16 +36,27 @@ use wharf_engine::redact_written_settings;
 use wharf_proto::v1;
 
 impl View for v1::Service {
-    fn select(filter: &Filter, _: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
+    fn select(filter: &Filter, core: &Core, state: &State) -> impl Iterator<Item = (SortKey, Self)> {
         let mut services: Vec<_> = match filter.parse_ids() {
             Some(ids) => ids.into_iter().filter_map(|id| state.service(id)).collect(),
             None => state.services().collect(),
         };
         services.retain(|service| filter.selects_service(service));
+        // A verdict is for the time of the last command, which may be long ago.
+        let elapsed = core.proposer.now().millis_since(state.now());
         // The number of tasks estimates the work, and so decides whether several threads are used.
         map_in_parallel(state.task_count(), &services, |service| select_service(filter, state, service))
             .into_iter()
             .flatten()
+            .map(move |(key, mut service)| {
+                if let Some(verdict) = &mut service.verdict {
+                    verdict.monitor_left = verdict.monitor_left.saturating_sub(elapsed);
+                    if verdict.monitor_left == 0 {
+                        verdict.monitored_task.clear();
+                    }
+                }
+                (key, service)
+            })
     }
 
     fn select_by_id(filter: &Filter, state: &State, id: u64) -> Option<(SortKey, Self)> {
@@ -381,7 +392,12 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
 fn judge_slots(state: &State, service: &model::Service, counts: &TaskCounts) -> v1::ServiceVerdict {
     let lacks_tasks = counts.up_to_date.max(counts.completed) < counts.desired;
     let failures = if lacks_tasks { list_repeated_failures(state, service) } else { Vec::new() };
-    v1::ServiceVerdict { repeated_failures: failures.iter().map(ToString::to_string).collect() }
+    let monitored = if lacks_tasks { None } else { find_monitored_task(state, service) };
+    v1::ServiceVerdict {
+        repeated_failures: failures.iter().map(ToString::to_string).collect(),
+        monitor_left: monitored.map_or(0, |(_, end)| end.millis_since(state.now())),
+        monitored_task: monitored.map(|(task, _)| task.to_string()).unwrap_or_default(),
+    }
 }
 
 fn convert_scaling(history: &model::ScalingHistory) -> v1::Scaling {

@@ -34,11 +34,7 @@
 //! | `unplaceable` | true if that reason lasts until a user changes the service or a node |
 //! | `waiting` | text that names what the service waits for, such as a dependency or its first node; else empty |
 
-use super::{
-    legacy::{continues_on_failure, decide_by_rollout},
-    legacy_counts,
-};
-use std::time::Duration;
+use super::{legacy::decide_by_rollout, legacy_counts};
 use wharf_cluster::{
     keywords::Keyword,
     model::{ExecutionState, NodeState, RestartCondition, RolloutState, TaskState},
@@ -197,21 +193,6 @@ fn explain_unplaced(service: &Service, reason: &str) -> String {
 
 fn is_global(service: &Service) -> bool {
     service.mode.starts_with("global")
-}
-
-/// Returns the time for which the client has to check that new tasks stay up. Returns `None`:
-///
-/// * for a job, whose tasks end
-/// * for an update, because the cluster monitors it. The exception is an update that continues after
-///   failures: the cluster never reports it as failed, so the client has to monitor it.
-/// * if the service sets no such time
-pub fn monitor_time(service: &Service) -> Option<Duration> {
-    let is_monitored_by_cluster = service.rollout.is_some() && !continues_on_failure(service);
-    if is_monitored_by_cluster || service.is_job() {
-        return None;
-    }
-    let update = service.spec.as_ref()?.update.as_ref()?;
-    (update.monitor > 0).then(|| Duration::from_millis(update.monitor))
 }
 
 /// Returns the reason why the cluster starts no further task, if a slot has no restart attempts left.

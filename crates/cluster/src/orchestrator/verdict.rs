@@ -13,10 +13,10 @@ use super::{
 };
 use crate::{
     command::{Command, ProgressReport},
-    ids::Timestamp,
-    model::{FailureAction, HealthTest, Mode, Progress, RestartCondition, Task, TaskState},
+    ids::{TaskId, Timestamp},
+    model::{FailureAction, HealthTest, Mode, Progress, RestartCondition, Service, Task, TaskState},
     releases::plan_failure,
-    state::dependency::is_one_shot,
+    state::{State, dependency::is_one_shot},
 };
 use std::time::Duration;
 
@@ -108,13 +108,28 @@ fn has_started(context: &Context<'_>, task: &Task) -> bool {
 
 /// Returns whether a running task has passed a health check. A check of the image shows only in the state
 /// `starting`, which hooks cause as well.
-fn has_passed_check(context: &Context<'_>, task: &Task) -> bool {
-    let container = &context.service.spec.template.container;
+fn has_passed_check(service: &Service, task: &Task) -> bool {
+    let container = &service.spec.template.container;
     match container.healthcheck.as_ref().map(|check| &check.test) {
         Some(HealthTest::Exec(_) | HealthTest::Shell(_)) => true,
         Some(HealthTest::Disabled) => false,
         Some(HealthTest::Image) | None => task.status.was_starting && container.hooks.post_start.is_empty(),
     }
+}
+
+/// Returns the running task of a server that is the last to be known to work, and the time from which it is.
+/// This is the verdict where no release waits for one, as after scaling. A passed health check is proof enough.
+#[must_use]
+pub fn find_monitored_task(state: &State, service: &Service) -> Option<(TaskId, Timestamp)> {
+    if service.spec.mode.is_job() {
+        return None;
+    }
+    let unproven = state.tasks_of(service.id).filter(|task| {
+        task.is_wanted() && task.status.state == TaskState::Running && !has_passed_check(service, task)
+    });
+    let (running, id) = unproven.filter_map(|task| Some((task.status.running?, task.id))).max()?;
+    let end = running.plus(service.spec.update.monitor);
+    (end > state.now()).then_some((id, end))
 }
 
 /// With `trusts_checks`, the task of a new service works as soon as it has passed a health check.
@@ -163,7 +178,7 @@ fn judge_slots(context: &Context<'_>, trusts_checks: bool) -> Verdict {
         TaskState::Complete if may_end && is_new(context, task) => Some(Timestamp::default()),
         TaskState::Running if !must_end && task.is_wanted() && context.current.contains(task) => {
             let running = task.status.running?;
-            let is_proven = trusts_checks && has_passed_check(context, task);
+            let is_proven = trusts_checks && has_passed_check(context.service, task);
             Some(if is_proven { running } else { running.plus(spec.update.monitor) })
         }
         _ => None,

@@ -224,22 +224,13 @@ fn a_permanent_task_that_exits_repeatedly_has_failed() {
 }
 
 #[test]
-fn new_tasks_are_monitored_unless_the_cluster_does_it() {
-    let mut service = service("", 3);
-    let update = UpdateConfig { monitor: 5_000, ..Default::default() };
-    service.spec = Some(ServiceSpec { update: Some(update), ..Default::default() });
-    assert_eq!(monitor_time(&service), Some(Duration::from_secs(5)));
-    let job = Service { mode: "replicated-job".to_owned(), ..service.clone() };
-    assert_eq!(monitor_time(&job), None);
-    service.rollout = Some(Rollout { state: "completed".to_owned(), ..Rollout::default() });
-    assert_eq!(monitor_time(&service), None);
-}
-
-#[test]
 fn the_verdict_of_the_controller_replaces_the_counting() {
     let judge = |ids: &[&str]| {
         let repeated_failures = ids.iter().map(ToString::to_string).collect();
-        Service { verdict: Some(ServiceVerdict { repeated_failures }), ..service("", 1) }
+        Service {
+            verdict: Some(ServiceVerdict { repeated_failures, ..ServiceVerdict::default() }),
+            ..service("", 1)
+        }
     };
     let tasks = [7, 11, 12, 13].map(|since| task(1, "failed", since));
     let pending = ServiceStatus::Pending(String::new());

@@ -1,7 +1,6 @@
-//! Monitoring of new tasks: a command only succeeds once they have stayed up for the monitoring period of
-//! updates.
+//! Times the monitoring period of new tasks for released controllers, which send no verdict on a service.
 
-use super::{ServiceStatus, StateBeforeChange};
+use super::{ServiceStatus, StateBeforeChange, legacy::continues_on_failure};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -64,6 +63,21 @@ impl TaskMonitor {
     }
 }
 
+/// Returns the time for which the client has to check that new tasks stay up. Returns `None`:
+///
+/// * for a job, whose tasks end
+/// * for an update, because the cluster monitors it. The exception is an update that continues after
+///   failures: the cluster never reports it as failed, so the client has to monitor it.
+/// * if the service sets no such time
+pub(super) fn monitor_time(service: &Service) -> Option<Duration> {
+    let is_monitored_by_cluster = service.rollout.is_some() && !continues_on_failure(service);
+    if is_monitored_by_cluster || service.is_job() {
+        return None;
+    }
+    let update = service.spec.as_ref()?.update.as_ref()?;
+    (update.monitor > 0).then(|| Duration::from_millis(update.monitor))
+}
+
 /// Returns the status of a service whose tasks all run. It is pending until its new tasks have stayed up for
 /// the monitoring `period`.
 pub(super) fn monitor_new_tasks(
@@ -87,5 +101,23 @@ pub(super) fn monitor_new_tasks(
         ServiceStatus::Pending(String::new())
     } else {
         ServiceStatus::Done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wharf_proto::v1::{Rollout, ServiceSpec, UpdateConfig};
+
+    #[test]
+    fn new_tasks_are_monitored_unless_the_cluster_does_it() {
+        let update = UpdateConfig { monitor: 5_000, ..Default::default() };
+        let spec = Some(ServiceSpec { update: Some(update), ..Default::default() });
+        let mut service = Service { spec, ..Service::default() };
+        assert_eq!(monitor_time(&service), Some(Duration::from_secs(5)));
+        let job = Service { mode: "replicated-job".to_owned(), ..service.clone() };
+        assert_eq!(monitor_time(&job), None);
+        service.rollout = Some(Rollout { state: "completed".to_owned(), ..Rollout::default() });
+        assert_eq!(monitor_time(&service), None);
     }
 }
