@@ -328,3 +328,11 @@ impl Level {
     /// Nodes report whether the mounts of a task are written or missing, and the state records the writers.
     pub const DATA_RECORDS: Level = Level::NINTH;
 }
+
+/// Features of level 9 that give facts a type, which older levels have only in their texts.
+impl Level {
+    /// The delay of a standby has its cause.
+    pub const DELAY_CAUSES: Level = Level::NINTH;
+    /// The result of a backup has its warnings apart from its message.
+    pub const BACKUP_WARNINGS: Level = Level::NINTH;
+}
