@@ -84,15 +84,19 @@ impl State {
     #[must_use]
     pub fn find_split_ports(&self, stack: &str) -> Option<SplitPorts<'_>> {
         let mut placed: Vec<(&Service, BTreeSet<NodeId>)> = Vec::new();
+        let mut taken = BTreeSet::new();
         for service in self.list_local_publishers(stack) {
-            let container = &service.spec.template.container;
-            if placed.iter().any(|(other, _)| container.shares_host_port(&other.spec.template.container)) {
+            let ports = service.spec.template.container.published_ports();
+            let ports = ports.filter(|(.., mode)| *mode == PortMode::Host);
+            let ports = Vec::from_iter(ports.map(|(number, protocol, _)| (number, protocol)));
+            if ports.iter().any(|port| taken.contains(port)) {
                 return None;
             }
             let tasks = self.tasks_of(service.id).filter(|task| task.is_wanted());
             let nodes: BTreeSet<NodeId> = tasks.filter_map(|task| task.node).collect();
             if !nodes.is_empty() {
                 placed.push((&**service, nodes));
+                taken.extend(ports);
             }
         }
         let count_absent = |id: NodeId| placed.iter().filter(|(_, nodes)| !nodes.contains(&id)).count();

@@ -15,10 +15,16 @@ use crate::{
 };
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     rc::Rc,
     sync::Arc,
 };
+
+/// Largest number of publishers, and of followers, with which each service is compared. In a larger stack,
+/// those with the fewest possible nodes stand for all.
+const MAX_COMPANIONS: usize = 32;
+/// Number of the last rated publishers that count besides these.
+const RECENT_COMPANIONS: usize = 8;
 
 /// How badly a node suits the local ports of a stack. The fields are compared in their order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,8 +63,45 @@ impl Publisher {
 
 /// Publishers of a stack, and their followers.
 struct Members {
+    /// At most [`MAX_COMPANIONS`] of each kind.
     publishers: Vec<Arc<Service>>,
     followers: Vec<Arc<Service>>,
+    all_followers: BTreeSet<ServiceId>,
+    /// Further publishers that were rated last. They may have got a node before any of `publishers` has one.
+    recent: RefCell<VecDeque<Arc<Service>>>,
+}
+
+impl Members {
+    fn new(view: &ClusterView<'_>, stack: &str) -> Self {
+        let publishers = view.state().list_local_publishers(stack);
+        let followers = list_followers(view.state(), stack, &publishers);
+        Members {
+            all_followers: followers.iter().map(|follower| follower.id).collect(),
+            publishers: select_most_bound(view, publishers),
+            followers: select_most_bound(view, followers),
+            recent: RefCell::default(),
+        }
+    }
+
+    fn remember(&self, publisher: &Arc<Service>) {
+        let mut recent = self.recent.borrow_mut();
+        if self.publishers.iter().chain(recent.iter()).all(|known| known.id != publisher.id) {
+            recent.push_front(publisher.clone());
+            recent.truncate(RECENT_COMPANIONS);
+        }
+    }
+}
+
+/// Returns the services that have the most to say about the common node: those with few possible nodes, and
+/// then those that have a node.
+fn select_most_bound(view: &ClusterView<'_>, mut services: Vec<&Arc<Service>>) -> Vec<Arc<Service>> {
+    if services.len() > MAX_COMPANIONS {
+        services.sort_by_cached_key(|service| {
+            let hosts = view.entries().iter().filter(|entry| view.locations().can_host(service, entry.node));
+            (hosts.count(), Publisher::new(view.state(), service).nodes.is_empty())
+        });
+    }
+    services.into_iter().take(MAX_COMPANIONS).cloned().collect()
 }
 
 /// Members of the stacks of one state. Finding them visits all services of a stack, so a view and its copies
@@ -67,14 +110,9 @@ struct Members {
 pub(super) struct MemberCache(Rc<RefCell<BTreeMap<Arc<str>, Rc<Members>>>>);
 
 impl MemberCache {
-    fn find_members(&self, state: &State, stack: &Arc<str>) -> Rc<Members> {
+    fn find_members(&self, view: &ClusterView<'_>, stack: &Arc<str>) -> Rc<Members> {
         let mut stacks = self.0.borrow_mut();
-        let members = stacks.entry(stack.clone()).or_insert_with(|| {
-            let publishers = state.list_local_publishers(stack);
-            let followers = list_followers(state, stack, &publishers).into_iter().cloned().collect();
-            Rc::new(Members { publishers: publishers.into_iter().cloned().collect(), followers })
-        });
-        members.clone()
+        stacks.entry(stack.clone()).or_insert_with(|| Rc::new(Members::new(view, stack))).clone()
     }
 }
 
@@ -96,11 +134,15 @@ impl Companions {
         if !is_publisher && list_new_volumes(state, service).is_empty() {
             return companions;
         }
-        let members = view.port_members.find_members(state, &service.name.stack);
-        let Members { publishers, followers } = &*members;
-        if is_publisher || followers.iter().any(|follower| follower.id == id) {
+        let members = view.port_members.find_members(view, &service.name.stack);
+        if is_publisher {
+            members.remember(service);
+        }
+        let Members { publishers, followers, all_followers, recent } = &*members;
+        if is_publisher || all_followers.contains(&id) {
             companions.own = is_publisher.then(|| Publisher::new(state, service));
-            let others = publishers.iter().filter(|other| other.id != id);
+            let recent = recent.borrow();
+            let others = publishers.iter().chain(recent.iter()).filter(|other| other.id != id);
             companions.publishers = others.map(|other| Publisher::new(state, other)).collect();
             companions.followers = followers.iter().filter(|other| other.id != id).cloned().collect();
         }
@@ -142,13 +184,21 @@ fn list_followers<'a>(
     publishers: &[&'a Arc<Service>],
 ) -> Vec<&'a Arc<Service>> {
     let mut followers = Vec::new();
+    if publishers.is_empty() {
+        return followers;
+    }
+    let mut users: BTreeMap<&str, Vec<&Arc<Service>>> = BTreeMap::new();
+    for service in state.services_of(stack) {
+        for name in list_new_volumes(state, service) {
+            users.entry(name).or_default().push(service);
+        }
+    }
     let mut known: BTreeSet<ServiceId> = publishers.iter().map(|service| service.id).collect();
     let mut unexamined = publishers.to_vec();
     while let Some(service) = unexamined.pop() {
-        let volumes: Vec<&str> = service.spec.template.container.volume_names().collect();
-        for other in state.services_of(stack) {
-            let shares_volume = list_new_volumes(state, other).iter().any(|name| volumes.contains(name));
-            if shares_volume && known.insert(other.id) {
+        let volumes = service.spec.template.container.volume_names();
+        for other in volumes.filter_map(|name| users.remove(name)).flatten() {
+            if known.insert(other.id) {
                 followers.push(other);
                 unexamined.push(other);
             }

@@ -11,7 +11,20 @@ use crate::{
     model::{Network, NetworkDriver, Service, StackSpec},
     state::State,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Service in a declared bridge network, with the nodes of its tasks.
+type Member<'a> = (&'a Service, BTreeSet<NodeId>);
+
+/// Keeps the first of the members with the same networks and nodes. They reach the same services, so a large
+/// stack needs no comparison of all pairs.
+fn select_distinct<'m, 'a>(mut members: Vec<&'m Member<'a>>) -> Vec<&'m Member<'a>> {
+    let mut seen = BTreeSet::new();
+    members.retain(|&(service, nodes)| {
+        seen.insert((Vec::from_iter(service.spec.template.container.networks.keys()), nodes))
+    });
+    members
+}
 
 /// Service that does not reach another one, because their bridge network is separate on each node.
 #[derive(Clone, Copy, Debug)]
@@ -69,30 +82,35 @@ impl State {
     /// one that it depends on.
     #[must_use]
     pub fn find_split_network(&self, stack: &str) -> Option<SplitNetwork<'_>> {
-        let mut members: Vec<(&Service, BTreeSet<NodeId>)> = Vec::new();
+        let mut members: Vec<Member<'_>> = Vec::new();
         for service in self.services_of(stack) {
             if !service.is_run() && self.list_declared_bridges(service).next().is_some() {
                 let tasks = self.tasks_of(service.id).filter(|task| task.is_wanted());
                 members.push((&**service, tasks.filter_map(|task| task.node).collect()));
             }
         }
-        let mut found = None;
         // A global service is meant for what its own node has, and nobody connects to a job.
-        for (service, nodes) in members.iter().filter(|(service, _)| !service.spec.mode.is_global()) {
-            for (other, other_nodes) in &members {
-                if other_nodes.is_empty() || other.spec.mode.is_job() {
-                    continue;
-                }
-                let Some(node) = nodes.difference(other_nodes).next() else { continue };
-                let Some(network) = self.find_only_connection(service, other) else { continue };
-                let split = SplitNetwork { network, service, node: *node, other };
-                if split.is_needed() {
-                    return Some(split);
-                }
-                found = found.or(Some(split));
-            }
-        }
-        found
+        let clients = Vec::from_iter(members.iter().filter(|(service, _)| !service.spec.mode.is_global()));
+        let servers = Vec::from_iter(
+            members.iter().filter(|(other, nodes)| !nodes.is_empty() && !other.spec.mode.is_job()),
+        );
+        let by_name = BTreeMap::from_iter(servers.iter().map(|member| (&*member.0.name.service, *member)));
+        let needed = clients.iter().find_map(|client| {
+            let mut dependencies =
+                client.0.spec.depends_on.keys().filter_map(|name| by_name.get(name.as_str()));
+            dependencies.find_map(|server| self.find_separation(client, server))
+        });
+        needed.or_else(|| {
+            let servers = select_distinct(servers);
+            let mut clients = select_distinct(clients).into_iter();
+            clients.find_map(|client| servers.iter().find_map(|server| self.find_separation(client, server)))
+        })
+    }
+
+    fn find_separation<'a>(&'a self, client: &Member<'a>, server: &Member<'a>) -> Option<SplitNetwork<'a>> {
+        let (service, other) = (client.0, server.0);
+        let node = *client.1.difference(&server.1).next()?;
+        Some(SplitNetwork { network: self.find_only_connection(service, other)?, service, node, other })
     }
 
     /// Returns a declared bridge network of both services, unless they also share a network across nodes.
