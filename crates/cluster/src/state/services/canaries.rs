@@ -26,7 +26,7 @@ pub(crate) fn list_other_versions(service: &Service, rollout: &Rollout, version:
 
 /// Begins or ends the canary of a service whose spec has just changed. `previous` is its rollout before the
 /// change. `kind` is the kind of the new rollout, or `None` if the template version is the same.
-pub(super) fn follow_change(
+pub(super) fn update_canary_versions(
     state: &mut State,
     id: ServiceId,
     previous: Option<&Rollout>,

@@ -46,7 +46,7 @@ impl Domain for Services {
                 let previous = state.services.get(id).and_then(|service| service.rollout.clone());
                 route_labels::follow_update(state, *id, spec, *template_version, *rollout);
                 update_service(state, *id, spec, *template_version, *rollout);
-                super::canaries::follow_change(state, *id, previous.as_ref(), *rollout);
+                super::canaries::update_canary_versions(state, *id, previous.as_ref(), *rollout);
             }
             Event::ServiceRenamed { id, name, spec } => standalone::rename(state, *id, name, spec),
             Event::ServiceRemoving { id, volumes } => begin_removal(state, *id, *volumes),
