@@ -321,6 +321,12 @@ impl Level {
     pub const RELEASE_BASELINES: Level = Level::NINTH;
     /// A rollback stores whether a user has accepted it.
     pub const RELEASE_ACCEPTANCE: Level = Level::NINTH;
+    /// A release stores the earlier settings of volumes, and the secrets of their backups stay with it.
+    pub const EARLIER_VOLUMES: Level = Level::NINTH;
+    /// The spec of a service names the base image of its build.
+    pub const BUILD_BASES: Level = Level::NINTH;
+    /// A service records that an automatic image update was stopped for the sake of its data.
+    pub const GUARDED_IMAGE_UPDATES: Level = Level::NINTH;
 }
 
 /// Features of level 9 for the record of data.
