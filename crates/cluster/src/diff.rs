@@ -54,7 +54,7 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
 #[must_use]
 pub fn copy_authorship(from: &ServiceSpec, to: &ServiceSpec) -> ServiceSpec {
     let mut copy =
-        ServiceSpec { author: to.author.clone(), rollback_hints: to.rollback_hints, ..from.clone() };
+        ServiceSpec { author: to.author.clone(), rollback_hints: to.rollback_hints.clone(), ..from.clone() };
     copy.labels.remove(LIMITED_LABEL);
     if let Some(mark) = to.labels.get(LIMITED_LABEL) {
         copy.labels.insert(LIMITED_LABEL.to_owned(), mark.clone());

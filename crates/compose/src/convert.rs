@@ -142,6 +142,8 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         rollback_hints: cluster::RollbackHints {
             is_default: deploy.update_config.is_none_or(|config| config.failure_action.is_none()),
             is_built: service.build.is_some(),
+            // The build adds it.
+            base_image: String::new(),
         },
         canary: deploy.canary,
         local_traffic: service.local_traffic,

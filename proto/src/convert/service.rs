@@ -31,6 +31,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     fn try_from(message: v1::ServiceSpec) -> Result<Self, Invalid> {
         check_labels(&message.labels)?;
         limits::check_text("posted", &message.posted)?;
+        limits::check_text("base_image", &message.base_image)?;
         let template: TaskTemplate =
             message.template.ok_or_else(|| Invalid::new("template", "is missing"))?.try_into()?;
         // Only standalone containers have a lifecycle.
@@ -71,6 +72,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             rollback_hints: RollbackHints {
                 is_default: message.rolls_back_by_default,
                 is_built: message.built,
+                base_image: message.base_image,
             },
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,
@@ -283,6 +285,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             rollback: Some((&service.rollback).into()),
             rolls_back_by_default: service.rollback_hints.is_default,
             built: service.rollback_hints.is_built,
+            base_image: service.rollback_hints.base_image.clone(),
             canary: service.canary.map(Into::into),
             endpoint_mode: service.endpoint_mode.keyword().to_owned(),
             local_traffic: service.local_traffic,

@@ -40,7 +40,7 @@ pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -
     let mut compared = ServiceSpec {
         docker_settings: changed.docker_settings.clone(),
         author: changed.author.clone(),
-        rollback_hints: changed.rollback_hints,
+        rollback_hints: changed.rollback_hints.clone(),
         ..wanted.clone()
     };
     compared.template.container.socket_account.clone_from(&changed.template.container.socket_account);

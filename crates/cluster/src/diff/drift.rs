@@ -40,7 +40,7 @@ pub(crate) fn list_changed_settings(service: &Service, applied: &ServiceSpec) ->
     // Each change that no person has made is undone in a copy of the spec, so that the diff omits it. The
     // author and the restart counter are not settings.
     let mut current = ServiceSpec { author: applied.author.clone(), ..(*service.spec).clone() };
-    current.rollback_hints = applied.rollback_hints;
+    current.rollback_hints.clone_from(&applied.rollback_hints);
     current.template.restarted = applied.template.restarted;
     // The cluster has rolled the service back.
     if service.rollout.as_ref().is_some_and(Rollout::is_automatic_rollback) {

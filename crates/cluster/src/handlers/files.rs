@@ -16,7 +16,7 @@ use crate::{
     command::Command,
     event::Event,
     level::Level,
-    model::{AuditEntry, Blob, FileKind, FileSpec, ServiceSpec, StackSpec, StoredFile},
+    model::{AuditEntry, Blob, FileKind, FileSpec, Release, ServiceSpec, StackSpec, StoredFile},
     state::{Rejection, State, redaction::redact_blob},
 };
 use std::{
@@ -236,15 +236,27 @@ fn derive_undeclared_files(state: &State, spec: &StackSpec, stack: &Arc<str>) ->
             ));
             continue;
         }
-        // The file stays while a template needs it, for example for a rollback, or a CSI volume does.
+        // The file stays while a template needs it, for example for a rollback, or a volume does.
         if !find_needed_versions(state, file.kind, &file.name, Some(spec)).is_empty()
             || is_needed_by_driver(state, file)
+            || is_needed_by_earlier_backup(state, file, stack)
         {
             continue;
         }
         events.push(Event::FileRemoved { kind: file.kind, name: file.name.clone() });
     }
     events
+}
+
+/// Returns whether a file is a secret of backups that the undo of this change, or of a listed release, would
+/// bring back.
+fn is_needed_by_earlier_backup(state: &State, file: &StoredFile, stack: &str) -> bool {
+    let Some(stack) = state.stack(stack) else { return false };
+    let earlier = stack.list_reversible_releases().flat_map(Release::list_replaced_volumes);
+    let mut policies = stack.volumes.iter().chain(earlier).filter_map(|(_, volume)| volume.backup.as_ref());
+    state.level() >= Level::EARLIER_VOLUMES
+        && file.kind == FileKind::Secret
+        && policies.any(|policy| policy.secrets.values().any(|secret| *secret == *file.name))
 }
 
 /// Returns whether a file is a secret that has to stay as long as a CSI volume, which outlives its stack.

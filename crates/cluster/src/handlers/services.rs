@@ -89,7 +89,7 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
     // Compare without the author, so that a colleague who applies the same file changes nothing.
     let author = std::mem::replace(&mut wanted.author, service.spec.author.clone());
     // Nor do the hints count, which not all clients send.
-    let hints = std::mem::replace(&mut wanted.rollback_hints, service.spec.rollback_hints);
+    let hints = std::mem::replace(&mut wanted.rollback_hints, service.spec.rollback_hints.clone());
     if wanted == *service.spec {
         return Ok(None);
     }

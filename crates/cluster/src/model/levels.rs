@@ -222,6 +222,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if !rollback_hints.base_image.is_empty() {
+            return Level::BUILD_BASES.max(template.container.level());
+        }
         if !is_default(rollback_hints) || update.start_deadline.or(rollback.start_deadline).is_some() {
             return Level::RELEASES.max(template.container.level());
         }
@@ -268,6 +271,9 @@ impl ServiceSpec {
             if apparmor.as_deref() == Some(super::APPARMOR_UNCONFINED) {
                 *apparmor = None;
             }
+        }
+        if level < Level::BUILD_BASES {
+            self.rollback_hints.base_image.clear();
         }
         if level < Level::RELEASES {
             self.rollback_hints = super::RollbackHints::default();

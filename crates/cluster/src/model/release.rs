@@ -59,6 +59,10 @@ pub struct Release {
     /// Earlier settings of the networks that it changes or drops; `None` for one that it adds.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_networks: BTreeMap<String, Option<NetworkSpec>>,
+    /// Earlier settings of the volumes whose declaration it changes; `None` for one that it adds. (Since
+    /// feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub earlier_volumes: BTreeMap<String, Option<VolumeSpec>>,
     /// Volumes that the stack no longer declares.
     #[serde(skip_serializing_if = "is_default")]
     pub dropped_volumes: BTreeMap<String, VolumeSpec>,
@@ -209,13 +213,17 @@ impl Baseline {
 /// Facts of a service's Compose file that only rollbacks need. A spec that differs in nothing else is no
 /// change. Each `apply` stores `is_default`, and the next change of the service stores both. (Since feature
 /// level 8.)
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackHints {
     /// True if the file has no `failure_action`, so that a failed release is rolled back.
     pub is_default: bool,
     /// True if the image is the project's own build.
     pub is_built: bool,
+    /// Image on which that build is based, as its `FROM` names it; empty if that is unknown. (Since feature
+    /// level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub base_image: String,
 }
 
 impl Release {
@@ -223,6 +231,12 @@ impl Release {
     #[must_use]
     pub fn is_watched(&self) -> bool {
         matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Failed)
+    }
+
+    /// Returns the settings that the volumes which it changes or drops had before.
+    pub fn list_replaced_volumes(&self) -> impl Iterator<Item = (&String, &VolumeSpec)> {
+        let changed = self.earlier_volumes.iter().filter_map(|(name, spec)| Some((name, spec.as_ref()?)));
+        changed.chain(&self.dropped_volumes)
     }
 
     /// Returns whether a user has accepted this rollback.

@@ -55,7 +55,7 @@ fn only_records_container_name(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         return false;
     }
     let mut without_name =
-        ServiceSpec { author: old.author.clone(), rollback_hints: old.rollback_hints, ..new.clone() };
+        ServiceSpec { author: old.author.clone(), rollback_hints: old.rollback_hints.clone(), ..new.clone() };
     without_name.labels.remove(CONTAINER_NAME_LABEL);
     without_name == *old
 }

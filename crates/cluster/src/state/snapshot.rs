@@ -167,6 +167,7 @@ impl SnapshotItem {
                 stack.volumes.values_mut().for_each(volumes::redact_volume);
                 for release in stack.releases.iter_mut().map(Arc::make_mut) {
                     release.dropped_volumes.values_mut().for_each(volumes::redact_volume);
+                    release.earlier_volumes.values_mut().flatten().for_each(volumes::redact_volume);
                 }
             }
             SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),

@@ -225,7 +225,7 @@ fn defaults_are_those_of_docker() {
     let condition = cluster::RestartCondition::OnFailure;
     let restart = cluster::RestartPolicy { condition, ..cluster::RestartPolicy::default() };
     let template = cluster::TaskTemplate { container, restart, ..cluster::TaskTemplate::default() };
-    let rollback_hints = cluster::RollbackHints { is_default: true, is_built: false };
+    let rollback_hints = cluster::RollbackHints { is_default: true, ..cluster::RollbackHints::default() };
     assert_eq!(*web, cluster::ServiceSpec { template, rollback_hints, ..cluster::ServiceSpec::default() });
     assert_eq!(stack.networks, [("shop_default".to_owned(), cluster::NetworkSpec::default())].into());
 }

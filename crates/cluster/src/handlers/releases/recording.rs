@@ -34,6 +34,14 @@ pub(super) fn record(state: &State, mut release: Release, mut events: Vec<Event>
             release.dropped_volumes.insert(volume.clone(), spec.clone());
         }
     }
+    if state.level() >= Level::EARLIER_VOLUMES {
+        for (volume, spec) in volumes {
+            let earlier = stack.and_then(|stack| stack.volumes.get(volume));
+            if earlier != Some(spec) {
+                release.earlier_volumes.insert(volume.clone(), earlier.cloned());
+            }
+        }
+    }
     for event in &events {
         release.services.extend(describe_service(state, stack, event));
         note_object(state, name, event, &mut release);
