@@ -10,16 +10,19 @@
 //! away from the service, and is not installed automatically again. A *one-shot* service runs once for each
 //! of its versions, such as a database migration.
 //!
+//! * `advice`: the next step of a person
 //! * `policy`: the settings of a service, from its spec or from the labels of other tools
 //! * `choice`: which of a registry's images are candidates
 //! * `companions`: the other services that get the same image in the same change
 //! * `kept_images`: keeps an unchanged file from undoing an update
 
+mod advice;
 mod choice;
 mod companions;
 mod kept_images;
 mod policy;
 
+pub use advice::Advice;
 pub use choice::{
     ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_check_result, list_platforms,
 };
@@ -38,8 +41,10 @@ use crate::{
     },
     state::{State, dependency::is_one_shot},
 };
+use advice::{create_update_command, list_update_commands};
 use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use wharf_units::CommandLine;
 
 /// Shortest delay after a failed check, unless the policy's interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
@@ -84,19 +89,19 @@ pub struct Assessment {
     pub image: String,
     /// Reason for the stage; may be empty.
     pub message: String,
-    /// Next step of a person; may be empty.
-    pub remedy: String,
+    /// Next step of a person, if there is one.
+    pub remedy: Option<Advice>,
     /// Start of the stage, as far as it is known.
     pub since: Timestamp,
 }
 
 impl Assessment {
     fn new(stage: Stage, image: &str, since: Timestamp, message: impl Into<String>) -> Self {
-        Assessment { stage, image: image.to_owned(), message: message.into(), remedy: String::new(), since }
+        Assessment { stage, image: image.to_owned(), message: message.into(), remedy: None, since }
     }
 
-    fn with_remedy(self, remedy: impl Into<String>) -> Self {
-        Assessment { remedy: remedy.into(), ..self }
+    fn with_remedy(self, text: &'static str, commands: impl IntoIterator<Item = CommandLine>) -> Self {
+        Assessment { remedy: Some(Advice { text, commands: commands.into_iter().collect() }), ..self }
     }
 }
 
@@ -111,8 +116,10 @@ pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assess
     let assessment = assess_images(state, service, &policy, now);
     Some(match (&service.image_history.postponed, assessment.stage) {
         (Some(failure), Stage::Due | Stage::Waiting) => {
-            Assessment::new(Stage::Blocked, &assessment.image, failure.since, &failure.reason)
-                .with_remedy("the update follows a good backup; see: wharf get volumes")
+            Assessment::new(Stage::Blocked, &assessment.image, failure.since, &failure.reason).with_remedy(
+                "the update follows a good backup; see",
+                [CommandLine::wharf(["get", "volumes"])],
+            )
         }
         _ => assessment,
     })
@@ -263,8 +270,10 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         return Assessment::new(Stage::Updating, &installed.image, installed.at, "");
     }
     if let Some(failure) = &history.unanswered {
-        return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason)
-            .with_remedy("check the name of the image, and the settings of its registry: wharf registry ls");
+        return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason).with_remedy(
+            "check the name of the image, and the settings of its registry",
+            [CommandLine::wharf(["registry", "ls"])],
+        );
     }
     let Offer { usable, best_skipped } = classify_candidates(service, policy);
     let Some(best) = usable.first() else { return assess_without_update(state, service, best_skipped) };
@@ -273,7 +282,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         let message =
             if label.is_empty() { String::new() } else { format!("the image has the label {label}") };
         return Assessment::new(Stage::Available, &best.image, best.seen, message)
-            .with_remedy(format_update_command(state, service, &best.image));
+            .with_remedy("", list_update_commands(state, service, &best.image));
     }
     let old_enough_at = |candidate: &ImageCandidate| candidate.seen.plus(policy.min_age);
     let Some(chosen) = usable.iter().find(|candidate| old_enough_at(candidate) <= now) else {
@@ -283,8 +292,10 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
     };
     if let Err(refusal) = create_update(state, service, &chosen.image) {
         let message = format!("the user who has deployed the service may not change it now: {refusal}");
-        return Assessment::new(Stage::Blocked, &chosen.image, old_enough_at(chosen), message)
-            .with_remedy("restore the permit, or apply the stack as a user who may");
+        return Assessment::new(Stage::Blocked, &chosen.image, old_enough_at(chosen), message).with_remedy(
+            "restore the permit, or apply the stack as a user who may",
+            [CommandLine::wharf(["apply"])],
+        );
     }
     match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {
         Some(message) => Assessment::new(Stage::Waiting, &chosen.image, chosen.seen, message),
@@ -342,21 +353,8 @@ fn assess_without_update(state: &State, service: &Service, skipped: Option<&Imag
             Assessment::new(Stage::Ignored, image, service.updated, "the service has left this image before")
         }
     };
-    assessment.with_remedy(format!(
-        "wait for a newer image, or try again: {}",
-        format_update_command(state, service, image)
-    ))
-}
-
-/// Returns the command with which a user installs an image. It runs the migrations first.
-fn format_update_command(state: &State, service: &Service, image: &str) -> String {
-    let mut jobs = list_preceding_jobs(state, service);
-    // A job needs all services that its dependencies need, and those dependencies too. So sorting by their
-    // number puts each job after the jobs that it depends on.
-    jobs.sort_by_cached_key(|job| state.list_needed_services(job).len());
-    let commands =
-        jobs.into_iter().chain([service]).map(|next| format!("wharf update {} --image {image}", next.name));
-    Vec::from_iter(commands).join(" && ")
+    assessment
+        .with_remedy("wait for a newer image, or try again", list_update_commands(state, service, image))
 }
 
 /// Assesses a service whose registry has an image that `choice` did not accept as a candidate.
@@ -376,8 +374,7 @@ fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &Excluded
     if stage == Stage::Waiting {
         return assessment;
     }
-    assessment
-        .with_remedy(format!("narrow the range, or take it: wharf update {} --image {image}", service.name))
+    assessment.with_remedy("narrow the range, or take it", [create_update_command(service, image)])
 }
 
 /// Returns why a service is not ready for an update. In these situations, the result of the rollout would not

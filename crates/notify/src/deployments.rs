@@ -108,7 +108,10 @@ pub(crate) fn report_images(
             && is_subscribed_to(find_service_owner(&service.name, &service.spec))
         {
             deployed.push((subject, Some(available.since)));
-            images.push((service.name.to_string(), available.remedy));
+            images.push((
+                service.name.to_string(),
+                available.remedy.map(|advice| advice.to_string()).unwrap_or_default(),
+            ));
         }
     }
     (!deployed.is_empty()).then(|| TargetUpdate {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use wharf_cluster::{
     access::find_service_owner,
     ids::Timestamp,
-    image_updates::{Assessment, Stage},
+    image_updates::{Advice, Assessment, Stage},
     model::{
         Commit, Deployment, DeploymentState, NotifyTarget, RollbackCause, Service, Source, SourceStack,
         TaskState,
@@ -131,8 +131,9 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
         }
         _ => return None,
     };
-    let remedies = vec![advise("For details:", &["describe", &name])];
-    let parts = [&*update.image, &*update.message, &*update.remedy];
+    let mut remedies = vec![advise("For details:", &["describe", &name])];
+    remedies.extend(update.remedy.iter().flat_map(convert_advice));
+    let parts = [&*update.image, &*update.message];
     let reason = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
     let problem =
         create_problem(Kind::ImageUpdateFailing, &name, Severity::Warning, title, &reason, remedies);
@@ -145,6 +146,14 @@ pub fn find_image_problem(service: &Service, update: &Assessment, now: Timestamp
         dependencies.extend(rollout.find_failed_service().map(str::to_owned));
     }
     Some(Problem { stack, service: name, since: update.since.0, dependencies, ..problem })
+}
+
+/// Returns one remedy for each command of an advice.
+fn convert_advice(advice: &Advice) -> Vec<Remedy> {
+    let mut letters = advice.text.chars();
+    let first: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();
+    let texts = std::iter::once(first + ":").chain(std::iter::repeat("After that has succeeded:".to_owned()));
+    texts.zip(&advice.commands).map(|(text, command)| Remedy::new(text, command)).collect()
 }
 
 /// Returns a problem if an admin's notification target accepts no messages. Targets with an owner belong to

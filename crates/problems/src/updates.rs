@@ -5,9 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use wharf_cluster::{
     ids::Timestamp,
-    model::{Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Stack, Volume},
+    model::{
+        Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Slot, Stack, TaskTemplate,
+        Volume,
+    },
     releases::{find_conversion, plan_service_undo, plan_stack_undo},
-    state::State,
+    state::{Candidate, State, check_placement_rules},
 };
 use wharf_proto::{
     remedies::RemedyKind,
@@ -66,7 +69,10 @@ fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service:
 fn offer_undo(text: &str, state: &State, service: &Service, to: u64) -> Option<Remedy> {
     let stack = &*service.name.stack;
     let (_, rollback) = plan_stack_undo(state, stack, Some(to)).ok()?;
-    if rollback.kept.contains_key(&*service.name.service) {
+    let returned = rollback.spec.services.get(&*service.name.service);
+    if rollback.kept.contains_key(&*service.name.service)
+        || returned.is_some_and(|spec| !has_place(state, service, &spec.template))
+    {
         return None;
     }
     // Without the slash, the command would mean a service with the name of the stack.
@@ -117,14 +123,17 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
     stack.list_ways_back().next().map(|release| release.number)
 }
 
-/// Removes the advice to return to a version of the service that has failed. If the return to another one
+/// Removes the advice to return to a version of the service that has failed, or whose node is gone. If the return to another one
 /// risks data, its advice gets that condition, and the confirmation that the command needs.
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {
         let template =
             service.templates.get(&remedy.version).filter(|_| remedy.kind() == RemedyKind::RollBack);
-        template.is_none_or(|template| !has_version_failed(stack, &service.name.service, template.created))
+        template.is_none_or(|template| {
+            !has_version_failed(stack, &service.name.service, template.created)
+                && has_place(state, service, &template.spec)
+        })
     });
     for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::RollBack) {
         let version = remedy.version;
@@ -137,6 +146,14 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
             *remedy = Remedy { version, ..offer(RemedyKind::RollBack, text, &arguments) };
         }
     }
+}
+
+/// Returns whether the cluster still has the node and the volumes that an earlier template needs.
+fn has_place(state: &State, service: &Service, template: &TaskTemplate) -> bool {
+    let candidate = Candidate { template, service: service.id, slot: Slot::Replica(1) };
+    let mut volumes = template.container.volume_names().filter_map(|name| state.volume(name));
+    state.nodes().any(|node| check_placement_rules(candidate, node).is_ok())
+        && !volumes.any(|volume| state.is_volume_lost(volume))
 }
 
 /// One command makes a version and its release, so both have the time `created`.

@@ -374,7 +374,9 @@ networks: {{main: {{external: true, name: shop_default}}}}
     let release = shop.commit(&[("index.html", "two")]);
     shop.git(&["tag", "-a", "-m", "Release", "v1.0.0"]);
     expect_result(&cluster, &release, "waiting");
-    assert!(cluster.run_line("source show shop").contains("image: another build of"));
+    let shown = cluster.run_line("source show shop");
+    // Two builds of the same minute have the same date.
+    assert!(shown.contains("image: another build of") || shown.contains(" -> build of 2"), "{shown}");
     assert_eq!(read_file(&cluster, "/site/index.html"), "one");
     cluster.expect_refusal(&format!("source approve shop --yes --commit {first}"), "nothing was approved");
     cluster.run_line(&format!("source approve shop --yes --commit {release}"));

@@ -422,7 +422,7 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
         stage: stage.to_string(),
         image,
         message,
-        remedy,
+        remedy: remedy.map(|advice| advice.to_string()).unwrap_or_default(),
         since: since.0,
         checked,
         skipped,
