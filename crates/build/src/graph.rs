@@ -306,6 +306,21 @@ impl BuildGraph {
         Ok(Origin::Image(from.to_owned()))
     }
 
+    /// Returns the image on which the target is based, also through other stages; `None` for `scratch`. The
+    /// name has no digest, because the image of another service gets a new one with each build.
+    #[must_use]
+    pub fn find_base_image(&self) -> Option<&str> {
+        let mut stage = self.stages.get(self.target)?;
+        loop {
+            match &stage.base {
+                Base::Scratch => return None,
+                Base::Image(image) => return image.split('@').next(),
+                // It is an earlier stage, so the loop ends.
+                Base::Stage(index) => stage = self.stages.get(*index)?,
+            }
+        }
+    }
+
     /// Returns the images that the needed stages use as their bases, copy files from, or mount.
     #[must_use]
     pub fn list_images(&self) -> BTreeSet<String> {

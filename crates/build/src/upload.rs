@@ -8,7 +8,7 @@
 //! Messages are defined in [`crate::wire`]. They are split into frames of the transport, which the caller
 //! provides. The caller also reads the node's messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -58,6 +58,18 @@ impl BuildRequest {
     /// # Errors
     /// If the Dockerfile is invalid.
     pub fn list_used_images(&self) -> Result<BTreeSet<String>, DockerfileError> {
+        Ok(self.create_graph()?.list_images())
+    }
+
+    /// Returns the image on which the built one is based; `None` for `scratch`.
+    ///
+    /// # Errors
+    /// If the Dockerfile is invalid.
+    pub fn find_base_image(&self) -> Result<Option<String>, DockerfileError> {
+        Ok(self.create_graph()?.find_base_image().map(str::to_owned))
+    }
+
+    fn create_graph(&self) -> Result<BuildGraph, DockerfileError> {
         let options = GraphOptions {
             args: self.args.clone(),
             target: self.target.clone(),
@@ -65,7 +77,7 @@ impl BuildRequest {
             build_platform: Platform::host(),
             contexts: self.contexts.clone(),
         };
-        Ok(BuildGraph::new(&Dockerfile::parse(&self.dockerfile)?, &options)?.list_images())
+        BuildGraph::new(&Dockerfile::parse(&self.dockerfile)?, &options)
     }
 }
 

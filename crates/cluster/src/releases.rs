@@ -17,7 +17,7 @@ mod scope;
 mod targets;
 mod undo;
 
-pub use builds::{RolledBackBuild, find_rolled_back_build, list_rolled_back_builds};
+pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list_rolled_back_builds};
 pub use conversions::{Conversion, find_conversion};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};

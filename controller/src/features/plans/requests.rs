@@ -16,6 +16,7 @@ use wharf_cluster::{
     command::Command,
     image_updates::keep_followed_images,
     model::{RUN_STACK, ServiceName, StackSpec},
+    releases::keep_base_images,
     state::State,
 };
 use wharf_proto::{missing_error, v1};
@@ -115,6 +116,7 @@ impl SpecRequest {
         // A whole Compose file may still name an image that an automatic update has replaced, and must not
         // undo that update. `changes` are based on the stored spec, so an image in them is the user's choice.
         let followed_images = if has_full_spec { keep_followed_images(state, &mut spec) } else { Vec::new() };
+        keep_base_images(state, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);
         Ok(RequestedStack { spec, followed_images })

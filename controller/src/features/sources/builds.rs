@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::{
     AttemptError,
-    parser::list_used_images,
+    parser::{find_base_image, list_used_images},
     project::{Checkout, MAX_POINTER_BYTES, refuse_pointer},
     run_blocking,
     shares::Share,
@@ -75,6 +75,8 @@ struct BuiltImage {
     inputs_digest: String,
     /// Pinned name of the image, as `NAME@DIGEST`.
     image: String,
+    /// Image on which it is based.
+    base_image: String,
 }
 
 /// Returns whether a source runs a build. A commit must not make the cluster contact a repository of its
@@ -127,8 +129,11 @@ impl Builder<'_> {
                     }
                 }
             };
-            let BuiltImage { inputs_digest, image } =
+            let BuiltImage { inputs_digest, image, base_image } =
                 self.build_image(&stack.project, build, &name, &images).await.map_err(add_place)?;
+            if let Some(spec) = stack.spec.services.get_mut(service) {
+                spec.base_image = base_image;
+            }
             // Pin this service, and the services without a build that name the same image.
             let has_no_build = |other: &str| {
                 !stack
@@ -216,14 +221,17 @@ impl Builder<'_> {
         let inputs =
             serde_json::to_vec(&(&request, Vec::from_iter(entries))).map_err(AttemptError::permanent)?;
         let inputs_digest = self.vault_key.digest("source/build", &inputs);
+        let permit = self.share.files.acquire().await;
+        let base_image = find_base_image(&request).await?;
+        drop(permit);
         if let Some(image) = self.earlier.get(&inputs_digest) {
-            return Ok(BuiltImage { inputs_digest, image: image.clone() });
+            return Ok(BuiltImage { inputs_digest, image: image.clone(), base_image });
         }
         request.created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let pushed_name = request.names.first().cloned().unwrap_or_default();
         (self.log)(format!("Building {pushed_name}\n").as_bytes());
         let digest = self.run_build(pushed_name.clone(), request, files).await?;
-        Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}") })
+        Ok(BuiltImage { inputs_digest, image: format!("{pushed_name}@{digest}"), base_image })
     }
 
     /// Returns the request without its Dockerfile, secrets and time.

@@ -278,6 +278,7 @@ impl Attempt<'_> {
             // They lack these hints too, which change nothing by themselves.
             service.rolls_back_by_default = false;
             service.built = false;
+            service.base_image.clear();
         }
         let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
         let changes = limit_lines(warnings.iter());

@@ -42,6 +42,8 @@ enum Question {
     Project(Box<ProjectRequest>),
     /// Which images does this build use?
     Build(Box<BuildRequest>),
+    /// On which image is this build based?
+    Base(Box<BuildRequest>),
 }
 
 /// Images of a build (empty for a project), or the summary and the details of why the files are invalid.
@@ -71,6 +73,10 @@ pub fn run_source_parser() -> io::Result<()> {
         Question::Build(request) => request
             .list_used_images()
             .map_err(|error| AttemptError::invalid("the Dockerfile is invalid", error)),
+        Question::Base(request) => request
+            .find_base_image()
+            .map(BTreeSet::from_iter)
+            .map_err(|error| AttemptError::invalid("the Dockerfile is invalid", error)),
     };
     let answer: Answer = result.map_err(|error| error.to_parts());
     let mut output = io::stdout();
@@ -93,6 +99,11 @@ pub(super) async fn load_project(request: ProjectRequest) -> Result<Stack, Attem
 /// Returns the images that the Dockerfile of a build uses.
 pub(super) async fn list_used_images(request: &BuildRequest) -> Result<BTreeSet<String>, AttemptError> {
     ask(&Question::Build(Box::new(request.clone())), "Dockerfile").await
+}
+
+/// Returns the image on which a build is based; empty for `scratch`.
+pub(super) async fn find_base_image(request: &BuildRequest) -> Result<String, AttemptError> {
+    Ok(ask(&Question::Base(Box::new(request.clone())), "Dockerfile").await?.pop_first().unwrap_or_default())
 }
 
 /// Runs the parser. `subject` names the parsed file in errors. A timeout counts as a reached limit.

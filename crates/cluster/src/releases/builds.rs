@@ -1,5 +1,5 @@
 //! Finds builds that were rolled back, and that a spec would bring back only because their tag still names
-//! them.
+//! them. Also keeps what a rollback has to know about a build.
 
 use crate::{
     model::{ImageParts, ServiceName, StackSpec},
@@ -26,6 +26,23 @@ pub fn list_rolled_back_builds(state: &State, spec: &StackSpec) -> Vec<RolledBac
         find_rolled_back_build(state, &name, &wanted.template.container.image, /* commit */ None)
     });
     builds.collect()
+}
+
+/// Gives each built service of `spec` the base image that the cluster knows for its build. A client knows it
+/// only if it has just made that build.
+pub fn keep_base_images(state: &State, spec: &mut StackSpec) {
+    let Some(stack) = state.stack(&spec.name) else { return };
+    for (name, wanted) in spec.services.iter_mut().filter(|(_, wanted)| wanted.rollback_hints.is_built) {
+        let present = state.service_named(&ServiceName::new(&stack.name, name)).map(|service| &service.spec);
+        let earlier = stack.list_changes(name).filter_map(|(_, change)| change.before.as_ref());
+        let known = present.into_iter().chain(earlier).find(|known| {
+            known.template.container.image == wanted.template.container.image
+                && !known.rollback_hints.base_image.is_empty()
+        });
+        if let Some(known) = known {
+            wanted.rollback_hints.base_image.clone_from(&known.rollback_hints.base_image);
+        }
+    }
 }
 
 /// Returns whether `image` is a build that an undo or a rollback has taken from a service. `commit` is the id

@@ -68,6 +68,9 @@ pub(crate) async fn build_images(
             Some(address) => Some(git_context::download(client, &mut job, address).await?),
             None => None,
         };
+        if let Some(built) = spec.services.get_mut(service) {
+            built.base_image = job.find_base_image()?;
+        }
         let names: Vec<ImageName> = job.names.iter().filter_map(|name| name.parse().ok()).collect();
         let built = image::build::run_job(client, job).await?;
         eprintln!("{image} {}", built.digest);

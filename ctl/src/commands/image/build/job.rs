@@ -160,6 +160,11 @@ impl Job {
         Ok(())
     }
 
+    /// Returns the image on which the built one is based; empty for `scratch`.
+    pub(crate) fn find_base_image(&self) -> Result<String> {
+        Ok(self.parse_dockerfile()?.graph.find_base_image().unwrap_or_default().to_owned())
+    }
+
     /// Returns the names that the node pushes: the names of the image and of the cache.
     pub(super) fn list_pushes(&self) -> Vec<String> {
         let mut names = if self.output == Output::Push { self.names.clone() } else { Vec::new() };
