@@ -190,8 +190,9 @@ pub use standalone_container::{
     ContainerHealth, ContainerPhase, ContainerRestart, ContainerState, Lifecycle,
 };
 pub use standby::{
-    Failover, KnownRound, LeftData, Standby, StandbyArbiter, StandbyChange, StandbyDelay, StandbyHistory,
-    StandbyOrder, StandbyPhase, StandbyPolicy, StandbyStep, count_lost_seconds, format_kept_snapshot_name,
+    DelayCause, Failover, KnownRound, LeftData, Standby, StandbyArbiter, StandbyChange, StandbyDelay,
+    StandbyHistory, StandbyOrder, StandbyPhase, StandbyPolicy, StandbyStep, count_lost_seconds,
+    format_kept_snapshot_name,
 };
 pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};

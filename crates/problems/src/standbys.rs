@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use wharf_cluster::{
     ids::{NodeId, Timestamp},
-    model::{CopyRole, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
+    model::{CopyRole, DelayCause, Failover, NodeState, StandbyPhase, Volume, count_lost_seconds},
     standby::{
         LEASE, Unit, find_abandoned_writes, find_failover_obstacle, find_former_epoch, find_lasting_user,
         format_kept_snapshot_name, is_loss_allowed, list_limits, list_uncopied_writes,
@@ -290,10 +290,30 @@ fn find_delay(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem>
     let delay = record.delay.as_ref()?;
     let age =
         delay.copied.map(|time| format!(". Its copy is {} old.", format_span(now.duration_since(time))));
-    let problem = create(
+    let mut problem = create(
         format!("The standby of {name} is behind"),
         &(delay.reason.clone() + &age.unwrap_or_default()),
     );
+    let standby = record.order.standby.map(|id| state.node_name(id)).unwrap_or_default();
+    problem.remedies.extend(delay.cause.and_then(|cause| advise_on_delay(state, cause, &standby)));
     // With `node` set, a problem of the standby's node is recognised as the cause.
-    Some(Problem { node: record.order.standby.map(|id| state.node_name(id)).unwrap_or_default(), ..problem })
+    Some(Problem { node: standby, ..problem })
+}
+
+/// Returns where a person finds the cause of a delay. A slow round ends by itself.
+fn advise_on_delay(state: &State, cause: DelayCause, standby: &str) -> Option<Remedy> {
+    let (text, words): (String, &[&str]) = match cause {
+        DelayCause::BadCopy => (
+            format!("If that recurs, read the errors of the disk on {standby}:"),
+            &["journalctl", "-k", "-p", "err"],
+        ),
+        DelayCause::StandbyAbsent => {
+            (format!("On {standby}, check:"), &["systemctl", "status", "wharf-agent"])
+        }
+        DelayCause::NodeError(node) => {
+            (format!("On {}, read:", state.node_name(node)), &["journalctl", "-u", "wharf-agent", "-n", "50"])
+        }
+        DelayCause::WriterLost | DelayCause::SlowRound => return None,
+    };
+    Some(advise_on_machine(&text, words))
 }

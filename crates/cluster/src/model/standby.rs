@@ -116,10 +116,24 @@ pub struct StandbyDelay {
     pub loss: Option<Millis>,
     /// Cause, for users.
     pub reason: String,
-    /// True if the writer has found that the copy differs from the data; `None` in records from before
-    /// feature level 9.
+    /// Kind of the cause. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
-    pub has_bad_copy: Option<bool>,
+    pub cause: Option<DelayCause>,
+}
+
+/// Cause of a [`StandbyDelay`]. Of several causes, the first of this list counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DelayCause {
+    /// The writer has found that the copy differs from the data.
+    BadCopy,
+    /// The writer is lost, or cannot use its data.
+    WriterLost,
+    /// The standby does not answer.
+    StandbyAbsent,
+    /// This node, the writer or the standby, reports an error.
+    NodeError(NodeId),
+    /// A round, or the first copy, takes long.
+    SlowRound,
 }
 
 /// Change of the writer without a last round.

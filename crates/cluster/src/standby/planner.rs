@@ -33,8 +33,8 @@ use crate::{
     ids::{Millis, NodeId, TaskId, Timestamp},
     level::Level,
     model::{
-        DesiredState, KnownRound, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder, StandbyPhase,
-        StandbyStep, Volume,
+        DelayCause, DesiredState, KnownRound, Node, NodeState, StandbyChange, StandbyDelay, StandbyOrder,
+        StandbyPhase, StandbyStep, Volume,
     },
     planted_bugs::{self, Bug},
     state::{NodeLoad, State},
@@ -271,11 +271,11 @@ impl Planner {
         let order = &unit.record.order;
         match self.find_latest(order, Some(order.writer)) {
             Some((_, report)) => report.epoch == order.epoch && report.has_bad_copy,
-            None => {
-                unit.record.delay.as_ref().is_some_and(|delay| {
-                    delay.has_bad_copy.unwrap_or_else(|| mentions_bad_copy(&delay.reason))
-                })
-            }
+            None => unit.record.delay.as_ref().is_some_and(|delay| {
+                delay
+                    .cause
+                    .map_or_else(|| mentions_bad_copy(&delay.reason), |cause| cause == DelayCause::BadCopy)
+            }),
         }
     }
 
@@ -355,7 +355,6 @@ impl Planner {
             None => format!("{writer} {cause}"),
         };
         let reason = if is_bad { format!("{reason}, and {BAD_COPY}") } else { reason };
-        let has_bad_copy = (state.level() >= Level::NINTH).then_some(is_bad);
         let is_known = unit.record.delay.as_ref().is_some_and(|stored| {
             let is_same = stored.reason == reason || now.duration_since(stored.recorded) < DELAY_INTERVAL;
             stored.loss.is_some() && is_same
@@ -365,7 +364,7 @@ impl Planner {
             copied: Some(estimate.copied),
             loss: Some(estimate.loss),
             reason,
-            has_bad_copy,
+            cause: choose_cause(state, is_bad, DelayCause::WriterLost),
         };
         (!is_known).then_some(StandbyStep::RecordDelay(Some(delay)))
     }
@@ -496,12 +495,15 @@ impl Planner {
         }
         let find_error = |node: NodeId| {
             let error = &self.find_fresh(order, Some(node), now)?.error;
-            (!error.is_empty()).then(|| format!("{} reports: {error}", state.node_name(node)))
+            (!error.is_empty())
+                .then(|| (DelayCause::NodeError(node), format!("{} reports: {error}", state.node_name(node))))
         };
-        let reason = match standby.status.state {
+        let obstacle = match standby.status.state {
             NodeState::Ready => find_error(standby.id).or_else(|| find_error(order.writer)),
-            _ => Some(format!("its standby {} does not answer", standby.name)),
+            _ => Some((DelayCause::StandbyAbsent, format!("its standby {} does not answer", standby.name))),
         };
+        let (cause, reason) = obstacle.unzip();
+        let cause = choose_cause(state, is_bad, cause.unwrap_or(DelayCause::SlowRound));
         let slow =
             if record.has_copy { "the present round takes long" } else { "its first copy is being made" };
         let reason = match reason {
@@ -511,18 +513,17 @@ impl Planner {
             }
             Some(reason) => reason,
             None if is_bad => {
-                format!("{BAD_COPY}, and is being replaced; if that recurs, check the standby's disk: dmesg")
+                format!("{BAD_COPY}, and is being replaced")
             }
             None => slow.to_owned(),
         };
-        let has_bad_copy = (state.level() >= Level::NINTH).then_some(is_bad);
         // The delay is stored again only if it has changed, and at most once in `DELAY_INTERVAL`. Each report
         // gives a slightly different time for the same copy, so a small difference does not count as a
         // change.
         let is_known = record.delay.as_ref().is_some_and(|stored| {
             let has_moved = copied
                 .is_some_and(|time| time.duration_since(stored.copied.unwrap_or_default()) > DELAY_INTERVAL);
-            let is_same = stored.reason == reason && stored.has_bad_copy == has_bad_copy && !has_moved;
+            let is_same = stored.reason == reason && stored.cause == cause && !has_moved;
             stored.loss.is_none() && (is_same || now.duration_since(stored.recorded) < DELAY_INTERVAL)
         });
         let copied = copied.or(record.delay.as_ref().and_then(|stored| stored.copied));
@@ -530,10 +531,15 @@ impl Planner {
             recorded: now,
             copied,
             loss: None,
-            has_bad_copy,
+            cause,
             reason,
         })))
     }
+}
+
+/// Returns the cause to store with a delay. A later leader has to know of a bad copy, so that comes first.
+fn choose_cause(state: &State, has_bad_copy: bool, other: DelayCause) -> Option<DelayCause> {
+    (state.level() >= Level::DELAY_CAUSES).then_some(if has_bad_copy { DelayCause::BadCopy } else { other })
 }
 
 /// Returns whether a handover should begin: the writer has to give up its tasks, as in a drain, and all tasks

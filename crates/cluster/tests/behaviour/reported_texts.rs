@@ -5,7 +5,7 @@ use std::time::Duration;
 use wharf_cluster::{
     backup::reports_missing_repository,
     command::Command,
-    model::{StandbyChange, StandbyDelay, StandbyStep},
+    model::{DelayCause, StandbyChange, StandbyDelay, StandbyStep},
 };
 
 #[test]
@@ -18,7 +18,7 @@ fn no_text_of_a_node_makes_a_copy_bad() {
         copied: Some(world.now),
         loss: None,
         reason,
-        has_bad_copy: Some(false),
+        cause: Some(DelayCause::SlowRound),
     };
     let step = StandbyStep::RecordDelay(Some(delay));
     let change = StandbyChange::Step { unit: order.unit, version: order.version, step };
