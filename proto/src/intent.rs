@@ -5,7 +5,7 @@ use crate::{
     v1::{PlanIntent, PlannedNote, SpecAmendments, StackSpec},
 };
 use wharf_cluster::{
-    intent::{Intent, KeepReason, KeptImage},
+    intent::{Intent, KeptImage},
     keywords::Keyword,
     model::RestartCondition,
 };
@@ -24,15 +24,8 @@ impl From<&PlanIntent> for Intent {
 
 impl From<&KeptImage> for PlannedNote {
     fn from(kept: &KeptImage) -> Self {
-        match kept.reason {
-            // The author of the commit believes that its build runs.
-            KeepReason::RolledBackCommit { .. } => {
-                PlannedNote::warning(NoteKind::Image, &kept.service, kept.describe())
-            }
-            KeepReason::Data | KeepReason::RolledBackBuild | KeepReason::RolledBackImage => {
-                PlannedNote::note(NoteKind::Image, &kept.service, kept.describe())
-            }
-        }
+        // Whoever has pushed or committed the other image believes that it runs.
+        PlannedNote::warning(NoteKind::Image, &kept.service, kept.describe())
     }
 }
 

@@ -68,9 +68,19 @@ pub fn format_plan(style: &impl PlanStyle, stack: &str, plan: &PlanStackResponse
     lines.extend(format_placements(style, &plan.placements));
     lines.extend(others.iter().map(|remark| format_remark(style, remark)));
     if !has_changes(plan) {
-        lines.push("Nothing changes.".to_owned());
+        lines.push(describe_no_change(plan));
     }
     lines.join("\n") + "\n"
+}
+
+/// Returns the last line of a plan without changes.
+fn describe_no_change(plan: &PlanStackResponse) -> String {
+    let held = plan.amendments.iter().flat_map(|amendments| amendments.images.keys());
+    let held = Vec::from_iter(held.map(String::as_str)).join(", ");
+    if held.is_empty() {
+        return "Nothing changes.".to_owned();
+    }
+    format!("Nothing is deployed, because the newest image is held back for {held}. See the warning above.")
 }
 
 /// Returns a line for each service and for each other object that changes, each followed by its differences.

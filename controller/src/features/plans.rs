@@ -68,6 +68,7 @@ pub async fn plan_stack(
     let project = StagedProject::take(requester, state, request.spec.as_mut())?;
     // From here on, `state` is a copy in which the project's files are already stored.
     let state = &project.simulate_upload(requester, state)?;
+    let has_whole_spec = request.spec.is_some();
     let asked = SpecRequest { spec: request.spec, changes: request.changes, expected_version: None };
     let FinalStack { spec, amendments, notes } =
         choose_final_stack(requester, state, &project, asked, request.intent.as_ref())?;
@@ -93,6 +94,10 @@ pub async fn plan_stack(
     }
     // Such a client also amends the spec itself, with these images.
     plan.images_to_keep = list_data_images(state, &spec);
+    if request.intent.is_none() && has_whole_spec {
+        let warnings = legacy_clients::warn_of_data_images(&spec.name, &plan);
+        plan.notes.extend(warnings);
+    }
     let builds = list_rolled_back_builds(state, &spec).into_iter();
     plan.builds_to_keep = builds.map(|build| (build.service.service.to_string(), build.present)).collect();
     plan.amendments = request.intent.is_some().then_some(amendments);

@@ -30,6 +30,7 @@ impl Client {
         let intent = Intent::from(asked);
         let services = convert_services(&spec);
         let mut notes = Vec::new();
+        let mut amendments = SpecAmendments::default();
         // The builds come first, because a service that keeps its build no longer changes.
         for is_data in [false, true] {
             let mut images = if is_data { plan.images_to_keep.clone() } else { plan.builds_to_keep.clone() };
@@ -49,7 +50,8 @@ impl Client {
                 let service = ServiceName::new(&spec.name, name);
                 notes.push(PlannedNote::from(&KeptImage { service, image: image.clone(), reason }));
             }
-            SpecAmendments { images, ..SpecAmendments::default() }.amend(&mut spec);
+            amendments.images.extend(images);
+            amendments.amend(&mut spec);
             plan = self.request_stack_plan(&spec, asked, show_values).await?;
         }
         for (name, _) in services.iter().filter(|(_, service)| has_unlimited_socket(service)) {
@@ -59,6 +61,7 @@ impl Client {
             }
         }
         plan.notes.extend(notes);
+        plan.amendments = Some(amendments);
         Ok(PlannedStack { spec, plan })
     }
 

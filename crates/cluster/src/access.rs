@@ -48,6 +48,7 @@ pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
+pub(crate) use images::is_pushed_to_cluster;
 pub use images::{
     ImageWrite, check_image_write, check_registry_call, find_image_store, is_own_registry,
     list_local_registries, may_refresh_image,

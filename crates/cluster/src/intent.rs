@@ -66,7 +66,7 @@ pub struct KeptImage {
 /// Reason why a service keeps its image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepReason {
-    /// Data was written with the present image, and only the tag has moved.
+    /// Data was written with this image, and its tag has moved since.
     Data,
     /// The tag names a build of the project that was rolled back.
     RolledBackBuild,
@@ -88,16 +88,18 @@ impl KeepReason {
 }
 
 impl KeptImage {
-    /// Returns the note for the plan, with the way to get the requested image.
+    /// Returns the warning for the plan, with the way to get the requested image.
     #[must_use]
     pub fn describe(&self) -> String {
         let tag = self.image.split_once('@').map_or(self.image.as_str(), |(tag, _)| tag);
         match self.reason {
             KeepReason::Data => {
-                let update = CommandLine::wharf(["update", &self.service.to_string(), "--image", tag]);
+                let update_command =
+                    CommandLine::wharf(["update", &self.service.to_string(), "--image", tag]);
                 format!(
-                    "a newer image of {tag} exists, but a service of this stack has written data with the \
-                     present one, so that stays; to take it: {update}, or apply with --resolve-image always"
+                    "the newest image of {tag} is not deployed, because data was written with an earlier one; to \
+                     take it, apply with --resolve-image always, or run: {update_command}; to follow the tag \
+                     from now on, add pull_policy: always"
                 )
             }
             KeepReason::RolledBackBuild => format!(

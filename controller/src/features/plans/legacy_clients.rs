@@ -4,7 +4,20 @@ use wharf_cluster::{
     model::{CONTAINER_NAME_LABEL, ServiceName, ServiceSpec},
     state::State,
 };
-use wharf_proto::v1;
+use wharf_proto::{remarks::NoteKind, v1};
+
+/// Returns a warning for each service of a plan that should keep an image, and does not. A client that sends
+/// no intent keeps only the images of existing services, or none at all.
+pub(super) fn warn_of_data_images(stack: &str, plan: &v1::PlanStackResponse) -> Vec<v1::PlannedNote> {
+    let warnings = plan.images_to_keep.iter().map(|(name, image)| {
+        let text = format!(
+            "data was written with {image}, and its tag has moved since; to keep that image, write it into the \
+             file, or upgrade the client"
+        );
+        v1::PlannedNote::warning(NoteKind::Image, ServiceName::new(stack, name), text)
+    });
+    warnings.collect()
+}
 
 /// Gives each mount without a kind the kind that its service has at that target. A client drops the kinds
 /// that it does not know when it edits a spec that it has read. Clients of feature level 6 do so with the

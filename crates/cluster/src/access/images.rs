@@ -160,6 +160,13 @@ pub fn is_own_registry(state: &State, host: &str) -> bool {
             .is_some_and(|registry| registry.cache || (registry.default && registry.login.is_none()))
 }
 
+/// Returns whether somebody has pushed an image to the cluster's own registry. The copies that its cache and
+/// Docker's endpoint keep of other registries' images have reserved names.
+pub(crate) fn is_pushed_to_cluster(state: &State, image: &str) -> bool {
+    let (host, repository) = split_name(image);
+    is_own_registry(state, host) && repository.split_once('/').is_none_or(|(first, _)| !is_reserved(first))
+}
+
 /// Checks that a user may write a repository of the cluster. The user must be allowed to deploy the stack
 /// that owns it, or have a permit. Reserved repositories are only for admins.
 fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {

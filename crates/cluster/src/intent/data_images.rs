@@ -1,15 +1,16 @@
-//! Finds the services that would get a new image only because its tag has moved, although data was written
-//! with the present one. A new version of a database may not read that data, or may convert it for good.
+//! Finds the services that would get another image only because its tag has moved, although their data was
+//! written with the earlier one. A new version of a database may not read that data, or may convert it for
+//! good.
 //!
 //! As on a Docker host, the services of a stack that name the same tag get the same image. Otherwise a
 //! migration or a worker could run ahead of its application.
 
 use crate::{
+    access::is_pushed_to_cluster,
     command::Command,
-    event::Event,
     handlers::derive_events,
     image_updates::find_policy,
-    model::{PullPolicy, ServiceName, ServiceSpec, StackSpec},
+    model::{DataId, DataRecord, ImageParts, PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,54 +20,81 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, String> {
     let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
     // The plan reports why a spec is rejected.
-    let events = derive_events(state, &command).unwrap_or_default();
-    let mut users_by_image: BTreeMap<&String, Vec<(&String, &ServiceSpec)>> = BTreeMap::new();
-    for (name, user) in &spec.services {
-        users_by_image.entry(&user.template.container.image).or_default().push((name, user));
-    }
-    let mut decided = BTreeSet::new();
+    let Ok(events) = derive_events(state, &command) else { return BTreeMap::new() };
+    // Only this state shows which data follows a renamed service.
+    let after = state.with_events(&events);
+    let following = spec.services.values().filter(|wanted| follows_tag(state, wanted));
+    let followed: BTreeSet<&str> = following.map(get_image).collect();
+    let present_writers = index_present_writers(state, &spec.name);
     let mut kept = BTreeMap::new();
-    for event in &events {
-        let Event::ServiceUpdated { id, spec: updated, .. } = event else { continue };
-        let Some(service) = state.service(*id) else { continue };
-        if !has_only_new_digest(&service.spec, updated) || !service.writes_data(service.template_version) {
-            continue;
+    let mut kept_by_tag = BTreeMap::new();
+    for (name, wanted) in spec.services.iter().filter(|(_, wanted)| !followed.contains(get_image(wanted))) {
+        let service = ServiceName::new(&spec.name, name);
+        let Some(applied) = after.service_named(&service) else { continue };
+        let image = get_image(wanted);
+        let written = after.list_writable_data(&service, &applied.spec, &[&applied.spec]);
+        let mut written = written.into_keys().filter(|data| state.may_be_written(data));
+        let earlier = written.find_map(|data| {
+            // A present spec comes first, because a user may have chosen it since the last write.
+            let own = find_present_image(state, &service);
+            let others = present_writers.get(&data).into_iter().flatten().copied();
+            let present = own.into_iter().chain(others).find(|present| has_same_tag(present, image));
+            present.or_else(|| find_recorded_image(state.find_data(&data)?, image))
+        });
+        if let Some(earlier) = earlier.filter(|earlier| *earlier != image && earlier.contains('@')) {
+            kept.insert(name.clone(), earlier.to_owned());
+            kept_by_tag.entry(image).or_insert(earlier);
         }
-        let present = &service.spec.template.container.image;
-        let newer = &updated.template.container.image;
-        let Some(users) = users_by_image.get(newer) else { continue };
-        // Many services may share an image, and one decision covers all of them.
-        if !decided.insert((present, newer)) || users.iter().any(|(_, user)| follows_tag(state, user)) {
-            continue;
-        }
-        for &(name, _) in users {
-            // A service that has another image of this tag must not be taken back to an older one.
-            let existing = state.service_named(&ServiceName::new(&spec.name, name));
-            let own = existing.map(|existing| &existing.spec.template.container.image);
-            if own.is_none_or(|own| own == present) {
-                kept.insert(name.clone(), present.clone());
-            }
+    }
+    for (name, wanted) in &spec.services {
+        let Some(earlier) = kept_by_tag.get(get_image(wanted)) else { continue };
+        // A service that has another image of this tag must not be taken back to an older one.
+        let own = find_present_image(state, &ServiceName::new(&spec.name, name));
+        if own.is_none_or(|own| own == *earlier) {
+            kept.entry(name.clone()).or_insert_with(|| (*earlier).to_owned());
         }
     }
     kept
 }
 
-/// Returns whether the containers of two specs differ in the digest of their image, and in nothing else.
-fn has_only_new_digest(before: &ServiceSpec, after: &ServiceSpec) -> bool {
-    let present = &before.template.container.image;
-    let is_moved = match (present.split_once('@'), after.template.container.image.split_once('@')) {
-        (Some((name, digest)), Some((new_name, new_digest))) => name == new_name && digest != new_digest,
-        _ => false,
-    };
-    if !is_moved {
-        return false;
+/// Returns the images of the services of a stack, by the data that they can write.
+fn index_present_writers<'a>(state: &'a State, stack: &str) -> BTreeMap<DataId, BTreeSet<&'a str>> {
+    let mut writers: BTreeMap<DataId, BTreeSet<&str>> = BTreeMap::new();
+    for service in state.services_of(stack).filter(|service| !service.is_run()) {
+        for data in state.list_writable_data(&service.name, &service.spec, &[&service.spec]).into_keys() {
+            writers.entry(data).or_default().insert(get_image(&service.spec));
+        }
     }
-    let mut template = after.template.clone();
-    template.container.image.clone_from(present);
-    template.has_same_settings(&before.template)
+    writers
 }
 
-/// Returns whether the keys of a service ask for the newest image of its tag.
+fn find_present_image<'a>(state: &'a State, service: &ServiceName) -> Option<&'a str> {
+    state.service_named(service).map(|present| get_image(&present.spec))
+}
+
+/// Returns the image of the repository of `wanted` that has last written the data, if it has the same tag.
+/// Another tag is the user's choice.
+fn find_recorded_image<'a>(record: &'a DataRecord, wanted: &str) -> Option<&'a str> {
+    let repository = ImageParts::split(wanted).repository;
+    let writers = record.list_writers().iter().filter(|writer| !writer.is_run());
+    let mut images = writers.map(|writer| &*writer.image);
+    let last = images.rfind(|image| ImageParts::split(image).repository == repository)?;
+    has_same_tag(last, wanted).then_some(last)
+}
+
+fn has_same_tag(first: &str, second: &str) -> bool {
+    let (first, second) = (ImageParts::split(first), ImageParts::split(second));
+    (first.repository, first.tag) == (second.repository, second.tag)
+}
+
+fn get_image(spec: &ServiceSpec) -> &str {
+    &spec.template.container.image
+}
+
+/// Returns whether the image of a service is the user's own, or its keys ask for the newest one of its tag.
 fn follows_tag(state: &State, spec: &ServiceSpec) -> bool {
-    spec.template.container.pull_policy == PullPolicy::Always || find_policy(state, spec).is_some()
+    spec.rollback_hints.is_built
+        || is_pushed_to_cluster(state, get_image(spec))
+        || spec.template.container.pull_policy == PullPolicy::Always
+        || find_policy(state, spec).is_some()
 }

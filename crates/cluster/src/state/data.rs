@@ -5,8 +5,8 @@ use crate::{
     ids::ServiceId,
     level::Level,
     model::{
-        ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mount, Node, Service, ServiceName, Slot,
-        Task, Volume,
+        ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, Node, Service, ServiceName,
+        ServiceSpec, Slot, Task, Volume,
         expand::{self, TaskContext},
     },
 };
@@ -50,6 +50,28 @@ impl State {
             &context,
             left.filter(|(_, mount)| mount.slot == slot && mount.applies_to(container)),
         )
+    }
+
+    /// Returns the data that a service can write with `spec`, each with its path in the container. The slots
+    /// are those that any of `sizes` has, and at least one.
+    pub(crate) fn list_writable_data(
+        &self,
+        service: &ServiceName,
+        spec: &ServiceSpec,
+        sizes: &[&ServiceSpec],
+    ) -> BTreeMap<DataId, Arc<str>> {
+        let count_replicas = |spec: &&ServiceSpec| match spec.mode {
+            Mode::Replicated { replicas } => replicas,
+            Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob => 1,
+        };
+        let slots: Vec<Slot> = if spec.mode.is_global() {
+            self.nodes().map(|node| Slot::Node(node.id)).collect()
+        } else {
+            (1..=sizes.iter().map(count_replicas).fold(1, u32::max)).map(Slot::Replica).collect()
+        };
+        let mounts =
+            slots.into_iter().flat_map(|slot| self.list_data_mounts(service, &spec.template.container, slot));
+        mounts.filter(|mount| mount.is_writable).map(|mount| (mount.data, mount.target)).collect()
     }
 
     /// Returns the data that a task mounts.

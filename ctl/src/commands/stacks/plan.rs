@@ -59,9 +59,15 @@ pub(super) fn add_choices(
     resolve_image: Option<ResolveImage>,
     has_built: bool,
 ) -> PlanIntent {
-    // A user who says how tags are resolved gets exactly the resulting images.
-    let is_chosen = resolve_image.is_some();
-    PlanIntent { has_built, takes_rolled_back_builds: is_chosen, takes_new_data_images: is_chosen, ..intent }
+    // A user who says how tags are resolved gets exactly the resulting images. But `changed` also resolves the
+    // tag of a database that was down or is renamed, and that asks for no new version.
+    let takes_new_data_images = matches!(resolve_image, Some(ResolveImage::Always | ResolveImage::Never));
+    PlanIntent {
+        has_built,
+        takes_rolled_back_builds: resolve_image.is_some(),
+        takes_new_data_images,
+        ..intent
+    }
 }
 
 /// Returns the plan and the final spec of a stack, and warns about new volumes whose names look misspelled.
