@@ -88,8 +88,8 @@ pub use allocation::Allocation;
 pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule};
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use backup::{
-    BackupHistory, BackupPolicy, BackupResult, ClusterRepository, CopyMode, REPOSITORY_SECRETS,
-    RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
+    BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, CopyMode,
+    REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
     find_pattern_policy,
 };
 pub use balance::{BalanceSettings, MOVE_TIMEOUT, RebalanceGoal, RebalanceMove};

@@ -1,7 +1,10 @@
 //! Reads the facts that stored state and the reports of agents have only as text. The texts in this module
 //! are stored, so they must not change.
 
-use wharf_cluster::{model::Deployment, releases::NO_EARLIER_VERSION};
+use wharf_cluster::{
+    model::{BackupWarnings, Deployment},
+    releases::NO_EARLIER_VERSION,
+};
 use wharf_proto::v1::{Rollout, RouteOutcomes};
 
 /// Message of a deployment that waits, because it would only repeat the one that is on trial.
@@ -14,7 +17,7 @@ const UNSHARED: &str = "the directory is not shared: ";
 const NO_IMAGES: &str = "the backup of the registry has failed: ";
 
 /// Returns the warning for a backup that `writer` has stored in a directory, and that `others` do not find.
-/// It becomes a problem if it is the first part of the backup's message.
+/// Below feature level 9, it has to be the first part of the backup's message.
 #[must_use]
 pub fn describe_unshared_repository(location: &str, writer: &str, others: &[String]) -> String {
     format!(
@@ -24,12 +27,6 @@ pub fn describe_unshared_repository(location: &str, writer: &str, others: &[Stri
     )
 }
 
-/// Returns the warning of [`describe_unshared_repository`] in the message of a good backup.
-#[must_use]
-pub fn find_unshared_warning(message: &str) -> Option<&str> {
-    message.split("; ").next().filter(|part| part.starts_with(UNSHARED))
-}
-
 /// Returns the warning for a backup that has the state, although the backup of the registry has failed.
 #[must_use]
 pub fn describe_failed_registry_backup(reason: &str) -> String {
@@ -37,9 +34,14 @@ pub fn describe_failed_registry_backup(reason: &str) -> String {
     format!("{NO_IMAGES}{}", reason.replace("; ", ", "))
 }
 
-/// Returns the warning of [`describe_failed_registry_backup`] in the message of a good backup.
-pub(crate) fn find_registry_failure(message: &str) -> Option<&str> {
-    message.split("; ").find(|part| part.starts_with(NO_IMAGES))
+/// Returns the warnings in the message of a good backup that was recorded below feature level 9.
+pub(crate) fn parse_backup_warnings(message: &str) -> BackupWarnings {
+    let unshared = message.split("; ").next().filter(|part| part.starts_with(UNSHARED));
+    let registry_failure = message.split("; ").find(|part| part.starts_with(NO_IMAGES));
+    BackupWarnings {
+        unshared: unshared.unwrap_or_default().to_owned(),
+        registry_failure: registry_failure.unwrap_or_default().to_owned(),
+    }
 }
 
 /// Returns whether a deployment has done nothing, because it would only have repeated an earlier one.

@@ -11,6 +11,7 @@
 //! * `health_checks`: tasks that go on although they were never healthy
 //! * `splits`: services of a stack that run apart, although they belong together
 //! * `standbys`: copies of volumes that are too old, and failovers; `volume_copies`: the choice of a copy
+//! * `backup_warnings`: what a good backup lacks
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent release as a suspect, and what a rollback has left
 //! * `unplaced`: why a task finds no node
@@ -20,6 +21,7 @@
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
 //!   that have ended
 
+mod backup_warnings;
 mod backups;
 mod causes;
 mod certificates;
@@ -54,6 +56,7 @@ mod unplaced;
 mod updates;
 mod volume_copies;
 
+pub use backup_warnings::{find_unshared_warning, read_backup_warnings};
 pub use backups::{NodeAbsence, StrandedVolume, find_backup_problem, find_overdue_time};
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
@@ -68,7 +71,7 @@ pub use dns_records::{find_excess_names, find_record_problem};
 pub use kind::{Kind, ProblemId, Severity, Subject, TypedProblem, find_subject};
 pub use legacy::{
     REPEATS_FAILURE, REPEATS_TRIAL, describe_failed_registry_backup, describe_unshared_repository,
-    find_unshared_warning, lacks_earlier_version,
+    lacks_earlier_version,
 };
 pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,

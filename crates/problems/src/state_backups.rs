@@ -6,8 +6,8 @@ use wharf_proto::v1::Problem;
 use crate::{
     Kind, Severity,
     backups::{describe_last_backup, find_deadline},
-    legacy::{find_registry_failure, find_unshared_warning},
     problem::{advise, advise_constant, create_problem},
+    read_backup_warnings,
 };
 
 /// Returns the problem if the last backup of the state has failed, lacks the images or is on one node only,
@@ -16,7 +16,7 @@ use crate::{
 pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp) -> Option<Problem> {
     let history = &repository.history;
     let last_good = history.last_good.as_ref();
-    let registry_failure = last_good.and_then(|backup| find_registry_failure(&backup.message));
+    let warnings = last_good.map(read_backup_warnings).unwrap_or_default();
     let (verb, cause, remedies) = if let Some(failure) = &history.failure {
         let remedies = vec![
             advise("Try it again:", &["backup", "--now"]),
@@ -26,15 +26,20 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
     } else if find_deadline(repository.policy.schedule.as_ref()?, history)? <= now {
         let cause = "It has no result yet. It hangs, or is slower than its schedule";
         ("is overdue", cause, vec![advise("See what runs:", &["volume", "jobs"])])
-    } else if let Some(cause) = registry_failure {
-        ("lacks the images", cause.trim_end_matches('.'), vec![advise("Try it again:", &["backup", "--now"])])
+    } else if !warnings.registry_failure.is_empty() {
+        (
+            "lacks the images",
+            warnings.registry_failure.trim_end_matches('.'),
+            vec![advise("Try it again:", &["backup", "--now"])],
+        )
+    } else if warnings.unshared.is_empty() {
+        return None;
     } else {
-        let cause = find_unshared_warning(&last_good?.message)?;
         let remedies = vec![
             advise("Move the repository to shared storage, then:", &["backup", "--now"]),
             advise_constant("Or choose another repository:", SET_REPOSITORY_COMMAND),
         ];
-        ("is missing on other nodes", cause, remedies)
+        ("is missing on other nodes", warnings.unshared.as_str(), remedies)
     };
     let title = format!("The backup of the cluster's state {verb}");
     let problem =
@@ -47,7 +52,7 @@ pub fn find_state_backup_problem(repository: &ClusterRepository, now: Timestamp)
 mod tests {
     use super::*;
     use crate::legacy::describe_failed_registry_backup;
-    use wharf_cluster::model::{BackupHistory, BackupPolicy, BackupResult, Schedule};
+    use wharf_cluster::model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, Schedule};
 
     const HOUR: u64 = 3_600_000;
 
@@ -66,11 +71,30 @@ mod tests {
     fn a_good_backup_whose_registry_has_failed_is_a_problem() {
         let mut repository = create_repository();
         let message = format!("{}; deleted backup 1", describe_failed_registry_backup("it is full; free it"));
-        repository.history.last_good =
-            Some(BackupResult { at: Timestamp(0), id: Some("2".into()), message: message.into() });
+        repository.history.last_good = Some(BackupResult {
+            at: Timestamp(0),
+            id: Some("2".into()),
+            message: message.into(),
+            warnings: None,
+        });
         let problem = find_state_backup_problem(&repository, Timestamp(1)).unwrap();
         assert!(problem.title.ends_with("lacks the images"), "{problem:?}");
         assert!(problem.reason.contains("free it") && !problem.reason.contains("deleted"), "{problem:?}");
+    }
+
+    #[test]
+    fn stored_warnings_count_and_not_the_words_of_the_message() {
+        let judge = |message: &str, registry_failure: &str| {
+            let warnings =
+                BackupWarnings { registry_failure: registry_failure.to_owned(), ..Default::default() };
+            let mut repository = create_repository();
+            let (id, warnings) = (Some("2".into()), Some(warnings.into()));
+            repository.history.last_good =
+                Some(BackupResult { at: Timestamp(0), id, message: message.into(), warnings });
+            find_state_backup_problem(&repository, Timestamp(1))
+        };
+        assert_eq!(judge(&describe_failed_registry_backup("a quotation"), ""), None);
+        assert!(judge("", "it is full").unwrap().reason.starts_with("it is full"));
     }
 
     #[test]

@@ -117,6 +117,7 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
 impl From<&BackupResult> for v1::BackupResult {
     fn from(result: &BackupResult) -> Self {
         let id = result.id.as_deref().unwrap_or_default().to_owned();
-        v1::BackupResult { at: result.at.0, id, message: result.message.to_string() }
+        let unshared_warning = result.warnings.as_ref().map(|warnings| warnings.unshared.clone());
+        v1::BackupResult { at: result.at.0, id, message: result.message.to_string(), unshared_warning }
     }
 }

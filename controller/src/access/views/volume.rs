@@ -196,8 +196,8 @@ pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volu
         backups_declared,
         repository_check: volume.backups.check.as_ref().map(|check| v1::BackupResult {
             at: check.at.0,
-            id: String::new(),
             message: check.failure.as_deref().unwrap_or_default().to_owned(),
+            ..v1::BackupResult::default()
         }),
         ..v1::Volume::default()
     }

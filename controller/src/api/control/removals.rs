@@ -19,7 +19,7 @@ use wharf_cluster::{
     removal::{Evacuation, Loss, LossKind, Removal, list_losses},
     state::State,
 };
-use wharf_problems::find_unshared_warning;
+use wharf_problems::read_backup_warnings;
 use wharf_proto::v1::{
     self, PlanRemovalRequest, RemovalPlan, RemoveNodeRequest, WriteResponse, plan_removal_request::Target,
 };
@@ -115,7 +115,7 @@ fn convert_loss(state: &State, Loss { name, node, kind }: Loss) -> v1::Loss {
     let plain = v1::Loss::default;
     let convert_backup = |backup: Option<BackupResult>| v1::Loss {
         backup_time: backup.as_ref().map(|backup| backup.at.0),
-        is_backup_unshared: backup.is_some_and(|backup| find_unshared_warning(&backup.message).is_some()),
+        is_backup_unshared: backup.is_some_and(|backup| !read_backup_warnings(&backup).unshared.is_empty()),
         ..plain()
     };
     let (kind, details) = match kind {

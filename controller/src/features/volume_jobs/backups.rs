@@ -24,7 +24,7 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     level::Level,
-    model::{BackupResult, CopyMode},
+    model::{BackupResult, BackupWarnings, CopyMode},
     state::State,
 };
 use wharf_proto::v1::{UploadBackup, VolumeJobRequest, volume_step::Step};
@@ -225,7 +225,10 @@ async fn finish(
     }
     let parts: Vec<&str> =
         [unshared.as_str(), warning, deleted.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
-    Ok(BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() })
+    let message = parts.join("; ").into();
+    let warnings = BackupWarnings { unshared, ..BackupWarnings::default() };
+    let warnings = warnings.store_at(job.core.published.state().level());
+    Ok(BackupResult { at, id: Some(id.into()), message, warnings })
 }
 
 fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
@@ -237,7 +240,12 @@ fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
 }
 
 pub(super) fn describe_failure(job: &Job, reason: &Error) -> BackupResult {
-    BackupResult { at: job.core.proposer.now(), id: None, message: format!("{reason:#}").into() }
+    BackupResult {
+        at: job.core.proposer.now(),
+        id: None,
+        message: format!("{reason:#}").into(),
+        warnings: None,
+    }
 }
 
 /// Records the result of a backup. From feature level 6 on, a successful backup also names its repository.

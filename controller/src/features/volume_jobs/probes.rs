@@ -147,7 +147,8 @@ async fn record_failure(core: &Core, directory: &UntriedDirectory, reason: &str)
     let is_untried = list_untried_directories(&core.published.state()).contains(directory);
     if is_untried {
         let message = format!("its repository was tried ahead of the schedule: {reason}");
-        let result = BackupResult { at: core.proposer.now(), id: None, message: message.into() };
+        let result =
+            BackupResult { at: core.proposer.now(), id: None, message: message.into(), warnings: None };
         let name = directory.volume.to_string();
         let command = Command::RecordBackup { name, due: None, result, repository: String::new() };
         // If this fails, the volume was removed, or the next leader asks again.

@@ -21,14 +21,13 @@ use wharf_cluster::{
 use wharf_problems::describe_failed_registry_backup;
 use wharf_proto::v1::{NoArguments, UploadBackup, volume_step::Step};
 
-/// Stores the registry, and returns a warning or an empty text. A failure must not cost the cluster its
-/// backups of the state, so it is a warning too, which becomes a problem.
+/// Stores the registry, and returns a remark or an empty text. The error is the warning about a failure.
 pub(super) async fn store_registry(
     job: &Job,
     repository: &ClusterRepository,
     upload: UploadBackup,
-) -> String {
-    upload_registry(job, repository, upload).await.unwrap_or_else(|reason| {
+) -> Result<String, String> {
+    upload_registry(job, repository, upload).await.map_err(|reason| {
         let warning = describe_failed_registry_backup(&format!("{reason:#}"));
         job.send_note(format!("warning: {warning}"));
         warning

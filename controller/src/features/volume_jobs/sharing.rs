@@ -14,7 +14,7 @@ use wharf_cluster::{
     model::BackupHistory,
     trust::choose_trusted_nodes,
 };
-use wharf_problems::{describe_unshared_repository, find_unshared_warning};
+use wharf_problems::{describe_unshared_repository, read_backup_warnings};
 use wharf_proto::v1::{FindBackup, OpenVolume, open_stream::What, volume_step::Step};
 
 /// Largest number of nodes that look for a backup.
@@ -61,8 +61,7 @@ pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, 
 
 /// Returns the warning of the last backup, which stays until a node has found a backup.
 pub(super) fn read_last_warning(history: &BackupHistory) -> String {
-    let warning = history.last_good.as_ref().and_then(|backup| find_unshared_warning(&backup.message));
-    warning.unwrap_or_default().to_owned()
+    history.last_good.as_ref().map(read_backup_warnings).unwrap_or_default().unshared
 }
 
 async fn has_backup(job: &Job, node: NodeId, location: &str, id: &str) -> Result<bool> {

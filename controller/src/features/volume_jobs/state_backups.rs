@@ -31,7 +31,7 @@ use wharf_cluster::{
     command::Command,
     event::Event,
     ids::{NodeId, RequestId, Timestamp},
-    model::{BackupHistory, BackupPolicy, BackupResult, ClusterRepository},
+    model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository},
     state::{State, apply},
     trust::choose_trusted_nodes,
 };
@@ -187,11 +187,16 @@ async fn store(
     }
     let unshared = warn_if_unshared(job, &location, node, &id).await;
     let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
-    let images = Box::pin(store_registry(job, &repository, upload)).await;
-    let parts: Vec<String> =
-        [unshared, images, deleted].into_iter().filter(|part| !part.is_empty()).collect();
+    // A failure must not cost the cluster its backups of the state, so it is a warning, which becomes a problem.
+    let (images, registry_failure) = match Box::pin(store_registry(job, &repository, upload)).await {
+        Ok(images) => (images, String::new()),
+        Err(failure) => (String::new(), failure),
+    };
+    let parts = [&unshared, &images, &registry_failure, &deleted].map(String::as_str);
+    let message = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ").into();
+    let warnings = BackupWarnings { unshared, registry_failure }.store_at(state.level());
     job.send_copies(copies);
-    Ok((BackupResult { at, id: Some(id.into()), message: parts.join("; ").into() }, node))
+    Ok((BackupResult { at, id: Some(id.into()), message, warnings }, node))
 }
 
 /// Returns the encrypted backup file of the latest state.

@@ -100,7 +100,7 @@ fn find_data(volume: &Volume, node: &Node) -> Option<Loss> {
         standby: standby.map(|copy| copy.node.clone()).unwrap_or_default(),
         can_move: place.state() == Some(NodeState::Ready),
         backup_time: backup.map(|backup| backup.at),
-        is_backup_unshared: backup.is_some_and(|backup| find_unshared_warning(&backup.message).is_some()),
+        is_backup_unshared: backup.is_some_and(|backup| find_unshared_warning(backup).is_some()),
         ..create_loss(LossKind::Data, &volume.name, &node.name)
     })
 }

@@ -58,7 +58,7 @@ pub(crate) fn record_backup(
     result: &BackupResult,
     node: Option<NodeId>,
 ) -> Handler<'_> {
-    Rules::for_controllers(Level::SEVENTH).with_events(move |state| {
+    Rules::for_controllers(result.find_level(Level::SEVENTH)).with_events(move |state| {
         if state.cluster_repository().is_none() {
             return Vec::new();
         }

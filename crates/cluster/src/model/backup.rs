@@ -6,7 +6,10 @@ use super::{
     expand::{has_placeholder, may_expand_to},
     find_volume_owner, is_default, is_directory_volume,
 };
-use crate::ids::{NodeId, ServiceId, Timestamp};
+use crate::{
+    ids::{NodeId, ServiceId, Timestamp},
+    level::Level,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -133,6 +136,36 @@ pub struct BackupResult {
     pub id: Option<Arc<str>>,
     /// Reason for the failure, or a warning.
     pub message: Arc<str>,
+    /// For a good backup: the warnings in `message` that need a person. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub warnings: Option<Arc<BackupWarnings>>,
+}
+
+/// What a good backup lacks. Each text is for users, and is empty if the warning does not apply.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupWarnings {
+    /// Other nodes do not find the backup.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unshared: String,
+    /// The backup of the state lacks the images, because that of the registry has failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub registry_failure: String,
+}
+
+impl BackupWarnings {
+    /// Returns the value for [`BackupResult::warnings`] at a feature level.
+    #[must_use]
+    pub fn store_at(self, level: Level) -> Option<Arc<Self>> {
+        (level >= Level::BACKUP_WARNINGS).then(|| Arc::new(self))
+    }
+}
+
+impl BackupResult {
+    /// Returns the level of a command with this result. `base` is the level of the command itself.
+    pub(crate) fn find_level(&self, base: Level) -> Level {
+        if self.warnings.is_some() { Level::BACKUP_WARNINGS } else { base }
+    }
 }
 
 /// Last backups of a volume.

@@ -198,7 +198,7 @@ fn a_repository_stays_known_after_a_backup_in_another_one() {
         is_repository_known(&world.state, world.state.volume(VOLUME).unwrap(), location)
     };
     assert!(is_known(&world, "/backups/") && !is_known(&world, "/usb"));
-    let result = BackupResult { at: world.now, id: Some("other".into()), message: "".into() };
+    let result = BackupResult { at: world.now, id: Some("other".into()), message: "".into(), warnings: None };
     world
         .propose(Command::RecordBackup {
             name: VOLUME.to_owned(),

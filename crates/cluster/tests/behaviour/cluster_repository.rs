@@ -45,7 +45,7 @@ fn apply(world: &mut World, backup: Option<BackupPolicy>) -> Outcome {
 }
 
 fn record_state_backup(world: &mut World, due: Timestamp, id: Option<&str>) {
-    let result = BackupResult { at: world.now, id: id.map(Into::into), message: "".into() };
+    let result = BackupResult { at: world.now, id: id.map(Into::into), message: "".into(), warnings: None };
     world.propose(Command::RecordStateBackup { due: Some(due), result, node: None }).unwrap();
 }
 
@@ -120,7 +120,7 @@ fn move_repository(world: &mut World, location: &str) {
 }
 
 fn record_backup_in(world: &mut World, base: &str) {
-    let result = BackupResult { at: world.now, id: Some("id".into()), message: "".into() };
+    let result = BackupResult { at: world.now, id: Some("id".into()), message: "".into(), warnings: None };
     let repository = format!("{base}/volumes/shop_data");
     let command = Command::RecordBackup { name: "shop_data".to_owned(), due: None, result, repository };
     world.propose(command).expect("the volume exists");

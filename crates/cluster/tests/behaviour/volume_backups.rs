@@ -59,7 +59,7 @@ pub(crate) fn find_due(world: &World) -> Option<Timestamp> {
 }
 
 pub(crate) fn record(world: &mut World, due: Option<Timestamp>, id: Option<&str>) {
-    let result = BackupResult { at: world.now, id: id.map(Into::into), message: "".into() };
+    let result = BackupResult { at: world.now, id: id.map(Into::into), message: "".into(), warnings: None };
     world
         .propose(Command::RecordBackup { name: VOLUME.to_owned(), due, result, repository: String::new() })
         .unwrap();

@@ -203,7 +203,7 @@ impl Round<'_> {
                 self.loops.commands.push(Command::RecordBackup {
                     name: name.to_string(),
                     due: Some(backup.due),
-                    result: BackupResult { at: self.now, id, message },
+                    result: BackupResult { at: self.now, id, message, warnings: None },
                     repository: String::new(),
                 });
             }

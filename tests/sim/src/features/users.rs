@@ -237,6 +237,7 @@ impl Scenario {
                 at: Timestamp(self.calm_since.0 - 1),
                 id: Some("id".into()),
                 message: "".into(),
+                warnings: None,
             };
             self.platform.request(Command::RecordBackup {
                 name,

@@ -24,7 +24,7 @@ pub(crate) fn record<'a>(
     repository: &'a str,
 ) -> Handler<'a> {
     let level = if repository.is_empty() { Level::FIFTH } else { Level::SIXTH };
-    Rules::for_controllers(level).with_effects(move |state| {
+    Rules::for_controllers(result.find_level(level)).with_effects(move |state| {
         let name = find_volume(state, name)?.name.clone();
         let mut events = Vec::new();
         if !repository.is_empty() {
