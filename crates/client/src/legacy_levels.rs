@@ -48,7 +48,9 @@ impl Client {
         let controllers: Vec<Controller> = self.list(&list_request(Kind::Controller)).await?;
         let level = controllers.iter().map(|controller| controller.cluster_level).max();
         let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
-        let settings = if needed == Level::EIGHTH {
+        let settings = if needed == Level::DISPOSABLE_PATHS {
+            "the paths of x-wharf-disposable"
+        } else if needed == Level::EIGHTH {
             "pre_start and wharf run --service"
         } else if needed == Level::SEVENTH {
             "x-wharf-allow, x-wharf-standby and backups without a repository"
@@ -66,6 +68,9 @@ impl Client {
 /// Returns the feature level that a service needs, if older controllers would ignore a part of it.
 fn find_service_level(spec: &ServiceSpec) -> Option<Level> {
     let container = spec.template.as_ref().and_then(|template| template.container.as_ref());
+    if container.is_some_and(|container| !container.disposable_paths.is_empty()) {
+        return Some(Level::DISPOSABLE_PATHS);
+    }
     if container
         .and_then(|container| container.hooks.as_ref())
         .is_some_and(|hooks| !hooks.pre_start.is_empty())

@@ -6,7 +6,7 @@ use crate::{
     limits::{self, reject_if},
     project, v1,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::ids::Millis;
 use wharf_cluster::keywords::Keyword;
 use wharf_cluster::model::{
@@ -88,8 +88,19 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             socket_account: None,
             joins_ingress: false,
             initial_files: message.initial_files,
+            disposable_paths: convert_disposable_paths(message.disposable_paths)?,
         })
     }
+}
+
+fn convert_disposable_paths(paths: Vec<String>) -> Result<BTreeSet<String>, Invalid> {
+    let field = "x-wharf-disposable";
+    reject_if(paths.len() > wharf_cluster::model::MAX_IMAGE_VOLUMES, field, "has too many paths")?;
+    for path in &paths {
+        limits::check_text(field, path)?;
+        reject_if(!path.starts_with('/'), field, "needs absolute paths")?;
+    }
+    Ok(paths.into_iter().collect())
 }
 
 /// Checks `initial_files`, which maps the target of a bind mount to a version of the uploaded files of the
@@ -232,6 +243,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             },
             files: spec.files.iter().map(v1::FileUse::from).collect(),
             initial_files: spec.initial_files.clone(),
+            disposable_paths: spec.disposable_paths.iter().cloned().collect(),
             hooks: convert_if_set(&spec.hooks),
             networks: spec.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
             exec_in: spec.exec_in.clone(),

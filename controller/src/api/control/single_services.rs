@@ -13,7 +13,7 @@ use crate::{
     core::propose::{WriteError, parse_request_id},
     features::plans::{
         Change,
-        legacy_clients::{keep_allowed_sources, keep_pre_start},
+        legacy_clients::{keep_allowed_sources, keep_container_settings},
     },
 };
 use wharf_cluster::{
@@ -38,7 +38,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
     let state = call.published.state();
     if let Some(known) = state.service_named(&service) {
         keep_allowed_sources(&mut spec, &known.spec);
-        keep_pre_start(&mut spec, &known.spec);
+        keep_container_settings(&mut spec, &known.spec);
     }
     // Drop the settings that the cluster's feature level does not support.
     spec.lower_to(state.level());

@@ -52,12 +52,16 @@ pub(crate) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpe
     }
 }
 
-/// Copies the steps of `pre_start` in the same way, so that such a client's new image does not start without
-/// its migrations.
-pub(crate) fn keep_pre_start(changed: &mut ServiceSpec, known: &ServiceSpec) {
+/// Copies the steps of `pre_start` and the disposable paths in the same way, so that such a client's new image
+/// neither starts without its migrations, nor is tied to a node.
+pub(crate) fn keep_container_settings(changed: &mut ServiceSpec, known: &ServiceSpec) {
     let steps = &mut changed.template.container.hooks.pre_start;
     if steps.is_empty() {
         steps.clone_from(&known.template.container.hooks.pre_start);
+    }
+    let paths = &mut changed.template.container.disposable_paths;
+    if paths.is_empty() {
+        paths.clone_from(&known.template.container.disposable_paths);
     }
 }
 

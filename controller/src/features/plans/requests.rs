@@ -6,7 +6,9 @@
 
 use tonic::Status;
 
-use super::legacy_clients::{keep_allowed_sources, keep_container_name, keep_pre_start, keep_unknown_mounts};
+use super::legacy_clients::{
+    keep_allowed_sources, keep_container_name, keep_container_settings, keep_unknown_mounts,
+};
 use crate::{
     access::{Requester, refuse},
     features::projects::{StagedProject, check_stack_files},
@@ -178,7 +180,7 @@ fn complete_changes(
         let known = services.get_mut(&service);
         let known = known.ok_or_else(|| missing_error("service", format!("{name}/{service}")))?;
         keep_allowed_sources(&mut changed, known);
-        keep_pre_start(&mut changed, known);
+        keep_container_settings(&mut changed, known);
         *known = changed;
     }
     Ok(state.complete_spec(stack, services))

@@ -233,6 +233,7 @@ pub(super) fn list_container_privileges(container: &ContainerSpec) -> Vec<Privil
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, hostname: _, stop_signal: _,
         stop_grace_period: _, init: _, read_only: _, cap_drop: _, extra_hosts: _, healthcheck: _, block_io: _, dns: _,
         terminal: _, group_add: _, domainname: _, mac_address: _, pull_policy: _, lifecycle: _, joins_ingress: _,
+        disposable_paths: _,
     } = container;
     let Isolation {
         privileged,

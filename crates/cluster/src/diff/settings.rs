@@ -38,6 +38,7 @@ pub(crate) enum Setting {
 const NAMES: &[(&str, &str)] = &[
     ("template.container.joins_ingress", "in the network ingress for its routes"),
     ("template.container.socket_account", "account for Docker's socket"),
+    ("template.container.disposable_paths", "x-wharf-disposable"),
     ("template.container.isolation.", ""),
     ("template.container.bounds.", ""),
     ("template.container.terminal.", ""),

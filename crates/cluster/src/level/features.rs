@@ -342,3 +342,15 @@ impl Level {
     /// The result of a backup has its warnings apart from its message.
     pub const BACKUP_WARNINGS: Level = Level::NINTH;
 }
+
+/// Features of level 9 with which data follows a change.
+impl Level {
+    /// A service can declare paths of its image disposable.
+    pub const DISPOSABLE_PATHS: Level = Level::NINTH;
+    /// A slot takes the volume of its usual name, and a renamed service keeps the volumes of its slots.
+    pub const IMAGE_VOLUME_HEIRS: Level = Level::NINTH;
+    /// An absolute path is on its node under any name of service or stack, and its replicas stay together.
+    pub const PATH_HOMES: Level = Level::NINTH;
+    /// The removal of a stack can say that its data goes too.
+    pub const STACK_DATA_REMOVAL: Level = Level::NINTH;
+}

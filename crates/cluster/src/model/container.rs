@@ -15,7 +15,12 @@ use super::{
 };
 use crate::ids::Millis;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+    path::Path,
+};
 
 /// Settings of a container. Many fields are named after their key in the Compose specification. Others
 /// combine several keys, such as `mounts` and `isolation`, or exist only in Wharf.
@@ -140,6 +145,10 @@ pub struct ContainerSpec {
     /// files. A node that lacks the mount's source creates it from these files. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub initial_files: BTreeMap<String, String>,
+    /// Normalized paths of the image's `VOLUME` whose data the user does not need (`x-wharf-disposable`).
+    /// They never become volumes. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub disposable_paths: BTreeSet<String>,
 }
 
 impl ContainerSpec {

@@ -52,11 +52,23 @@ impl ImageMount {
     /// Returns whether a container gets the volume.
     #[must_use]
     pub fn applies_to(&self, container: &ContainerSpec) -> bool {
-        self.absent_from.as_ref() != Some(&container.image) && !container.has_mount_at(&self.path)
+        self.absent_from.as_ref() != Some(&container.image) && container.keeps_image_path(&self.path)
     }
 }
 
 impl ContainerSpec {
+    /// Returns whether the user has declared the data at a path of the image disposable.
+    #[must_use]
+    pub fn is_disposable(&self, path: &str) -> bool {
+        self.disposable_paths.iter().any(|own| Path::new(own) == Path::new(path))
+    }
+
+    /// Returns whether the data at a path belongs in an image volume, if the image declares the path.
+    #[must_use]
+    pub fn keeps_image_path(&self, path: &str) -> bool {
+        !self.has_mount_at(path) && !self.is_disposable(path)
+    }
+
     /// Returns whether one of the container's mounts has this target.
     #[must_use]
     pub fn has_mount_at(&self, path: &str) -> bool {

@@ -334,7 +334,11 @@ impl ContainerSpec {
             socket_account,
             joins_ingress,
             initial_files: _,
+            disposable_paths,
         } = self;
+        if !disposable_paths.is_empty() {
+            return Level::DISPOSABLE_PATHS;
+        }
         if !hooks.pre_start.is_empty() {
             return Level::PRE_START;
         }

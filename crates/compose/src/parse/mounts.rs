@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail, ensure};
 use indexmap::IndexMap;
 use wharf_cluster::keywords::Keyword;
-use wharf_cluster::model::{Propagation, Submounts};
+use wharf_cluster::model::{MAX_IMAGE_VOLUMES, Propagation, Submounts};
 
 use super::field::{Field, Object, parse_integer};
 use super::is_valid_name;
@@ -86,6 +86,27 @@ pub(super) fn parse_tmpfs(
         mounts.push(mount);
     }
     mounts
+}
+
+/// Parses `x-wharf-disposable`: paths of the image's `VOLUME` whose data need not be kept.
+pub(super) fn parse_disposable_paths(field: &Field<'_>, report: &mut Report) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for item in field.parse_items(report) {
+        let Some(path) = item.parse_text(report).map(|path| clean_path(&path)) else { continue };
+        if check_target(&path).is_ok() {
+            paths.insert(path);
+        } else {
+            item.error_hint(
+                report,
+                format!("{path:?} is not the absolute path of a directory in the container"),
+                "name a path that the image declares with VOLUME, such as /var/cache/nginx",
+            );
+        }
+    }
+    if paths.len() > MAX_IMAGE_VOLUMES {
+        field.error(report, format!("has more than {MAX_IMAGE_VOLUMES} paths"));
+    }
+    paths
 }
 
 fn check_declared(item: &Field<'_>, source: &str, declared: &IndexMap<String, Volume>, report: &mut Report) {

@@ -99,6 +99,7 @@ pub(super) fn parse_service(
         report,
     );
     parse_process(&object, &mut container, report);
+    container.disposable_paths = object.parse("x-wharf-disposable", report, mounts::parse_disposable_paths);
     container.csi_driver =
         get_field("x-wharf-csi").and_then(|field| csi::parse_driver(&field, &container, report));
     let image_policy = get_field("x-wharf-update")

@@ -74,6 +74,10 @@ const MEANINGS: &[(&str, &str)] = &[
     ("x-wharf-canary.min_requests", "Smallest number of requests that it has to answer. The default is 50."),
     ("x-wharf-canary.share", "Its part of the requests, from `0%` to `50%`. The default is `10%`."),
     ("x-wharf-start-deadline", "Time that a new task has to become healthy. The default is `10m`."),
+    (
+        "x-wharf-disposable",
+        "Paths of the image's `VOLUME` whose data need not be kept, so that they tie no task to a node.",
+    ),
     ("x-wharf-csi", "Makes the service a CSI driver. A text is short for `name`."),
     ("x-wharf-csi.name", "Name that volumes have as their `driver`."),
     ("x-wharf-csi.role", "Part of the driver that this service runs."),

@@ -103,7 +103,7 @@ impl<'a> Reporter<'a> {
         }
         let known = Vec::from_iter(self.service.image_volumes.get(&self.task.slot).into_iter().flatten());
         let mut count = known.len();
-        for path in report.written.iter().filter(|path| !self.container.has_mount_at(path)) {
+        for path in report.written.iter().filter(|path| self.container.keeps_image_path(path)) {
             let earlier = known.iter().find(|(_, mount)| mount.path == *path);
             if count >= MAX_IMAGE_VOLUMES
                 || earlier.is_some_and(|(_, mount)| mount.applies_to(self.container))
