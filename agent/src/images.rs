@@ -29,6 +29,7 @@ use wharf_image::{
     Change, ContainerView, Digest, ImageName, ImageNameError, ImageRecord, Images, LayerError, Platform,
     PruneResult, PullError, PullOptions, PullPolicy, SnapshotKey, StoredImage,
 };
+use wharf_units::text::quote_word;
 
 use crate::error::is_full_disk_error;
 pub(crate) use garbage_collection::collect_garbage;
@@ -123,7 +124,7 @@ impl ImageError {
 fn describe_login(cause: &PullError) -> String {
     match cause {
         PullError::Registry(RegistryError::Unauthorized { registry, .. }) => {
-            format!("; to log all nodes in to the registry, run: wharf login {registry}")
+            format!("; to log all nodes in to the registry, run: wharf login {}", quote_word(registry))
         }
         _ => String::new(),
     }

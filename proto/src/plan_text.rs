@@ -6,7 +6,7 @@ use crate::{
     v1::{Difference, PlanStackResponse, PlannedPlacement},
 };
 use std::collections::BTreeMap;
-use wharf_units::text::{clean_message_line, escape_value};
+use wharf_units::text::escape_value;
 
 /// Largest number of tasks that are listed for each service and node.
 const MAX_TASKS: usize = 12;
@@ -139,7 +139,7 @@ fn format_remark(style: &impl PlanStyle, remark: &Remark) -> String {
         RemarkKind::Wait => (Tone::Plain, Tone::Plain, ','),
     };
     let heading = format!("{}{separator}", escape_value(&remark.heading));
-    let mut text = clean_message_line(&remark.text);
+    let mut text = escape_value(&remark.text);
     if !remark.omitted.is_empty() {
         text.push_str(" (to list all: wharf plan -o yaml)");
     }

@@ -116,10 +116,8 @@ impl Restic {
                 restic.launcher.run(&["init"], /* directory */ None).await?;
             }
             Err(_) => {
-                let command = match request.recreate_command.as_str() {
-                    "" => "wharf volume backup NAME --new-repository",
-                    command => command,
-                };
+                let command = Some(request.recreate_command.as_str()).filter(|command| !command.is_empty());
+                let command = command.unwrap_or("wharf volume backup NAME --new-repository");
                 bail!(
                     "the repository {} has had backups, but is missing now: check its disk or server; if these backups are \
                      lost: {command}",

@@ -17,6 +17,7 @@ use wharf_cluster::command::ImageVolumeReport;
 use wharf_cluster::ids::TaskId;
 use wharf_cluster::model::{ContainerPhase, DesiredState, TaskState};
 use wharf_runtime::api::{Exit, RuntimeError, Started, Status as ContainerStatus, StopRequest, StopSignal};
+use wharf_units::text::escape_value;
 
 use super::entry::{Assignment, IdleTask, TaskEntry};
 use super::exit::{convert_exit, describe_exit, join_messages};
@@ -231,6 +232,9 @@ impl Runner {
 
     /// Stores and reports a status. For a standalone container, adds the state of the container.
     pub(super) fn set_status(&mut self, mut status: Status) {
+        // The output of programs is cleaned where it is read. So what is invisible here belongs to a value,
+        // such as a path, and clients would drop it.
+        status.message = escape_value(status.message.trim_end());
         if let Some(record) = &self.record {
             // For controllers, such a container runs until it is removed, and the status has the time of its
             // last start.
@@ -382,7 +386,8 @@ impl Runner {
     /// Replaces the message of the current status, unless that status is final.
     pub(super) fn set_message(&mut self, reason: String) {
         let status = self.worker.components.reports.get(self.id);
-        if let Some(status) = status.filter(|status| !status.state.is_final() && status.message != reason) {
+        let shown = escape_value(reason.trim_end());
+        if let Some(status) = status.filter(|status| !status.state.is_final() && status.message != shown) {
             self.set_status(Status { message: reason, ..status });
         }
     }

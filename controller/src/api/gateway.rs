@@ -29,6 +29,7 @@ use wharf_proto::{
         gateway_api_server::{GatewayApi, GatewayApiServer},
     },
 };
+use wharf_units::CommandLine;
 
 /// Shares of the connections to registries. They must not use up the controller's file descriptors.
 const TUNNEL_SHARES: ShareSizes = ShareSizes { account: 64, users: 192, clients: 256 };
@@ -57,8 +58,10 @@ impl GatewayService {
         let is_listed =
             lists_host(&self.core.published.state()) || lists_host(&self.core.read_latest().await?.state);
         if !is_listed {
+            let host = format!("{host:.300}");
+            let command = CommandLine::wharf(["registry", "set", &host, "--cache"]);
             return Err(Status::failed_precondition(format!(
-                "the cluster has no registry {host:.300}; if that is its own, an admin runs: wharf registry set {host:.300} --cache"
+                "the cluster has no registry {host}; if that is its own, an admin runs: {command}"
             )));
         }
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());

@@ -23,6 +23,7 @@ use wharf_cluster::{
     state::State,
 };
 use wharf_identity::{VaultError, VaultKey};
+use wharf_units::text::quote_word;
 
 /// This controller's copy of the key that encrypts secrets.
 #[derive(Debug)]
@@ -160,7 +161,10 @@ impl Vault {
             .file(kind, name)
             .and_then(|file| Some((file, state.file_version(kind, name, &file.current)?)));
         let Some((file, version)) = stored else {
-            anyhow::bail!("there is no secret {name}; to create it: wharf secret create {name} FILE");
+            anyhow::bail!(
+                "there is no secret {name}; to create it: wharf secret create {} FILE",
+                quote_word(name)
+            );
         };
         let content = self.decode_content(state, kind, name, &file.current, version.data.bytes());
         content.map_err(|status| anyhow::anyhow!("{}", status.message()))

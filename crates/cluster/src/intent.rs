@@ -112,8 +112,8 @@ impl KeptImage {
             ),
             KeepReason::RolledBackCommit { release } => format!(
                 "the commit's build was rolled back in release {release}, so the present one stays; to take it \
-                 again: {}",
-                CommandLine::wharf(["source", "deploy", &*self.service.stack])
+                 again: {command}",
+                command = CommandLine::wharf(["source", "deploy", &*self.service.stack])
             ),
         }
     }

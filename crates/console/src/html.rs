@@ -14,6 +14,7 @@ use std::fmt::Display;
 use jiff::Timestamp;
 use maud::{Markup, html};
 pub(crate) use wharf_problems::Tone;
+use wharf_units::text::{clean_message, escape_value};
 
 /// Shares of a resource in percent from which its bar is yellow, and red.
 const HIGH_PERCENT: u64 = 80;
@@ -65,9 +66,14 @@ pub(crate) fn render_facts(facts: &[(&str, String)]) -> Markup {
     html! {
         @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) {
             dt { (name) }
-            dd { code { (value.trim_end()) } }
+            dd { code { (escape_lines(value.trim_end())) } }
         }
     }
+}
+
+/// Escapes what is invisible in values, of which each has a line.
+pub(crate) fn escape_lines(text: &str) -> String {
+    Vec::from_iter(text.split('\n').map(escape_value)).join("\n")
 }
 
 pub(crate) fn render_heading(title: &str, summary: &str) -> Markup {
@@ -104,7 +110,7 @@ pub(crate) fn render_notice(result: Result<&str, &str>) -> Markup {
     };
     html! {
         div #notice role="status" {
-            p class=(tone.name()) { span { (text) } button type="button" data-dismiss { "Close" } }
+            p class=(tone.name()) { span { (clean_message(text)) } button type="button" data-dismiss { "Close" } }
         }
     }
 }

@@ -25,6 +25,7 @@ use wharf_proto::{
     kinds::PAGES,
     v1::{GetRequest, Kind},
 };
+use wharf_units::text::clean_message;
 
 use crate::{
     api::{Result, Visitor},
@@ -75,7 +76,7 @@ impl View {
         let content = html! {
             div .card .empty {
                 h1 { (title) }
-                p .reason { (status.message()) }
+                p .reason { (clean_message(status.message())) }
                 a .button href="./" { "Go to the overview" }
             }
         };

@@ -34,6 +34,7 @@ use wharf_routes::{
     labels::split_reference,
     table::{Pool, Route, RouteTarget},
 };
+use wharf_units::text::{escape_value, quote_word};
 
 /// Returns the routes of a stack, the problems in its labels, and its *helpers*: services that define or
 /// serve a middleware of another stack's route. An empty `stack` selects all stacks that the caller may read.
@@ -162,7 +163,8 @@ pub(crate) fn describe_route(
         entrance.is_some() && (shadow_reason.is_some() || matches!(route.target, RouteTarget::Broken(_)));
     // Only the first problem that applies is shown.
     let problem = match &route.target {
-        RouteTarget::Broken(reason) => reason.clone(),
+        // The reason quotes labels. Clients would clean it like the output of a program.
+        RouteTarget::Broken(reason) => escape_value(reason),
         _ if entrance.is_none() => "no proxy has its port; see: wharf proxy show".to_owned(),
         _ if unusable => shadow_reason.unwrap_or_default(),
         // The console is served by controllers, so its route needs no tasks.
@@ -173,7 +175,9 @@ pub(crate) fn describe_route(
         }
         _ => (route.rule.list_hosts().into_iter())
             .find(|host| route.serves_https && lacks_certificate(state, host, now))
-            .map(|host| format!("{host} has no certificate; see: wharf get certificates {host}"))
+            .map(|host| {
+                format!("{host} has no certificate; see: wharf get certificates {}", quote_word(host))
+            })
             .unwrap_or_default(),
     };
     let records = source.router.rule.list_hosts().into_iter().filter_map(|host| state.host_records(host));

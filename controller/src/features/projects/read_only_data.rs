@@ -48,8 +48,8 @@ impl Staging<'_> {
             Some(_) => Err(Status::failed_precondition(format!(
                 "services.{service}: {changed} has changed, but was uploaded only once, because {cause}; nothing was \
                  changed. To deploy its changes, put its files into an image. To upload it once more, remove the \
-                 stack, and run: {}. To go on with the files that the volume has, move it out of the project",
-                CommandLine::wharf(["volume", "rm", volume])
+                 stack, and run: {command}. To go on with the files that the volume has, move it out of the project",
+                command = CommandLine::wharf(["volume", "rm", volume])
             ))),
         }
     }

@@ -48,6 +48,7 @@ use wharf_proto::{
     interact::FRAME_DATA_SIZE,
     v1::{self, client_frame, interaction::What, server_frame::Frame},
 };
+use wharf_units::text::quote_word;
 
 /// Number of bytes at the end of a failed step's output that users see.
 const KEPT_OUTPUT_BYTES: usize = 1200;
@@ -378,7 +379,8 @@ fn advise_on_short_names<'a>(
     let image = used.into_iter().find(|image| explicit_registry(image).is_none())?;
     Some(format!(
         "a source looks for a base image such as {image} in {default}; if it is in {store}, write its full name, \
-         or run: wharf registry set {store} --default"
+         or run: wharf registry set {} --default",
+        quote_word(store)
     ))
 }
 

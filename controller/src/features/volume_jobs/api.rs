@@ -43,6 +43,7 @@ use wharf_proto::{
         volume_job_request::What,
     },
 };
+use wharf_units::text::quote_word;
 
 /// Starts the move of a volume to another node. The returned stream shows the progress.
 pub(crate) async fn move_volume(
@@ -426,7 +427,8 @@ fn find_volumes(
     let find = |name: &String| {
         let volume = state.volume(name).ok_or_else(|| {
             Cause::missing("volume", name).attach(Status::not_found(format!(
-                "there is no volume {name}; to create an empty one: wharf volume create {name} --node NODE"
+                "there is no volume {name}; to create an empty one: wharf volume create {} --node NODE",
+                quote_word(name)
             )))
         })?;
         let node = match requested_node {

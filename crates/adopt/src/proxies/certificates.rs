@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;
 use wharf_routes::{host::ADOPTED_SUFFIX, labels::Labels};
+use wharf_units::text::quote_word;
 
 use super::{
     Review,
@@ -28,7 +29,8 @@ pub(super) fn take_automatic(source: Source<'_>, options: &Labels, cluster: &Lab
         } else if let Some(server) = server.filter(|server| *server != of_cluster("acme")) {
             review.obstacles.insert(format!(
                 "the resolver {resolver} asks another authority than the cluster; to change that: wharf \
-                 proxy set --acme {server}"
+                 proxy set --acme {}",
+                quote_word(server)
             ));
         } else if has("acme.dnschallenge") && of_cluster("dns-url").is_empty() {
             review.obstacles.insert(format!(

@@ -85,10 +85,8 @@ pub fn suggest_connection_permit(rights: &Rights, stack: Option<&str>, host: &st
     let host = normalize_host(host);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let privilege = Privilege::new(CONNECT, format!("{host}:{port}"));
-    format!(
-        "an admin can allow it: {}",
-        CommandLine::wharf(["permit", "add", &stacks, &privilege.to_string()])
-    )
+    let command = CommandLine::wharf(["permit", "add", &stacks, &privilege.to_string()]);
+    format!("an admin can allow it: {command}")
 }
 
 /// Returns what an entry of a permit allows for a server; `None` if it does not match.

@@ -177,8 +177,8 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
     let mut jobs =
         list_preceding_jobs(before, previous_service).into_iter().filter_map(|job| after.service(job.id));
     let job = jobs.find(|job| old != new && job.spec.template.container.image == *old)?;
-    let update = CommandLine::wharf(["update", job.name.to_string().as_str(), "--image", new.as_str()]);
-    Some(format!("{} keeps the old image, and does not run; to run it first: {update}", job.name))
+    let command = CommandLine::wharf(["update", job.name.to_string().as_str(), "--image", new.as_str()]);
+    Some(format!("{} keeps the old image, and does not run; to run it first: {command}", job.name))
 }
 
 /// Returns a note that names the services of the job's stack that sleep (scale to zero) while idle, and that

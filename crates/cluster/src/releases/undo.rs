@@ -80,11 +80,11 @@ fn find_stack<'a>(state: &'a State, name: &str) -> Result<&'a Stack, Rejection> 
 /// When there is no such release, or the stack cannot return to it.
 pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u64, Rollback), Rejection> {
     let stack = find_stack(state, name)?;
-    let history = format!("wharf rollout history {name}");
+    let command = format!("wharf rollout history {name}");
     let candidates = match to {
         Some(number) if stack.release(number).is_none() => {
             return Err(Rejection::not_found(format!(
-                "stack {name} lists no release {number}; see: {history}"
+                "stack {name} lists no release {number}; see: {command}"
             )));
         }
         Some(number) => vec![number],
@@ -99,7 +99,7 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
                 }
                 return Err(Rejection::Precondition(format!(
                     "stack {name}: the last release failed and was rolled back automatically, so there is nothing to \
-                     undo. To choose an older release: {history}"
+                     undo. To choose an older release: {command}"
                 )));
             }
             let ways_back = stack.list_ways_back();
@@ -107,7 +107,7 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
             working.map(|release| release.number).collect()
         }
     };
-    let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {history}");
+    let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {command}");
     for number in candidates {
         let later = stack.releases.iter().map(|release| release.number);
         let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();

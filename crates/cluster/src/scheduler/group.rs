@@ -34,6 +34,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use wharf_units::text::escape_value;
 
 /// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is
 /// avoided.
@@ -434,6 +435,9 @@ impl<'a> Group<'a> {
 
     /// Describes tasks that have no node.
     fn describe_unplaced(&self, unplaced_tasks: &[&Task], reason: Arc<str>) -> UnplacedGroup {
+        // The reason quotes values, such as a constraint. It gets into events, plans and the reasons of other
+        // objects, which are cleaned like the output of a program, and would lose what is invisible.
+        let reason: Arc<str> = escape_value(&reason).into();
         let is_known = self.service.unplaced.get(&self.version) == Some(&reason);
         UnplacedGroup {
             service: self.service.id,

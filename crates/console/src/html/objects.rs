@@ -10,6 +10,7 @@ use wharf_proto::{
     display::{format_running, listed_task_state, service_image, strip_digest},
     v1::{Event, Problem, Service, Task},
 };
+use wharf_units::text::clean_output;
 
 use super::{
     Tone,
@@ -97,7 +98,7 @@ pub(crate) fn render_tasks(tasks: &[Task], rights: &Rights) -> Markup {
     let table = Table { name: "tasks", columns, empty: "There are no tasks.", command: "wharf get tasks" };
     table.render_first(200, tasks, |task| {
         let state =
-            html! { (render_task_state(task)) @if !task.message.is_empty() { small { (task.message) } } };
+            html! { (render_task_state(task)) @if !task.message.is_empty() { small { (clean_output(&task.message)) } } };
         // Only the task of a standalone container has `container`. Its permissions depend on its labels,
         // which a task does not have. So the link is offered to everyone who may run commands in some stack,
         // and the shell's page reports a refusal.
@@ -153,7 +154,7 @@ pub(crate) fn render_ended_tasks(tasks: &[Task]) -> Markup {
             cells![
                 task.name,
                 render_task_state(task),
-                task.message,
+                clean_output(&task.message),
                 link_node(&task.node),
                 task.template,
                 render_age(task.since),
@@ -176,7 +177,7 @@ pub(crate) fn render_events<'a>(title: &str, events: impl DoubleEndedIterator<It
                             span {
                                 span .muted { (event.kind) } " " strong { (event.name) } " " (event.action)
                                 @if event.count > 1 { " (" (event.count) " times)" }
-                                @if !event.message.is_empty() { small { (event.message) } }
+                                @if !event.message.is_empty() { small { (clean_output(&event.message)) } }
                             }
                             (render_age(event.at))
                         }

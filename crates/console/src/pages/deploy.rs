@@ -15,6 +15,7 @@ use wharf_proto::{
     remarks::{Remark, RemarkKind, list_remarks},
     v1::{GetRequest, Kind, PlanStackResponse, Service},
 };
+use wharf_units::text::escape_value;
 
 use super::{View, source::find_source};
 use crate::{
@@ -281,7 +282,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
         @for remark in &harmful {
             div .card .problem .(if remark.kind == RemarkKind::Danger { "bad" } else { "warning" }) {
                 p { strong { (remark.heading) } }
-                p .reason { (remark.text) }
+                p .reason { (escape_value(&remark.text)) }
             }
         }
         ul .card .changes {
@@ -303,7 +304,7 @@ pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
             }
         }
         @for remark in &others {
-            p .muted { (remark.heading) ": " (remark.text) }
+            p .muted { (remark.heading) ": " (escape_value(&remark.text)) }
             @if !remark.omitted.is_empty() {
                 details {
                     summary { (remark.omitted.len()) " more" }

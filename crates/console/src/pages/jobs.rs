@@ -9,6 +9,7 @@ use wharf_proto::{
     display::format_values,
     v1::{JobRun, Kind, Problem, Schedule, Service, Volume},
 };
+use wharf_units::text::clean_output;
 
 use super::{View, volume};
 use crate::{
@@ -69,7 +70,7 @@ fn render_job_row(job: &Service, problems: &[Problem], rights: &Rights) -> Row {
         Some(run) => {
             html! {
                 (render_result(run)) " " (render_age(run.since))
-                @if !run.message.is_empty() { small { (run.message) } }
+                @if !run.message.is_empty() { small { (clean_output(&run.message)) } }
             }
         }
         None if job.has_runs() => html! { span .muted { "none yet" } },
@@ -183,7 +184,7 @@ pub(super) fn render_runs(job: &Service) -> Markup {
         let task = run.find_task_with_log();
         let cells = cells![
             render_time(run.started, "full"),
-            html! { (render_result(run)) @if !run.message.is_empty() { small { (run.message) } } },
+            html! { (render_result(run)) @if !run.message.is_empty() { small { (clean_output(&run.message)) } } },
             took,
             html! {
                 (if run.due == 0 { "a user" } else { "its schedule" })

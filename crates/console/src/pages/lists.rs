@@ -13,6 +13,7 @@ use super::View;
 use crate::{
     api::{Result, Visitor, list_request},
     html::{
+        escape_lines,
         objects::link_services,
         render_age, render_commands, render_list_heading, render_time,
         table::{Column, Row, Table},
@@ -68,8 +69,8 @@ pub(super) fn create_view(page: &Page, filter: &str, list: &Markup) -> View {
 
 fn render_value(value: &Value) -> Markup {
     match value {
-        Value::Text(text) => html! { (text) },
-        Value::Code(text) => html! { code .whole { (text) } },
+        Value::Text(text) => html! { (escape_lines(text)) },
+        Value::Code(text) => html! { code .whole { (escape_lines(text)) } },
         Value::Image(image) => html! { code { (strip_digest(image)) } },
         Value::Services(names) => link_services(names),
         Value::Size(bytes) => html! { (format_bytes(*bytes)) },

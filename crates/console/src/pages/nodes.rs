@@ -12,6 +12,7 @@ use wharf_proto::{
     display::{format_bytes, format_cpus, node_state},
     v1::{Controller, Event, GetRequest, Kind, Node, NodeUse, Task},
 };
+use wharf_units::text::clean_output;
 
 use super::View;
 use crate::{
@@ -141,7 +142,7 @@ fn render_controllers(controllers: &[Controller], filter: &str) -> Markup {
             if controller.reachable { (Tone::Good, "reachable") } else { (Tone::Bad, "unreachable") };
         let state = html! {
             (render_state(tone, text))
-            @if !controller.message.is_empty() { small { (controller.message) } }
+            @if !controller.message.is_empty() { small { (clean_output(&controller.message)) } }
         };
         (
             controller.id.clone(),

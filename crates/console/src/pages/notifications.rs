@@ -21,6 +21,7 @@ use wharf_proto::{
         problem_api_client::ProblemApiClient,
     },
 };
+use wharf_units::text::clean_output;
 
 use super::View;
 use crate::{
@@ -253,7 +254,7 @@ fn render_past(problems: &[Problem], filter: &str) -> Markup {
         let title = html! {
             span .subject { (link_subject(problem)) }
             small {
-                (problem.reason)
+                (clean_output(&problem.reason))
                 @if !problem.planned.is_empty() { " · planned work: " (problem.planned) }
             }
         };

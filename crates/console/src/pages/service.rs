@@ -21,6 +21,7 @@ use wharf_proto::{
         Event, GetRequest, ImageUpdate, Kind, Release, Reservation, Route, Service, Task, service_spec::Mode,
     },
 };
+use wharf_units::text::clean_output;
 
 use super::{View, jobs, releases::render_outcome, select_kinds};
 use crate::{
@@ -188,7 +189,7 @@ pub(super) fn render_rollout(service: &Service, rights: &Rights) -> Markup {
                         (service.up_to_date) " of " (service.desired) " tasks are done"
                     }
                     @for note in [&rollout.message, &service.waiting] {
-                        @if !note.is_empty() { small { (note) } }
+                        @if !note.is_empty() { small { (clean_output(note)) } }
                     }
                 }
                 @if !rollout.canary {

@@ -16,6 +16,7 @@ use wharf_proto::{
     kinds::Described,
     v1::{GetRequest, Kind, Source, SourceDeployment, SourceRequest, SourceStack},
 };
+use wharf_units::text::clean_output;
 
 use super::{View, deploy::render_changes};
 use crate::{
@@ -103,7 +104,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         (render_problems_on(&link("source", "name", name), &problems, &visitor.rights))
         // An unreadable repository only becomes a problem after a while. Until then, show the error here.
         @if !source.error.is_empty() && problems.is_empty() {
-            div #unreadable .card .problem .warning { p .reason { (source.error) } }
+            div #unreadable .card .problem .warning { p .reason { (clean_output(&source.error)) } }
         }
         @if let Some(waiting) = approvable {
             // The browser requests `load_plan` separately, and again when another deployment waits.
@@ -169,7 +170,7 @@ pub(crate) async fn load_plan(visitor: &Visitor, name: &str) -> Markup {
                         ))
                     }
                 },
-                Err(status) => p .card .empty .reason { (status.message()) },
+                Err(status) => p .card .empty .reason { (clean_output(status.message())) },
             }
         }
     }

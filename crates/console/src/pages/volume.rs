@@ -19,6 +19,7 @@ use wharf_proto::{
         VolumeJobProgress, VolumeJobRequest, volume_job_request::What,
     },
 };
+use wharf_units::text::clean_output;
 
 use super::{View, jobs::render_schedule};
 use crate::{
@@ -201,12 +202,12 @@ pub(super) fn render_last_backup(volume: &Volume) -> Markup {
         @match (&volume.last_backup, &volume.failed_backup) {
             (last, Some(failed)) => {
                 (render_state(Tone::Bad, "failed")) " " (render_age(failed.at))
-                small { (failed.message) }
+                small { (clean_output(&failed.message)) }
                 @if let Some(last) = last { small { "The last good one: " (render_age(last.at)) } }
             }
             (Some(last), None) => {
                 (render_state(Tone::Good, "saved")) " " (render_age(last.at))
-                @if !last.message.is_empty() { small { (last.message) } }
+                @if !last.message.is_empty() { small { (clean_output(&last.message)) } }
             }
             (None, None) => { span .muted { @if volume.backups_declared { "none yet" } @else { "none" } } }
         }
@@ -372,7 +373,7 @@ pub(crate) fn render_copies(
     };
     let render_failure = |status: &tonic::Status| {
         html! {
-            p .card .empty .reason { "The list cannot be read: " (status.message()) }
+            p .card .empty .reason { "The list cannot be read: " (clean_output(status.message())) }
         }
     };
     html! {

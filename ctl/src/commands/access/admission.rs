@@ -28,10 +28,11 @@ pub(super) fn replace_addresses(account: &mut Account, allow: &[AddressRange]) -
 
 /// Lets in a new account. `change` is the command that gives it addresses later. Failures are only warnings,
 /// because a script must keep the secret that has just been printed.
-pub(super) async fn admit(client: &Client, name: &str, admission: &Admission, change: &str) {
+pub(super) async fn admit(client: &Client, name: &str, admission: &Admission, change: &[&str]) {
     if admission.allow.is_empty() {
+        let command = advise(&CommandLine::wharf(change.iter().copied()).args([name, "--allow", "ADDRESS"]));
         eprintln!(
-            "If the controllers have firewalls, admit the address of {name}: {change} {name} --allow ADDRESS\n\
+            "If the controllers have firewalls, admit the address of {name}: {command}\n\
              For changing addresses, --allow everybody is safe: the port requires a certificate or a login."
         );
     }

@@ -353,7 +353,9 @@ impl Proposal {
     pub(super) fn describe_files(&self) -> Vec<String> {
         let describe = |(name, stack): (&String, &TriedStack)| {
             let command = match &stack.kept {
-                KeptFiles::New { directory, .. } => format!("in {}: wharf apply", directory.display()),
+                KeptFiles::New { directory, .. } => {
+                    format!("in {}: {}", directory.display(), advise_wharf(["apply"]))
+                }
                 KeptFiles::Own { node, input } => {
                     let mut command = CommandLine::wharf(["apply", "-p", name]);
                     let files = input.files.iter().map(|file| ("-f", file));

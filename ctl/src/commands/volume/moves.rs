@@ -108,6 +108,6 @@ async fn request_move(client: &Client, name: &str, followers: &[String], to: &st
     };
     let call = |mut api: Api, request| async move { api.move_volume(request).await };
     let progress = client.write(request, call).await?;
-    move_progress::follow(progress, &format!("volume {name}"), "wharf volume ls").await?;
+    move_progress::follow(progress, &format!("volume {name}"), &advise_wharf(["volume", "ls"])).await?;
     print_line(&format!("volume {name} is now on {to}"))
 }

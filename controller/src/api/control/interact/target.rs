@@ -20,6 +20,7 @@ use wharf_cluster::{
 };
 use wharf_proto::missing_error;
 use wharf_proto::v1::interaction::What;
+use wharf_units::CommandLine;
 
 /// Task or node with which a client interacts.
 #[derive(Clone, Debug)]
@@ -126,7 +127,7 @@ fn explain_unplaced(state: &State, target_name: &str) -> Option<String> {
 
 /// Returns the end of an error about a target that does not run: why it finds no node, or else the `command`
 /// that shows the cause.
-fn advise(state: &State, target_name: &str, command: &str) -> String {
+fn advise(state: &State, target_name: &str, command: &CommandLine) -> String {
     explain_unplaced(state, target_name).unwrap_or_else(|| format!("to see why, run: {command}"))
 }
 
@@ -160,7 +161,11 @@ fn choose_task_of_service<'a>(
     Err(Status::failed_precondition(if is_asleep {
         format!("service {target_name} is asleep; a request wakes it, and so does wharf exec")
     } else {
-        let advice = advise(state, target_name, &format!("wharf get tasks --service {target_name} --all"));
+        let advice = advise(
+            state,
+            target_name,
+            &CommandLine::wharf(["get", "tasks", "--service", target_name, "--all"]),
+        );
         format!("no task of service {target_name} is running; {advice}")
     }))
 }
@@ -189,7 +194,7 @@ pub(super) fn find(state: &State, target_name: &str) -> Result<InteractionTarget
     Err(Status::failed_precondition(format!(
         "task {name} is not running, its state is {}; {}",
         task.status.state,
-        advise(state, target_name, &format!("wharf describe task {name}"))
+        advise(state, target_name, &CommandLine::wharf(["describe", "task", name.as_str()]))
     )))
 }
 

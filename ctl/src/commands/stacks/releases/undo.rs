@@ -11,7 +11,7 @@ use crate::{
         },
     },
     failure::{Failure, Result},
-    output::{advise, advise_wharf, find_advice_context, print_line, print_sentence},
+    output::{advise, advise_wharf, print_line, print_sentence},
 };
 use std::{
     io::{IsTerminal, stdin},
