@@ -1,6 +1,7 @@
 //! Parts of a task that do not need the worker: its assignment and status, the decision on its [`next_step`],
 //! restarts, health checks, hooks, secrets, and the reports for the controllers.
 
+pub mod data;
 pub mod encrypted_values;
 pub mod health;
 pub mod hooks;

@@ -27,7 +27,7 @@
 //! | `requests` | requests to a runner, and their results |
 //! | `clients` | clients that attach to a standalone container, such as `docker run` |
 //! | `prepared` | the record of what was prepared for a task |
-//! | `slot_writer` | identifies the slot in which a task writes to volumes |
+//! | `slot_writer` | identifies the slot and the data that a task writes |
 //! | `exit` | describes how a container has ended |
 //! | `node_trouble` | marks the failures of tasks that the node has caused |
 
@@ -97,6 +97,7 @@ pub(crate) use requests::{
 };
 pub use slot_writer::SlotWriter;
 pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room, measure_room};
+use storage::data_memory::DataMemory;
 pub use storage::directories::TaskDirectories;
 use storage::image_directories::DirectoryLock;
 pub(crate) use storage::named_volumes::unmount_all;
@@ -230,6 +231,8 @@ pub struct Worker {
     project_directories: Arc<ProjectDirectories>,
     /// Lock for the directories of the paths that only images declare. It is taken before `tasks`.
     image_directories: Arc<DirectoryLock>,
+    /// What the node has seen of the paths and volumes of its tasks.
+    data_memory: DataMemory,
     plugin_volumes: PluginVolumes,
     csi_volumes: CsiVolumes,
     /// Volumes that are replicated to or from a second node.
@@ -301,6 +304,7 @@ impl Worker {
             volume_sizes: VolumeSizes::default(),
             project_directories: Arc::default(),
             image_directories: Arc::default(),
+            data_memory: DataMemory::open(&components.node_config.data_dir),
             copy_pauses: PauseCounts::default(),
             moving_tasks: Mutex::default(),
             // Commands outlive an agent, so any recovered task may have some.
@@ -425,7 +429,12 @@ impl Worker {
             if let Some(previous_desired) = previous_desired {
                 task.desired = previous_desired.max(task.desired);
             }
-            entry.assignment.send_replace(Assignment { task: Some(Arc::new(task)) });
+            let records_data = task.accepted_data.is_some();
+            let previous = entry.assignment.send_replace(Assignment { task: Some(Arc::new(task)) });
+            // The controllers have dropped the findings so far, because their feature level was too low.
+            if records_data && previous.task.is_some_and(|task| task.accepted_data.is_none()) {
+                self.components.reports.repeat(id);
+            }
         }
         for entry in removed.iter().filter_map(|id| tasks.get(id)) {
             entry.assignment.send_replace(Assignment { task: None });

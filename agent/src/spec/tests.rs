@@ -42,6 +42,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         volume_limits: BTreeMap::new(),
         standby_volumes: Vec::new(),
         existing_volumes: Vec::new(),
+        accepted_data: None,
         image_volumes: None,
         plugin_volumes: BTreeMap::new(),
         placed_directories: Vec::new(),

@@ -130,6 +130,16 @@ impl Reports {
         is_allowed
     }
 
+    /// Marks the status of a task to be sent again, unless the task has ended.
+    pub(crate) fn repeat(&self, task: TaskId) {
+        let mut state = self.state.lock();
+        if state.statuses.get(&task).is_some_and(|status| !status.state.is_final()) {
+            state.unsent.insert(task);
+        }
+        drop(state);
+        self.has_unsent.notify_one();
+    }
+
     /// Lets a status that was held back be sent.
     pub fn release(&self, task: TaskId) {
         self.state.lock().held_back.remove(&task);

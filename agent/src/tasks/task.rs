@@ -16,6 +16,7 @@ use wharf_cluster::model::{
 };
 use wharf_proto::{Invalid, convert, v1};
 
+use crate::tasks::data::DataFindings;
 use crate::tasks::lifecycle::ContainerRecord;
 
 /// Number of digits of a container's id that are its default host name, as in Docker.
@@ -70,6 +71,9 @@ pub struct TaskAssignment {
     pub standby_volumes: Vec<String>,
     /// Volumes of which this node has had data, so that it must not create them.
     pub existing_volumes: Vec<String>,
+    /// For the targets of mounts: the number of the last time that a user accepted what this node has in place
+    /// of their data. May change later. `None` if the controllers keep no records of data.
+    pub accepted_data: Option<BTreeMap<String, u64>>,
     /// Treatment of the paths that only the image declares. Older controllers do not send it.
     pub image_volumes: Option<ImageVolumePlan>,
     /// Full names of the services that this service depends on.
@@ -274,6 +278,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             placed_directories: message.placed_directories,
             standby_volumes: message.standby_volumes,
             existing_volumes: message.existing_volumes,
+            accepted_data: message.data.map(|plan| plan.acceptances),
             image_volumes: message.image_volumes.map(ImageVolumePlan::from),
             resources: message.resources.unwrap_or_default().into(),
         })
@@ -339,6 +344,9 @@ pub struct Status {
     /// Facts about the paths that only the image declares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_volumes: Option<Arc<ImageVolumeReport>>,
+    /// What the node has found at the task's mounts.
+    #[serde(default, skip_serializing_if = "DataFindings::is_empty")]
+    pub data: DataFindings,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields by reference")]
@@ -381,6 +389,7 @@ impl Status {
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
             image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
+            data: convert::encode_data_findings(&self.data.reported),
         }
     }
 }

@@ -230,11 +230,16 @@ impl DirectoryCopy {
         }
         // An error counts as a write. A file that vanishes during the check was indeed written, and a false
         // alarm only ties the volume to this node.
-        let is_unchanged = matches!(self.is_as_delivered(), Ok(true));
+        let is_unchanged = self.has_delivered_files();
         if !is_unchanged {
             self.mark_written()?;
         }
         Ok(is_unchanged)
+    }
+
+    /// Returns whether the copy has only the files that the project has delivered, even if it is placed.
+    pub fn has_delivered_files(&self) -> bool {
+        matches!(self.is_as_delivered(), Ok(true))
     }
 
     /// Returns whether the files match the record. Directories, owners and modes are ignored: runtimes create

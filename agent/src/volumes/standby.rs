@@ -270,7 +270,7 @@ impl Standbys {
     }
 
     /// Checks that volumes of which this node has had data still have their directories.
-    pub(crate) fn check_present(&self, names: &[String]) -> Result<()> {
+    fn check_present(&self, names: &[String]) -> Result<()> {
         match names.iter().find(|name| !volume_data_dir(&self.volumes, name).exists()) {
             Some(name) => bail!("the data of volume {name} is missing on this node; to go on: wharf status"),
             None => Ok(()),

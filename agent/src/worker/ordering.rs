@@ -1,6 +1,6 @@
 //! Rules that make the tasks of a node wait for each other.
 //!
-//! * `slot`: only one task of a slot writes to volumes at a time
+//! * `slot`: a task that writes data waits for the tasks that it replaces
 //! * `start_queue`: limits the number of tasks that start at the same time
 //! * `permit`: a slow start or clean-up gives its place to other tasks
 //! * `shared_namespaces`: a container waits for the container whose namespaces it joins

@@ -14,6 +14,7 @@ use wharf_cluster::model::{ContainerPhase, NetworkMode};
 use wharf_files::if_exists;
 use wharf_runtime::api::{Started, Status as ContainerStatus};
 
+use super::ordering::slot::add_writer;
 use super::slot_writer::SlotWriter;
 use super::steps::pre_start::find_step_id;
 use super::{Assignment, Components, PreparedContainer, TaskEntry};
@@ -97,9 +98,10 @@ pub(super) async fn recover(components: &Components) -> Result<BTreeMap<TaskId, 
             (Some(_), None) => load_prepared(components, id).and_then(|prepared| prepared.writer),
         };
         let started = container.and_then(|container| container.started);
-        let mut entry = TaskEntry::new(Assignment { task }, task_state, started);
-        entry.writer = writer;
-        entries.insert(id, entry);
+        entries.insert(id, TaskEntry::new(Assignment { task }, task_state, started));
+        if let Some(writer) = writer {
+            add_writer(&mut entries, id, writer);
+        }
     }
     Ok(entries)
 }

@@ -25,6 +25,7 @@ use super::node_trouble::FailureCause;
 use super::requests::{ContainerRequest, StartFailure, StartOutcome, StopOptions, StopOutcome};
 use super::{PreparedContainer, Worker};
 use crate::error::format_error;
+use crate::tasks::data::{DataFindings, Moment};
 use crate::tasks::lifecycle::ContainerRecord;
 use crate::tasks::local_restart::LocalRestarts;
 use crate::tasks::next_step::{Observed, ObservedContainer, ProgramGoal, Step, next_step};
@@ -58,6 +59,8 @@ pub(super) struct Runner {
     pub(super) prepared: Option<PreparedContainer>,
     /// Facts about the paths that only the image declares, for each status.
     pub(super) image_volumes: Option<Arc<ImageVolumeReport>>,
+    /// What the node has found at the task's mounts, for each status.
+    pub(super) data: DataFindings,
     /// Start time and process id of the container.
     pub(super) started: Option<Started>,
     /// Exit status of the container.
@@ -114,6 +117,7 @@ pub(super) fn start_if_idle(worker: &Arc<Worker>, id: TaskId, entry: &mut TaskEn
         failure_cause: prepared.as_ref().map(|prepared| prepared.failure_cause).unwrap_or_default(),
         prepared,
         image_volumes: worker.status(id).and_then(|status| status.image_volumes),
+        data: worker.status(id).map(|status| status.data).unwrap_or_default(),
         end_message: String::new(),
         record: worker.status(id).and_then(|status| status.container),
         requests,
@@ -167,7 +171,10 @@ impl Runner {
                 (Step::Start, Some(task)) => Box::pin(self.start(&task)).await,
                 (Step::Monitor, Some(_)) => Box::pin(self.monitor()).await,
                 // Only for standalone containers, too. Other tasks end with their program (`Finish`).
-                (Step::HandleExit, Some(task)) => Box::pin(self.handle_program_exit(&task)).await,
+                (Step::HandleExit, Some(task)) => {
+                    Box::pin(self.examine_data(Moment::End)).await;
+                    Box::pin(self.handle_program_exit(&task)).await;
+                }
                 (Step::Stop, _) => self.stop().await,
                 (Step::Finish, _) => self.finish(desired).await,
                 (Step::CleanUp, _) => self.clean_up().await,
@@ -248,6 +255,7 @@ impl Runner {
         status.never_started = status.state.is_final() && self.never_started && self.record.is_none();
         status.exposed_port = self.prepared.as_ref().and_then(|prepared| prepared.exposed_port);
         status.image_volumes.clone_from(&self.image_volumes);
+        status.data.clone_from(&self.data);
         let may_wait = self.observed.state < Some(status.state)
             && !status.state.is_final()
             && self.assignment.borrow().task.as_ref().is_some_and(|task| task.allows_late_start_report());
@@ -495,6 +503,7 @@ impl Runner {
         Box::pin(self.worker.unmount_plugin_volumes(self.id)).await;
         // Some programs write only when they stop. The controllers must know that before the successor runs.
         Box::pin(self.examine_image_directories()).await;
+        Box::pin(self.examine_data(Moment::End)).await;
         self.worker.rescue_superseded_data(self.id);
         let stop = self.worker.components.runtime.stop_request(&self.id.to_string());
         // A container with a replicated volume may only run under a lease. Its shim kills it when the lease

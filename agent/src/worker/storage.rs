@@ -9,6 +9,9 @@
 //! * `project_mounts`, `project_directories`: read-only and writable mounts of a Compose project's files
 //! * `image_volumes`, `image_directories`: the data at paths that only an image declares
 //! * `directories`: bind mounts whose data only this node has
+//! * `data_check`: the data that was there is there, before each start and backup. `presence` decides that for
+//!   a path of the node, from `sightings` and the `data_memory`
+//! * `data_writes`: finds out which mounts are written
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
 //!   `volume_transfer`
 //! * `adopted_volumes`: volumes that come from Docker, or return to it
@@ -17,6 +20,9 @@
 pub(super) mod adopted_volumes;
 pub(super) mod bind_mounts;
 mod csi_volumes;
+pub(super) mod data_check;
+pub(super) mod data_memory;
+pub(super) mod data_writes;
 pub(super) mod directories;
 pub(super) mod image_directories;
 pub(super) mod image_volumes;
@@ -27,8 +33,10 @@ pub(super) mod named_volumes;
 pub(super) mod new_volumes;
 pub(super) mod paused_writers;
 mod plugin_volumes;
+mod presence;
 pub(super) mod project_directories;
 mod project_mounts;
+mod sightings;
 mod standby_volumes;
 mod tmpfs_modes;
 pub(super) mod volume_inventory;

@@ -1,14 +1,18 @@
-//! Ensures one writer per slot: a task that writes to volumes starts only after all processes of the slot's
-//! previous task have ended. Controllers ensure this too, but only the node knows which processes are still
-//! running.
+//! Lets a task that writes data start only after all processes of the tasks that it replaces have ended.
+//! Controllers ensure this too, but only the node knows which processes are still running. A task replaces:
+//!
+//! * each other task of its slot
+//! * under any name, a task that leaves the same data for good, unless their services have shared it
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 
 use wharf_cluster::ids::TaskId;
-use wharf_cluster::model::TaskState;
+use wharf_cluster::model::{DesiredState, TaskState};
 
 use crate::tasks::task::{Status, TaskAssignment};
 use crate::worker::Worker;
+use crate::worker::entry::TaskEntry;
 use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
 
@@ -18,22 +22,49 @@ struct SlotHolder {
     name: String,
 }
 
+type Entries = BTreeMap<TaskId, TaskEntry>;
+
+/// Returns whether the task `id` gives up the data of `claim`: it has to stop, and no task of its slot is
+/// going to continue with that data.
+fn is_leaving(tasks: &Entries, (id, holder): (TaskId, &SlotWriter), claim: &SlotWriter) -> bool {
+    !tasks.iter().any(|(other, entry)| {
+        let assignment = entry.assignment.borrow();
+        let wanted = assignment.task.as_deref().filter(|task| task.desired <= DesiredState::Running);
+        let continues = |next: SlotWriter| next.is_same_slot(holder) && next.has_same_data(claim);
+        wanted.is_some_and(|task| {
+            *other == id || (task.service == holder.service && SlotWriter::of(task).is_some_and(continues))
+        })
+    })
+}
+
+/// Records that a task writes from now on, beside the other writers of its data.
+pub(in crate::worker) fn add_writer(tasks: &mut Entries, task: TaskId, mut writer: SlotWriter) {
+    let others =
+        tasks.iter_mut().filter(|(id, _)| **id != task).filter_map(|(_, entry)| entry.writer.as_mut());
+    for other in others {
+        if other.has_same_data(&writer) {
+            other.companions.insert(writer.service.clone());
+            writer.companions.insert(other.service.clone());
+        }
+    }
+    if let Some(entry) = tasks.get_mut(&task) {
+        entry.writer = Some(writer);
+    }
+}
+
 impl Worker {
-    /// Gives a task its slot, or returns the other task that holds it. It does not matter whether that task
-    /// should stop: a slot has one writer, whatever a controller assigns.
+    /// Gives a task its slot, or returns a task that it replaces. Within the slot, it does not matter whether
+    /// that task should stop: a slot has one writer, whatever a controller assigns.
     fn try_claim_slot(&self, task: TaskId, writer: &SlotWriter) -> Result<(), SlotHolder> {
         let mut tasks = self.tasks.lock();
-        for (id, entry) in tasks.iter() {
-            if let Some(other) = &entry.writer
-                && other.is_same_slot(writer)
-                && *id != task
-            {
+        for (id, entry) in tasks.iter().filter(|(id, _)| **id != task) {
+            let Some(other) = &entry.writer else { continue };
+            let is_stranger = other.has_same_data(writer) && !other.companions.contains(&writer.service);
+            if other.is_same_slot(writer) || (is_stranger && is_leaving(&tasks, (*id, other), writer)) {
                 return Err(SlotHolder { id: *id, name: other.name.clone() });
             }
         }
-        if let Some(entry) = tasks.get_mut(&task) {
-            entry.writer = Some(writer.clone());
-        }
+        add_writer(&mut tasks, task, writer.clone());
         Ok(())
     }
 
@@ -89,7 +120,21 @@ mod tests {
     use super::*;
 
     fn writer(service: &str, slot: u32) -> SlotWriter {
-        SlotWriter { name: String::new(), service: service.into(), slot }
+        SlotWriter { name: String::new(), service: service.into(), slot, ..SlotWriter::default() }
+    }
+
+    #[test]
+    fn paths_within_each_other_are_the_same_data() {
+        let with_path = |path: &str| SlotWriter { paths: [path.into()].into(), ..writer("shop/db", 1) };
+        let own = with_path("/srv/db");
+        assert!(["/srv", "/srv/db/", "/srv/db/wal"].iter().all(|path| own.has_same_data(&with_path(path))));
+        assert!(!own.has_same_data(&with_path("/srv/db2")));
+    }
+
+    #[test]
+    fn the_record_of_an_earlier_version_is_readable() {
+        let read: SlotWriter = serde_json::from_str(r#"{"name":"","service":"shop/db","slot":1}"#).unwrap();
+        assert_eq!(read, writer("shop/db", 1));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use wharf_cluster::model::{ContainerPhase, Exit as TaskExit, TaskState};
 use wharf_runtime::api::{CreateError, Started};
 use wharf_runtime::checkpoint::Restore;
 
+use crate::tasks::data::Moment;
 use crate::tasks::next_step::{ObservedContainer, ProgramGoal, Step};
 use crate::tasks::task::{Status, TaskAssignment, now};
 use crate::worker::PreparedContainer;
@@ -91,6 +92,10 @@ impl Runner {
                 return Err(StartFailure::new(&message));
             }
         }
+        // Its user waits for the result, or its restart policy tries again.
+        if let Some(reason) = Box::pin(self.check_data(&task)).await {
+            return Err(StartFailure::new(&reason));
+        }
         // The network of an earlier start may be left if it could not be released.
         components.network.detach(self.id).await.map_err(|error| StartFailure::new(&error))?;
         let image = worker.load_container_image(self.id, spec).await?;
@@ -100,6 +105,7 @@ impl Runner {
         let saved = prepared.save(&components.node_config.task_dir(self.id));
         saved.map_err(|error| StartFailure::new(&format!("cannot store what was prepared: {error}")))?;
         self.prepared = Some(prepared);
+        Box::pin(self.examine_data(Moment::Start)).await;
         // The namespaces stay open until the container has joined them.
         let _namespaces = match self.join_namespaces(&task).await {
             Some(joined) => joined?,

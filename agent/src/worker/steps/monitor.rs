@@ -25,7 +25,7 @@ use crate::worker::exit::join_messages;
 use crate::worker::networks::NetworkState;
 use crate::worker::ordering::shutdown::SHUTDOWN_REASON;
 use crate::worker::runner::Runner;
-use crate::worker::storage::image_volumes::MIN_EXAMINATION_PAUSE;
+use crate::worker::storage::data_writes::MIN_EXAMINATION_PAUSE;
 
 /// Interval at which a container's shim is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
@@ -166,7 +166,8 @@ impl Runner {
         let mut watching_shim = pin!(watch_shim(runtime.clone(), self.id, shim_error_sender));
         let mut unhealthy =
             pin!(run_health_checks(health_monitor, is_standalone, survives_start, health_sender));
-        let has_directories = self.find_task_with_directories().is_some();
+        let has_data = self.has_data_to_examine();
+        let monitored_since = Instant::now();
         let mut examination = pin!(tokio::time::sleep(MIN_EXAMINATION_PAUSE));
         let mut exit = pin!(runtime.wait(&id));
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
@@ -203,8 +204,8 @@ impl Runner {
                         Err(error) => resume_unwind(error.into_panic()),
                     },
                     never = &mut watching_shim => match never {},
-                    () = &mut examination, if has_directories => {
-                        let pause = Box::pin(self.report_image_directories()).await;
+                    () = &mut examination, if has_data => {
+                        let pause = Box::pin(self.report_data(monitored_since.elapsed())).await;
                         examination.as_mut().reset(tokio::time::Instant::now() + pause);
                     }
                     Ok(()) = networks.changed() => {

@@ -34,6 +34,7 @@ use crate::worker::ordering::permit::run_with_permit;
 use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
+use crate::worker::storage::data_check::DataWait;
 use crate::worker::storage::mounts::Fill;
 use crate::worker::storage::project_directories::TaskDirectoryMounts;
 use crate::worker::{
@@ -90,6 +91,10 @@ impl Runner {
             return;
         }
         let Some(image) = Box::pin(self.pull_images(task, spec)).await else { return };
+        // This comes before anything that creates a missing directory.
+        if image.is_ok() && Box::pin(self.wait_for_data()).await == DataWait::GivenUp {
+            return;
+        }
         let is_postponed = handover == Handover::Later || self.must_postpone(task, spec);
         if image.is_ok() && !is_postponed && !self.wait_for_volumes(task).await {
             return;

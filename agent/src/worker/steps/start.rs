@@ -3,12 +3,14 @@
 
 use wharf_runtime::api::CreateError;
 
+use crate::tasks::data::Moment;
 use crate::tasks::next_step::{ObservedContainer, Step};
 use crate::tasks::task::TaskAssignment;
 use crate::worker::PreparedContainer;
 use crate::worker::ordering::permit::run_with_permit;
 use crate::worker::preparation_failure::PreparationFailure;
 use crate::worker::runner::Runner;
+use crate::worker::storage::data_check::DataWait;
 
 impl Runner {
     /// Starts the prepared container, and waits until it runs. Returns early if the task should stop. If the
@@ -31,7 +33,16 @@ impl Runner {
         if !self.claim_slot(task).await {
             return;
         }
-        match self.inherit_image_directories().await {
+        // The task may have been prepared long ago.
+        let has_new_mounts = match Box::pin(self.wait_for_data()).await {
+            DataWait::Present => self.inherit_image_directories().await,
+            DataWait::Returned => {
+                let discarded = PreparedContainer::discard(&self.worker.task_dir(self.id));
+                discarded.map(|()| true).map_err(anyhow::Error::from)
+            }
+            DataWait::GivenUp => return,
+        };
+        match has_new_mounts {
             Ok(false) => {}
             Ok(true) => {
                 self.prepared = None;
@@ -46,6 +57,8 @@ impl Runner {
             Some(Err(reason)) => return self.report_failure(PreparationFailure::temporary(reason)).await,
             None => return,
         };
+        // The steps of `pre_start` may write too.
+        Box::pin(self.examine_data(Moment::Start)).await;
         if !Box::pin(self.run_pre_start(task)).await || !self.announce_fixed_address().await {
             return;
         }

@@ -111,7 +111,7 @@ fn is_on_own_disk(path: &Path, mounts: &[MountEntry], shared: &[PathBuf], counts
 }
 
 /// Returns whether a path is on a network file system.
-fn is_on_network(path: &Path, mounts: &[MountEntry]) -> bool {
+pub(super) fn is_on_network(path: &Path, mounts: &[MountEntry]) -> bool {
     let above = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
     // Of several mounts at the same path, the last one is visible, which is also what `max_by_key` returns.
     let mount = above.max_by_key(|mount| mount.mount_point.components().count());

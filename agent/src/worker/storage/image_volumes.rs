@@ -28,6 +28,7 @@ use wharf_cluster::model::{
 };
 use wharf_image::ImageRecord;
 
+use super::data_writes::{MIN_EXAMINATION_PAUSE, PAUSE_FACTOR};
 use super::image_directories::{ImageDirectory, Mark, hash_files, list_locations, rescue_kept_data};
 use super::mounts::open_image_directory;
 use super::remove_dir;
@@ -39,12 +40,9 @@ use crate::worker::runner::Runner;
 use crate::worker::slot_writer::SlotWriter;
 use crate::worker::{PreparedContainer, Worker};
 
-/// Limits of the pause between two examinations of a running task's directories. If its node is lost before a
+/// Longest pause between two examinations of a running task's directories. If its node is lost before a
 /// first write is reported, the successor starts without that data, so the pause is short if that is cheap.
-pub(in crate::worker) const MIN_EXAMINATION_PAUSE: Duration = Duration::from_millis(500);
 const MAX_EXAMINATION_PAUSE: Duration = Duration::from_secs(5);
-/// Ratio of the pause to the time of an examination.
-const PAUSE_FACTOR: u32 = 200;
 
 /// Returns whether a task's data may belong to its slot. Older controllers do not tell, so it may, unless the
 /// task is a single container, which has no restart policy.

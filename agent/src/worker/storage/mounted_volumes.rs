@@ -17,6 +17,7 @@ use wharf_cluster::model::mask_mount_options;
 
 use super::mounts::MountError;
 use super::named_volumes::is_mounted;
+use super::sightings::has_files;
 use crate::spec::volume_data_dir;
 
 /// Options that set a flag of the mount. The file system interprets all options that are in neither table.
@@ -111,15 +112,26 @@ pub(super) fn mount_without_links(path: &str, directory: &Path) -> io::Result<()
     Ok(mount(Some(opened.as_str()), directory, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// Returns whether a volume binds a directory that was deleted since, or whose path now has another
-/// directory. A path on another file system does not count, because its disk may only have been unmounted.
+/// Returns whether a volume with these options has to be mounted anew.
 fn is_replaced(directory: &Path, options: &BTreeMap<String, String>) -> bool {
     let is_bind = options.get("o").is_some_and(|flags| flags == "bind");
-    let (true, Some(device)) = (is_bind, options.get("device")) else { return false };
+    is_bind && options.get("device").is_some_and(|device| is_outdated(directory, Path::new(device)))
+}
+
+/// Returns whether a volume binds a directory that was deleted since, or whose `path` now has another
+/// directory. An empty one on another file system does not count, because a disk may only have been unmounted.
+fn is_outdated(directory: &Path, path: &Path) -> bool {
     fs::metadata(directory).is_ok_and(|bound| {
-        bound.nlink() == 0
-            || fs::metadata(device).is_ok_and(|now| now.dev() == bound.dev() && now.ino() != bound.ino())
+        let is_other = |now: fs::Metadata| {
+            if now.dev() == bound.dev() { now.ino() != bound.ino() } else { has_files(path) }
+        };
+        bound.nlink() == 0 || fs::metadata(path).is_ok_and(is_other)
     })
+}
+
+/// Returns whether the mount at a volume's `directory` has files that its `path` had, and is going to stay.
+pub(super) fn keeps_files_of(directory: &Path, path: &Path) -> bool {
+    is_mounted(directory).unwrap_or(false) && !is_outdated(directory, path) && has_files(directory)
 }
 
 /// Reason why a volume cannot be mounted.

@@ -368,6 +368,12 @@ impl Worker {
         self.publish_conflicts(&assigned);
     }
 
+    /// Returns whether no container has changed a copy. Blocks.
+    pub(super) fn has_delivered_files(&self, volume: &str) -> bool {
+        let _lock = self.project_directories.merged.lock();
+        DirectoryCopy::new(self.volumes_dir(), volume).has_delivered_files()
+    }
+
     /// Removes the copies that are still unwritten, and that no task needs. Blocks.
     fn remove_unused_copies(&self, assigned: &[Arc<TaskAssignment>]) {
         let volumes_dir = &self.components.node_config.volumes_dir;

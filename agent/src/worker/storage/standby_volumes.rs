@@ -89,7 +89,6 @@ impl Worker {
     /// volumes' data could be moved right after this check.
     pub(in crate::worker) fn find_lease(&self, task: &TaskAssignment) -> Result<Option<Lease>> {
         self.check_not_fenced(&task.stack)?;
-        self.standbys.check_present(&task.existing_volumes)?;
         let names = task.container.iter().flat_map(ContainerSpec::volume_names);
         let files = self.standbys.admit(names, &task.standby_volumes)?;
         Ok((!files.is_empty())
@@ -111,20 +110,6 @@ impl Worker {
     }
 }
 
-/// Returns the volumes of a task whose data is in their own directories, without copies of project files
-/// that any node can create again.
-fn list_plain_volumes(task: &TaskAssignment) -> Vec<String> {
-    let Ok(spec) = &task.container else { return Vec::new() };
-    let mut names = Vec::from_iter(spec.volume_names().map(str::to_owned));
-    names.retain(|name| {
-        let is_elsewhere = task.volume_options.contains_key(name) || task.plugin_volumes.contains_key(name);
-        let is_project_copy = spec.directory_mounts().any(|mount| mount.volume == *name)
-            && !task.placed_directories.contains(name);
-        !is_elsewhere && !is_project_copy
-    });
-    names
-}
-
 impl Runner {
     /// Waits until the standbys of a task's volumes allow its start. Returns false if it has to stop
     /// meanwhile.
@@ -132,11 +117,7 @@ impl Runner {
         let mut assignment = self.assignment.clone();
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut last_text = String::new();
-        // The assignment of a task that starts again may be older than the data of its volumes.
-        let used = if self.is_restarting { list_plain_volumes(task) } else { Vec::new() };
-        while let Err(reason) =
-            self.worker.standbys.check_present(&used).and_then(|()| self.worker.find_lease(task))
-        {
+        while let Err(reason) = self.worker.find_lease(task) {
             // The runner then gives the restart up, and the controllers replace the task.
             if self.is_restarting && self.worker.is_connected() {
                 return false;

@@ -137,6 +137,14 @@ impl JobFiles {
         }
     }
 
+    /// Returns the directory from which a backup or snapshot is made. Fails if the data is not there.
+    fn find_data_to_save(&self) -> io::Result<PathBuf> {
+        if let Some(node_path) = &self.node_path {
+            self.worker.check_before_copy(&self.name, Path::new(&node_path.path))?;
+        }
+        self.find_data()
+    }
+
     /// Starts to scan a directory, and returns its size.
     fn start_scanner(&mut self, directory: PathBuf) -> io::Result<u64> {
         let bytes = measure_tree(FileHandle::open_local(&directory, /* follow */ false)?)
@@ -252,7 +260,7 @@ impl JobFiles {
     /// Copies the changes of the volume since the previous round.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
         if self.scanner.is_none() {
-            self.start_local_copy(self.find_data()?, Purpose::Saving)?;
+            self.start_local_copy(self.find_data_to_save()?, Purpose::Saving)?;
         }
         let (scanner, replica) =
             self.scanner.as_mut().zip(self.replica.as_mut()).ok_or_else(no_copy_error)?;
@@ -291,7 +299,7 @@ impl JobFiles {
     /// directory.
     pub(super) fn prepare_upload(&mut self) -> io::Result<PathBuf> {
         if self.copy.is_none() {
-            self.find_data()?;
+            self.find_data_to_save()?;
             return Ok(self.worker.volumes_dir().join(&self.name));
         }
         let mut copy = self.take_copy()?;

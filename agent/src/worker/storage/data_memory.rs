@@ -1,0 +1,128 @@
+//! Stores what the node remembers of each path and volume, as one small file each in the agent's directory.
+//! All work on a user's path goes through here, so that a file server that hangs occupies only one thread.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use wharf_cluster::model::DataId;
+use wharf_files::{Durability, if_exists, write_atomically};
+
+use super::presence::{Look, Memory};
+use super::sightings::look_at;
+
+/// Name of the directory in the agent's data. It is stored on the disks of nodes, so it stays the same in
+/// all versions.
+const DIRECTORY: &str = "seen-data";
+/// Longest wait for the work on one path.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of files that an agent keeps at its start. Containers can use a new temporary path each time.
+const MAX_FILES: usize = 10_000;
+
+type Turn = tokio::sync::Mutex<()>;
+
+/// Memories of the node.
+pub(in crate::worker) struct DataMemory {
+    directory: PathBuf,
+    /// Locks of the data that somebody works on.
+    turns: parking_lot::Mutex<BTreeMap<DataId, Weak<Turn>>>,
+}
+
+impl DataMemory {
+    /// Opens the memories in the agent's data, and deletes the oldest if there are too many. Blocks.
+    pub(in crate::worker) fn open(data_dir: &Path) -> Self {
+        let directory = data_dir.join(DIRECTORY);
+        let mut files = Vec::from_iter(fs::read_dir(&directory).into_iter().flatten().flatten());
+        if files.len() > MAX_FILES {
+            files.sort_by_cached_key(|file| file.metadata().and_then(|found| found.modified()).ok());
+            for file in &files[..files.len() - MAX_FILES] {
+                // The next agent tries again.
+                let _ = fs::remove_file(file.path());
+            }
+        }
+        DataMemory { directory, turns: parking_lot::Mutex::default() }
+    }
+
+    /// Runs `work` in a thread, and stores its changes. Returns `None` if it does not end in time.
+    pub(super) async fn change<T: Send + 'static>(
+        &self,
+        id: &DataId,
+        work: impl FnOnce(&mut Memory) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (turn, file) = (self.find_turn(id), self.locate(id));
+        let working = async move {
+            let guard = turn.lock_owned().await;
+            let run = move || {
+                let _guard = guard;
+                change_file(&file, work)
+            };
+            tokio::task::spawn_blocking(run).await.ok()
+        };
+        tokio::time::timeout(TIMEOUT, working).await.ok().flatten()
+    }
+
+    /// Runs `work`, and stores its changes. Blocks.
+    pub(super) fn change_here<T>(&self, id: &DataId, work: impl FnOnce(&mut Memory) -> T) -> T {
+        let turn = self.find_turn(id);
+        let _guard = turn.blocking_lock();
+        change_file(&self.locate(id), work)
+    }
+
+    /// Forgets a volume that was removed.
+    pub(super) fn forget_volume(&self, name: &str) {
+        if let Err(error) = if_exists(fs::remove_file(self.locate(&DataId::Volume(name.into())))) {
+            tracing::warn!(volume = name, %error, "cannot forget the data of a removed volume");
+        }
+    }
+
+    fn find_turn(&self, id: &DataId) -> Arc<Turn> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(id.clone(), Arc::downgrade(&turn));
+        turn
+    }
+
+    fn locate(&self, id: &DataId) -> PathBuf {
+        // Only a path starts with a slash, so no volume has the same file.
+        self.directory.join(format!("{}.json", blake3::hash(id.as_str().as_bytes()).to_hex()))
+    }
+}
+
+fn change_file<T>(file: &Path, work: impl FnOnce(&mut Memory) -> T) -> T {
+    let stored = fs::read(file).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let before: Memory = stored.unwrap_or_default();
+    let mut memory = before.clone();
+    let result = work(&mut memory);
+    let save = || -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(wharf_files::parent(file))?;
+        write_atomically(file, &serde_json::to_vec(&memory)?, 0o600, Durability::Full)
+    };
+    // A full disk of the agent must not stop a service whose data is on another one. The next look tries again.
+    if memory != before
+        && let Err(error) = save()
+    {
+        tracing::warn!(path = %memory.path.display(), %error, "cannot remember the data of a path");
+    }
+    result
+}
+
+impl Memory {
+    /// Forgets what is about another path than `path`.
+    pub(super) fn select_path(&mut self, path: &Path) {
+        if self.path != path {
+            let acceptances = std::mem::take(&mut self.acceptances);
+            *self = Memory { path: path.to_owned(), acceptances, ..Memory::default() };
+        }
+    }
+
+    /// Looks at the path of the data. Blocks.
+    pub(super) fn look_at(&mut self, path: &Path) -> io::Result<Look> {
+        self.select_path(path);
+        look_at(path, self.sighting.as_ref().map(|seen| seen.names.as_slice()).unwrap_or_default())
+    }
+}

@@ -1,0 +1,323 @@
+//! Decides whether a path of the node still has the data that it had. The functions are pure.
+//!
+//! The path belongs to the user, so it gets no marker. The node compares a [`Sighting`] with its last one.
+//! Device numbers are no part of that, because they change with the order in which a machine finds its disks.
+//!
+//! | the path now | its disk is mounted, or a new one | its disk is not mounted |
+//! |---|---|---|
+//! | has files | present | present if they are a copy of the last ones |
+//! | is the same directory, without files | present: it was emptied | missing |
+//! | is another directory without files, or is gone | missing if it had files | missing |
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+/// Number of acceptances that are remembered. Tasks may still carry the ones before the latest.
+const MAX_ACCEPTANCES: usize = 8;
+/// Number of remembered users of a path from which a standalone container displaces another one.
+const MAX_USERS: usize = 64;
+/// Seconds by which the files of a running task may get newer before the node writes its memory again.
+const MAX_TIME_LAG: i64 = 600;
+
+/// What tells a file or directory from another one at the same path. File systems reuse inodes at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub(super) inode: u64,
+    pub(super) created: Option<SystemTime>,
+}
+
+/// State of a path at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Sighting {
+    /// Top of the file system that has the path, or else its nearest parent.
+    pub(super) mount_point: PathBuf,
+    /// `None` if the path does not exist.
+    pub(super) identity: Option<Identity>,
+    /// Set if there is more than empty directories.
+    pub(super) has_files: bool,
+    /// Some of the entries at the top.
+    pub(super) names: Vec<String>,
+    /// Latest modification of these entries, in seconds since 1970.
+    pub(super) modified: Option<i64>,
+    /// For a path on a tmpfs or in `/tmp`: a value that changes when the machine clears that place.
+    pub(super) scratch: Option<String>,
+}
+
+/// Present state of a path.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Look {
+    pub(super) sighting: Sighting,
+    /// Latest modification of the entries that the last sighting names. `None` if all of them are gone.
+    pub(super) known_modified: Option<i64>,
+}
+
+/// Reason why data counts as missing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// The data was on a file system at this mount point.
+    Unmounted(PathBuf),
+    /// The path does not exist.
+    Vanished,
+    /// The path is another directory, which has no files.
+    Replaced,
+}
+
+/// What a node remembers of some data. It is stored on the disks of nodes, so its fields keep their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Memory {
+    /// Path that `sighting` is about. A volume can be created again with another one.
+    pub(super) path: PathBuf,
+    pub(super) sighting: Option<Sighting>,
+    /// Ids of the services that use the path.
+    pub(super) services: BTreeSet<String>,
+    /// Numbers of the latest acceptances. Each counts once, so a later loss is noticed again.
+    pub(super) acceptances: Vec<u64>,
+    /// Set once a write to the path has been seen.
+    pub(super) is_written: bool,
+    /// For a volume of the agent: hash of the files that an image has given it.
+    pub(super) image_files: Option<String>,
+}
+
+/// Who wants to use a path.
+#[derive(Clone, Debug)]
+pub(super) enum Visitor {
+    /// A task of a service.
+    Task {
+        service: String,
+        /// Services that have a task on the node which has not ended.
+        active: BTreeSet<String>,
+    },
+    /// A standalone container, by the id of its service.
+    Container(String),
+    /// A backup or a snapshot.
+    Copy,
+}
+
+/// How closely the memory follows the times of files. Each change costs a write to the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Precision {
+    Exact,
+    Rough,
+}
+
+/// Returns why the data of `seen` is no longer there, or `None` if it is.
+fn find_loss(seen: &Sighting, look: &Look) -> Option<Loss> {
+    let now = &look.sighting;
+    if !now.mount_point.starts_with(&seen.mount_point) {
+        // The user may have copied the data to the disk above. But the files that a mount had covered are
+        // other ones, or older.
+        let is_copy = now.has_files && (!seen.has_files || look.known_modified >= seen.modified);
+        return (!is_copy).then(|| Loss::Unmounted(seen.mount_point.clone()));
+    }
+    let was_cleared = seen.scratch.is_some() && now.scratch != seen.scratch;
+    let was_emptied = now.identity == seen.identity && now.mount_point == seen.mount_point;
+    if now.has_files || !seen.has_files || was_cleared || was_emptied {
+        return None;
+    }
+    Some(if now.identity.is_some() { Loss::Replaced } else { Loss::Vanished })
+}
+
+impl Memory {
+    /// Forgets what the path had, if this acceptance of a user is new.
+    pub(super) fn accept(&mut self, number: u64) {
+        if self.acceptances.contains(&number) {
+            return;
+        }
+        if self.acceptances.len() >= MAX_ACCEPTANCES {
+            self.acceptances.remove(0);
+        }
+        self.acceptances.push(number);
+        self.sighting = None;
+    }
+
+    /// Returns why `visitor` must not use the path now. If the data is there, remembers its present state.
+    pub(super) fn check(&mut self, look: Look, visitor: &Visitor, precision: Precision) -> Option<Loss> {
+        let Some(loss) = self.sighting.as_ref().and_then(|seen| find_loss(seen, &look)) else {
+            self.remember(look, visitor, precision);
+            return None;
+        };
+        let is_unmounted = matches!(loss, Loss::Unmounted(_));
+        match visitor {
+            Visitor::Copy => Some(loss),
+            // As in Docker, a new container takes the path as it is, and so does one whose user has deleted it.
+            // The memory stays for the services.
+            Visitor::Container(id) => (is_unmounted && self.services.contains(id)).then_some(loss),
+            Visitor::Task { service, active } => {
+                let is_in_use = self.services.contains(service) || !self.services.is_disjoint(active);
+                if is_unmounted || is_in_use {
+                    // The service goes on waiting when the one that it replaces is gone.
+                    if is_in_use {
+                        self.services.insert(service.clone());
+                    }
+                    return Some(loss);
+                }
+                // The user has removed the services, and then deleted their files to begin anew.
+                self.is_written = false;
+                self.sighting = None;
+                self.remember(look, visitor, precision);
+                None
+            }
+        }
+    }
+
+    fn remember(&mut self, look: Look, visitor: &Visitor, precision: Precision) {
+        match visitor {
+            Visitor::Task { service, active } if !self.services.contains(service) => {
+                self.services.retain(|other| active.contains(other));
+                self.services.insert(service.clone());
+            }
+            Visitor::Container(id) => {
+                // The ids of removed containers would pile up until a service comes.
+                if self.services.len() >= MAX_USERS && !self.services.contains(id) {
+                    self.services.pop_first();
+                }
+                self.services.insert(id.clone());
+            }
+            Visitor::Task { .. } | Visitor::Copy => {}
+        }
+        let now = look.sighting;
+        let is_current = |seen: &Sighting| {
+            let lag = if precision == Precision::Exact { 0 } else { MAX_TIME_LAG };
+            let is_recent = match (seen.modified, look.known_modified) {
+                (Some(then), Some(since)) => (then..=then.saturating_add(lag)).contains(&since),
+                (then, _) => then.is_none(),
+            };
+            let is_same = (&seen.mount_point, seen.identity, seen.has_files, &seen.scratch)
+                == (&now.mount_point, now.identity, now.has_files, &now.scratch);
+            is_same && is_recent
+        };
+        if !self.sighting.as_ref().is_some_and(is_current) {
+            // A path that has never existed has nothing to lose.
+            self.sighting = now.identity.is_some().then_some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a directory with the inode `inode` on the file system at `mount_point`. With `modified`, it has
+    /// the file `rows`.
+    fn look(mount_point: &str, inode: u64, modified: Option<i64>) -> Look {
+        let sighting = Sighting {
+            mount_point: mount_point.into(),
+            identity: Some(Identity { inode, created: None }),
+            has_files: modified.is_some(),
+            names: modified.iter().map(|_| "rows".to_owned()).collect(),
+            modified,
+            scratch: None,
+        };
+        Look { sighting, known_modified: modified }
+    }
+
+    fn look_at_nothing(mount_point: &str) -> Look {
+        let sighting = Sighting { mount_point: mount_point.into(), ..Sighting::default() };
+        Look { sighting, known_modified: None }
+    }
+
+    fn task(service: &str, others: &[&str]) -> Visitor {
+        let active = others.iter().chain([&service]).map(|id| (*id).to_owned()).collect();
+        Visitor::Task { service: service.to_owned(), active }
+    }
+
+    fn check(memory: &mut Memory, look: Look, visitor: &Visitor) -> Option<Loss> {
+        memory.check(look, visitor, Precision::Exact)
+    }
+
+    /// Returns the memory after service 1 has used `first`.
+    fn remember(first: Look) -> Memory {
+        let mut memory = Memory::default();
+        assert_eq!(check(&mut memory, first, &task("1", &[])), None);
+        memory
+    }
+
+    #[test]
+    fn data_is_missing_only_if_it_may_be_elsewhere() {
+        let unmounted = Some(Loss::Unmounted("/mnt".into()));
+        let cases = [
+            ("unchanged", look("/mnt", 5, Some(100)), None),
+            ("emptied", look("/mnt", 5, None), None),
+            ("copied to a new disk", look("/mnt", 9, Some(100)), None),
+            ("copied to a disk of its own", look("/mnt/db", 2, Some(100)), None),
+            ("copied to the root disk", look("/", 9, Some(100)), None),
+            ("no disk", look_at_nothing("/"), unmounted.clone()),
+            ("an empty mount point", look("/", 5, None), unmounted.clone()),
+            ("older files below the mount", look("/", 9, Some(99)), unmounted.clone()),
+            ("other files below it", Look { known_modified: None, ..look("/", 9, Some(200)) }, unmounted),
+            ("moved away", look_at_nothing("/mnt"), Some(Loss::Vanished)),
+            ("a new directory", look("/mnt", 9, None), Some(Loss::Replaced)),
+            ("an empty disk above it", look("/mnt/db", 5, None), Some(Loss::Replaced)),
+        ];
+        for (name, now, expected) in cases {
+            for visitor in [task("1", &[]), Visitor::Copy] {
+                let mut memory = remember(look("/mnt", 5, Some(100)));
+                assert_eq!(check(&mut memory, now.clone(), &visitor), expected, "{name}");
+                assert_eq!(check(&mut memory, now.clone(), &visitor), expected, "{name}, again");
+            }
+        }
+    }
+
+    #[test]
+    fn an_empty_directory_may_go_but_not_its_disk() {
+        let mut memory = remember(look("/mnt", 5, None));
+        assert!(check(&mut memory, look("/", 7, None), &task("1", &[])).is_some());
+        assert_eq!(check(&mut memory, look_at_nothing("/mnt"), &task("1", &[])), None);
+    }
+
+    #[test]
+    fn a_place_that_the_machine_clears_loses_nothing() {
+        let in_boot = |boot: &str, mut look: Look| {
+            look.sighting.scratch = Some(boot.to_owned());
+            look
+        };
+        let mut memory = remember(in_boot("a", look("/tmp", 5, Some(1))));
+        assert!(check(&mut memory, in_boot("a", look_at_nothing("/tmp")), &task("1", &[])).is_some());
+        assert_eq!(check(&mut memory, in_boot("b", look_at_nothing("/tmp")), &task("1", &[])), None);
+    }
+
+    #[test]
+    fn a_directory_may_be_deleted_after_its_services() {
+        let gone = || look_at_nothing("/mnt");
+        let used = || remember(look("/mnt", 5, Some(1)));
+        assert_eq!(check(&mut used(), gone(), &task("2", &[])), None);
+        assert!(check(&mut used(), look_at_nothing("/"), &task("2", &[])).is_some(), "its disk is missing");
+        let mut renamed = used();
+        assert!(check(&mut renamed, gone(), &task("2", &["1"])).is_some());
+        assert!(check(&mut renamed, gone(), &task("2", &[])).is_some(), "the old service has ended");
+    }
+
+    #[test]
+    fn a_standalone_container_misses_only_its_own_disk() {
+        let [own, new] = ["1", "2"].map(|id| Visitor::Container(id.to_owned()));
+        let mut memory = remember(look("/mnt", 5, Some(1)));
+        assert_eq!(check(&mut memory, look("/", 9, None), &new), None);
+        assert_eq!(check(&mut memory, look_at_nothing("/mnt"), &own), None);
+        assert!(check(&mut memory, look("/", 9, None), &own).is_some());
+    }
+
+    #[test]
+    fn an_acceptance_counts_once() {
+        let mut memory = remember(look("/mnt", 5, Some(1)));
+        memory.accept(7);
+        assert_eq!(check(&mut memory, look("/", 9, None), &task("1", &[])), None);
+        assert_eq!(check(&mut memory, look("/", 9, Some(2)), &task("1", &[])), None);
+        memory.accept(7);
+        assert_eq!(check(&mut memory, look_at_nothing("/"), &task("1", &[])), Some(Loss::Vanished));
+    }
+
+    #[test]
+    fn a_busy_directory_seldom_changes_the_memory() {
+        let mut memory = remember(look("/", 5, Some(100)));
+        let before = memory.clone();
+        memory.check(look("/", 5, Some(110)), &task("1", &[]), Precision::Rough);
+        assert_eq!(memory, before);
+        memory.check(look("/", 5, Some(1000)), &task("1", &[]), Precision::Rough);
+        assert_ne!(memory, before);
+    }
+}
