@@ -44,6 +44,7 @@ pub use network::{
 };
 pub use registry::{check_login, check_registry_host};
 pub use service::check_service_name;
+pub use task::encode_data_findings;
 pub use volumes::{check_stored_volume_name, check_volume_name, convert_volume_spec};
 
 use crate::limits;

@@ -2,17 +2,19 @@
 
 use super::Invalid;
 use crate::{limits, v1};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     command::{ImageVolumeReport, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
-    model::{ContainerState, Exit, Hindrances, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
+    model::{ContainerState, DataFinding, Exit, Hindrances, MAX_IMAGE_VOLUMES, PublishedPort, TaskState},
 };
 
 /// Longest message of a report in bytes. Longer messages are truncated.
 const MAX_MESSAGE_LENGTH: usize = 2048;
 /// Longest path of an image volume in bytes. A longer one would not fit into the name of a volume.
 const MAX_PATH_LENGTH: usize = 256;
+/// Longest target of a mount in bytes, as the kernel allows it.
+const MAX_TARGET_LENGTH: usize = 4096;
 
 impl v1::TaskReport {
     /// Converts and checks the report of the agent on `node`.
@@ -50,7 +52,7 @@ impl v1::TaskReport {
                 failed_first_check: self.failed_first_check,
                 lacks_networks: self.lacks_networks,
             },
-            data: std::collections::BTreeMap::new(),
+            data: parse_data_findings(self.data)?,
             never_started: self.never_started,
             // 0 means that the image exposes no TCP port.
             exposed_port: u16::try_from(self.exposed_port).ok().filter(|port| *port != 0),
@@ -81,8 +83,35 @@ impl From<&TaskReport> for v1::TaskReport {
             failed_first_check: report.hindrances.failed_first_check,
             lacks_networks: report.hindrances.lacks_networks,
             image_volumes: report.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
+            data: encode_data_findings(&report.data),
         }
     }
+}
+
+/// Converts the findings of a report for the wire.
+#[must_use]
+pub fn encode_data_findings(findings: &BTreeMap<String, DataFinding>) -> BTreeMap<String, i32> {
+    let encode = |finding: &DataFinding| match finding {
+        DataFinding::Unwritten => v1::DataFinding::Unwritten,
+        DataFinding::Written => v1::DataFinding::Written,
+        DataFinding::Missing => v1::DataFinding::Missing,
+    };
+    findings.iter().map(|(target, finding)| (target.clone(), encode(finding).into())).collect()
+}
+
+/// Leaves out the findings that only a later version knows, and targets that no mount can have.
+fn parse_data_findings(findings: BTreeMap<String, i32>) -> Result<BTreeMap<String, DataFinding>, Invalid> {
+    limits::check_count("data", findings.len())?;
+    let parse = |(target, number): (String, i32)| {
+        let finding = match v1::DataFinding::try_from(number).ok()? {
+            v1::DataFinding::Unspecified => return None,
+            v1::DataFinding::Unwritten => DataFinding::Unwritten,
+            v1::DataFinding::Written => DataFinding::Written,
+            v1::DataFinding::Missing => DataFinding::Missing,
+        };
+        (target.len() <= MAX_TARGET_LENGTH).then_some((target, finding))
+    };
+    Ok(findings.into_iter().filter_map(parse).collect())
 }
 
 impl From<v1::ImageVolumeReport> for ImageVolumeReport {

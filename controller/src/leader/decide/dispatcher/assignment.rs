@@ -23,7 +23,8 @@ use wharf_cluster::{
 };
 use wharf_proto::convert::encode_allowed_sources;
 use wharf_proto::v1::{
-    AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, Generation, TaskMove, TaskOrigin,
+    AssignedFile, AssignedTask, AssignmentDifference, AssignmentFull, DataPlan, Generation, TaskMove,
+    TaskOrigin,
 };
 
 /// Directories with files of the operating system, such as `/etc/timezone`, which only some systems have.
@@ -54,6 +55,7 @@ struct SentTask {
     /// Source addresses that may reach the ports which the task publishes on its own node.
     allowed_sources: AllowedSources,
     image_volumes: image_volumes::Summary,
+    data: Option<DataPlan>,
 }
 
 impl SentTask {
@@ -67,6 +69,7 @@ impl SentTask {
             moving,
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
+            data: create_data_plan(state, task),
         }
     }
 }
@@ -240,6 +243,7 @@ impl Assignment {
             placed_directories: list_placed_directories(state, &container, self.node),
             standby_volumes: list_standby_volumes(state, &container),
             existing_volumes: list_existing_volumes(state, task, self.node),
+            data: create_data_plan(state, task),
             image_volumes: Some(image_volumes::create_plan(state, service, task)),
             hosts: namespace_owners.map(|(name, owner)| (name.clone(), owner.to_string())).collect(),
             devices: task
@@ -318,6 +322,18 @@ fn list_existing_volumes(state: &State, task: &Task, node: NodeId) -> Vec<String
         .filter(|volume| state.expects_data_on(volume, node))
         .map(|volume| volume.name.to_string())
         .collect()
+}
+
+/// Returns what users have accepted in place of the data of a task, if the state has records of its data.
+fn create_data_plan(state: &State, task: &Task) -> Option<DataPlan> {
+    if state.level() < Level::DATA_RECORDS {
+        return None;
+    }
+    let mounts = state.list_task_data(task);
+    let acceptances = mounts.iter().filter_map(|mount| {
+        Some((mount.target.to_string(), state.find_data(&mount.data)?.find_acceptance(task.node?)?))
+    });
+    (!mounts.is_empty()).then(|| DataPlan { acceptances: acceptances.collect() })
 }
 
 /// Returns the source addresses that may reach the ports which a task publishes on its own node. Returns
