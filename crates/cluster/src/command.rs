@@ -305,6 +305,10 @@ pub enum Command {
     /// Sets the node of a volume. This is necessary when several nodes have data under the name of the
     /// volume, or when a node that may have its data is not connected. (Since feature level 4.)
     UseVolume { name: String, node: NodeId },
+    /// Accepts what a node has at an absolute path whose data is missing. (Since feature level 9.)
+    AcceptPath { path: String, node: NodeId },
+    /// Hides a notice. (Since feature level 9.)
+    DismissNotice { id: crate::model::NoticeId },
     /// Records all copies of volumes that a node has, by volume. (Since feature level 8.)
     ReportVolumeCopies {
         node: NodeId,

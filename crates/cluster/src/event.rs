@@ -233,6 +233,12 @@ pub enum Event {
     RepositoryUsed { name: Arc<str>, location: String },
     /// The repository of a volume was checked.
     RepositoryChecked { name: Arc<str>, check: crate::model::RepositoryCheck },
+    /// The report of a task has news about its data on a node. (Since feature level 9.)
+    DataObserved { data: crate::model::DataId, node: NodeId, observation: crate::model::DataObservation },
+    /// A person has accepted what a node has in place of missing data. (Since feature level 9.)
+    DataAccepted { data: crate::model::DataId, node: NodeId, number: u64 },
+    /// A person has dismissed a notice. (Since feature level 9.)
+    NoticeDismissed { id: crate::model::NoticeId },
     /// The backups of a volume were paused, or go on.
     BackupsPaused { name: Arc<str>, paused: bool },
     /// The directory of a bind mount on a node now belongs to a slot, or the evidence for this has changed.

@@ -23,6 +23,7 @@ mod certificates;
 mod cluster;
 mod cluster_repository;
 mod console_sessions;
+mod data;
 mod directories;
 mod dispatch;
 mod files;

@@ -28,6 +28,7 @@ pub mod image_updates;
 pub mod intent;
 pub mod level;
 pub mod model;
+pub mod notices;
 pub mod orchestrator;
 pub mod peer_paths;
 pub mod planted_bugs;

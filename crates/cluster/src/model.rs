@@ -47,6 +47,7 @@ pub mod local_name;
 mod log_driver;
 mod network;
 mod node;
+mod notice;
 mod notify;
 mod one_off;
 mod owners;
@@ -108,7 +109,7 @@ pub use csi::{
     CSI_DIR, CSI_SOCKET, CsiAttachment, CsiCopy, CsiCopyState, CsiDriver, CsiHandle, CsiObject, CsiOrigin,
     CsiPlugin, CsiRefusal, CsiRole, CsiScope, CsiSharing, CsiSpec, CsiVolume, Topology,
 };
-pub use data::{DataFinding, DataId, DataMount, DataRecord, DataWriter, MAX_DATA_WRITERS};
+pub use data::{DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, MAX_DATA_WRITERS};
 pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
@@ -142,6 +143,7 @@ pub use node::{
     Availability, CgroupMode, Node, NodeDescription, NodeState, NodeStatus, Platform, RemovedNode, SSH_LABEL,
     TroubleCause,
 };
+pub use notice::{NoticeId, NoticeKind};
 pub use notify::{
     ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, MessageKind, NotifyChange, NotifyTarget,
     ReportedProblem, SentMessage, Silence, TargetSpec, TargetUpdate,

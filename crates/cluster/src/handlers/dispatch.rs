@@ -121,6 +121,8 @@ impl Command {
             Command::ForgetVolumes { node, names } => volumes::confirm_deletion(*node, names),
             Command::RemoveVolumeCopy { name, node } => volume_data::remove(name, *node),
             Command::UseVolume { name, node } => volume_data::set_node(name, *node),
+            Command::AcceptPath { path, node } => super::data::accept_path(path, *node),
+            Command::DismissNotice { id } => super::data::dismiss_notice(id),
             Command::ReportVolumeCopies { node, copies } => volumes::copies::report(*node, copies),
             Command::SwitchVolume { name, node } => volumes::copies::switch(name, *node),
             Command::ReportVolumes { node, held } => volume_data::report(*node, held.as_deref()),

@@ -14,8 +14,9 @@
 //!
 //! `first_use` confirms or undoes the reservation of a task's new volumes on its node. `preemption` stops
 //! tasks to free capacity for tasks with a higher priority. `image_volumes` records the volumes that reports
-//! reveal.
+//! reveal, and `data_findings` who has written them.
 
+mod data_findings;
 mod first_use;
 mod image_volumes;
 pub(super) mod preemption;
@@ -228,7 +229,9 @@ pub(crate) fn report(reports: &[TaskReport]) -> Handler<'_> {
         }
         // Only reports of feature level 8 name image volumes.
         let recorded = image_volumes::record(state, &events);
+        let observed = data_findings::record(state, &events, &recorded);
         events.extend(recorded);
+        events.extend(observed);
         events
     })
 }
@@ -250,6 +253,7 @@ impl State {
 /// * `Preparing`: the message, which shows the progress
 /// * `Ready`: the message, which says why the task waits (since feature level 4)
 /// * `Starting` and `Running`: the pause, message, addresses, process, standalone container or image volumes
+/// * any state before the end: what the node has found at its mounts (since feature level 9)
 ///
 /// Below feature level 3, no such change counts.
 fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
@@ -272,7 +276,9 @@ fn has_status_changes(state: &State, task: &Task, report: &TaskReport) -> bool {
         }
         _ => false,
     };
-    has_changes && state.level() >= Level::STATUS_UPDATES && task.status.state == report.state
+    state.level() >= Level::STATUS_UPDATES
+        && task.status.state == report.state
+        && (has_changes || data_findings::has_changes(state, report))
 }
 
 /// Returns whether a report differs from the last one about a standalone container.

@@ -4,12 +4,18 @@
 //! are private, and each transition ignores what does not fit the copy's present state.
 
 mod legacy;
+mod observation;
 
-use super::{RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
+use super::{NoticeKind, RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
 use crate::ids::{NodeId, TaskId};
 pub(super) use legacy::StoredVolume;
+pub use observation::DataObservation;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 /// Largest number of writers in a record.
 pub const MAX_DATA_WRITERS: usize = 64;
@@ -75,7 +81,8 @@ pub enum DataFinding {
     Missing,
 }
 
-/// Last task of a slot that has started with a writable mount of written data. (Since feature level 9.)
+/// Last task of a slot that has started with a writable mount of data that may be written. (Since feature
+/// level 9.)
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataWriter {
     /// Name of the service, which may be gone.
@@ -116,13 +123,13 @@ enum Tie {
 /// What a node has said about the data that its tasks get.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum CopyState {
-    /// It may have been written. Only the writers of the record say that for certain.
+    /// It has been written, or nobody knows.
     #[default]
     Present,
     /// Nothing has been written.
     Unwritten,
-    /// A task has found other data or none, and waits on the node until it is back.
-    Missing,
+    /// This task has found other data or none, and waits on the node until it is back.
+    Missing(TaskId),
     /// The agent no longer lists the volume's directory. No task is placed there until it does.
     Vanished,
 }
@@ -152,7 +159,7 @@ impl NodeCopy {
     }
 
     fn is_missing(&self) -> bool {
-        matches!(self.state, CopyState::Missing | CopyState::Vanished)
+        matches!(self.state, CopyState::Missing(_) | CopyState::Vanished)
     }
 }
 
@@ -166,9 +173,15 @@ pub struct DataRecord {
     /// See [`DataRecord::is_awaited`].
     #[serde(skip_serializing_if = "is_default")]
     is_awaited: bool,
-    /// In the order of their tasks. Empty until the data is written.
+    /// See [`DataRecord::is_written`].
+    #[serde(skip_serializing_if = "is_default")]
+    is_written: bool,
+    /// In the order of their tasks. Tasks that have found the data unwritten are left out.
     #[serde(skip_serializing_if = "is_default")]
     writers: Vec<DataWriter>,
+    /// Notices about the data that a person has dismissed.
+    #[serde(skip_serializing_if = "is_default")]
+    dismissed: BTreeSet<NoticeKind>,
 }
 
 /// Queries.
@@ -234,6 +247,12 @@ impl DataRecord {
         self.copies.get(&node).is_some_and(NodeCopy::is_missing)
     }
 
+    /// Returns whether a node lacks the data that it had. A backup would then save what is in its place.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        self.copies.values().any(NodeCopy::is_missing)
+    }
+
     /// Returns the nodes that lack the data that they had.
     pub fn list_missing(&self) -> impl Iterator<Item = NodeId> {
         self.copies.iter().filter(|(_, copy)| copy.is_missing()).map(|(node, _)| *node)
@@ -280,7 +299,7 @@ impl DataRecord {
     /// covers data that no node has observed.
     #[must_use]
     pub fn is_written(&self) -> bool {
-        !self.writers.is_empty()
+        self.is_written
     }
 
     /// Returns whether nodes have found the data unwritten, wherever a task has started with it.
@@ -288,7 +307,25 @@ impl DataRecord {
     pub fn is_found_unwritten(&self) -> bool {
         let is_unwritten = |copy: &NodeCopy| copy.state == CopyState::Unwritten;
         let mut used = self.copies.values().filter(|copy| matches!(copy.tie, Tie::Used(_)));
-        !self.is_written() && self.copies.values().any(is_unwritten) && used.all(is_unwritten)
+        !self.is_written
+            && self.writers.is_empty()
+            && self.copies.values().any(is_unwritten)
+            && used.all(is_unwritten)
+    }
+
+    /// Returns the last task that has found the data missing on `node`.
+    #[must_use]
+    pub fn find_waiting_task(&self, node: NodeId) -> Option<TaskId> {
+        match self.copies.get(&node)?.state {
+            CopyState::Missing(task) => Some(task),
+            CopyState::Present | CopyState::Unwritten | CopyState::Vanished => None,
+        }
+    }
+
+    /// Returns whether a person has dismissed this notice about the data.
+    #[must_use]
+    pub fn is_dismissed(&self, kind: NoticeKind) -> bool {
+        self.dismissed.contains(&kind)
     }
 
     /// Returns the writers, the oldest first. They outlive their services.
@@ -357,6 +394,15 @@ impl DataRecord {
     /// Replaces the copies that `node` has reported.
     pub(crate) fn set_reported(&mut self, node: NodeId, copies: &[VolumeCopy]) {
         self.change_copy(node, |copy| copy.reported = copies.to_vec());
+    }
+
+    /// Dismisses a notice, or lets it appear again.
+    pub(crate) fn set_dismissed(&mut self, kind: NoticeKind, is_dismissed: bool) {
+        if is_dismissed {
+            self.dismissed.insert(kind);
+        } else {
+            self.dismissed.remove(&kind);
+        }
     }
 
     fn change_copy(&mut self, node: NodeId, edit: impl FnOnce(&mut NodeCopy)) {

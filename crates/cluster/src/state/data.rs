@@ -1,5 +1,7 @@
 //! Queries about data of every kind: what a container mounts, and what the records say about it.
 
+pub(super) mod events;
+
 use super::{State, domain::get_mut};
 use crate::{
     ids::ServiceId,
@@ -139,7 +141,8 @@ impl State {
             }
             DataId::Path(path) => match self.paths.get(path) {
                 Some(record) => {
-                    let is_only_reserved = record.has_home() && !record.is_used() && !record.is_written();
+                    let is_only_reserved =
+                        record.has_home() && !record.is_used() && record.list_writers().is_empty();
                     !is_only_reserved && !record.is_found_unwritten()
                 }
                 None => self.level() < Level::DATA_RECORDS || self.has_started_on(id),

@@ -191,6 +191,9 @@ impl Event {
                 &crate::state::volumes::standby_events::Standbys
             }
             Event::DirectoryAssigned { .. } | Event::DirectoryReleased { .. } => &Directories,
+            Event::DataObserved { .. } | Event::DataAccepted { .. } | Event::NoticeDismissed { .. } => {
+                &crate::state::data::events::Data
+            }
             Event::NetworkRecorded { .. }
             | Event::NodeSubnetAssigned { .. }
             | Event::NodeSubnetReleased { .. }

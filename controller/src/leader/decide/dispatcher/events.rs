@@ -175,6 +175,9 @@ impl DispatcherState {
             | Event::RepositoryUsed { .. }
             | Event::RepositoryChecked { .. }
             | Event::BackupsPaused { .. }
+            | Event::DataObserved { .. }
+            | Event::NoticeDismissed { .. }
+            | Event::DataAccepted { .. }
             | Event::DirectoryAssigned { .. }
             | Event::DirectoryReleased { .. }
             | Event::NetworkRemoving { .. }

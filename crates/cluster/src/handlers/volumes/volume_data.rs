@@ -16,6 +16,7 @@ use crate::{
     access::{Subject, User, check_volume},
     event::Event,
     handlers::{
+        data::accept_present,
         nodes::find_node,
         rules::{EventsResult, Handler, Rules},
         volumes,
@@ -23,7 +24,8 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        AuditEntry, DesiredState, Node, NodeState, RUN_STACK, Slot, StandbyPhase, Task, Volume, VolumeSpec,
+        AuditEntry, DataId, DesiredState, Node, NodeState, RUN_STACK, Slot, StandbyPhase, Task, Volume,
+        VolumeSpec,
     },
     state::{
         Rejection, State,
@@ -186,6 +188,7 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
 ///
 /// * An unknown volume is created on the node.
 /// * If the node is the volume's standby and has a complete copy, a failover begins.
+/// * If its tasks wait for a missing directory of the node, they get the present one.
 /// * Otherwise the volume is assigned to the node, and leaves its other nodes.
 pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
     let check = move |user: User| match user.state.volume(name) {
@@ -214,6 +217,11 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
             return result;
         }
         check_not_busy(state, volume)?;
+        // The agent has not created such a directory, so the waiting tasks only need its consent.
+        if volume.data.find_waiting_task(id).is_some() && !volume.spec.is_directory() {
+            let accepted = accept_present(state, DataId::Volume(volume.name.clone()), id);
+            return Ok([accepted].into_iter().chain(backups::pause(state, volume)).collect());
+        }
         if let Some(result) = super::copies::accept_outdated_writer(state, volume, id) {
             return result;
         }
@@ -319,6 +327,10 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
                 volume.data.list_homes().map(|old| Event::VolumeUnplaced { name: volume.name.clone(), node: old }),
             );
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
+        }
+        // A restore has replaced what was missing.
+        if volume.data.find_waiting_task(id).is_some() {
+            events.push(accept_present(state, DataId::Volume(volume.name.clone()), id));
         }
         if volume.backups.paused {
             events.push(Event::BackupsPaused { name: volume.name.clone(), paused: false });

@@ -399,8 +399,7 @@ pub(crate) fn expect_present_data(state: &mut State) {
     let has_data = |volume: &&Arc<Volume>| {
         let mut homes = volume.data.list_homes().filter_map(|id| state.node(id));
         volume.spec.is_directory()
-            && (volume.data.list_missing().next().is_some()
-                || homes.any(|node| node.volumes.has_data_of(&volume.name)))
+            && (volume.data.is_missing() || homes.any(|node| node.volumes.has_data_of(&volume.name)))
     };
     let names = Vec::from_iter(state.volumes().filter(has_data).map(|volume| volume.name.clone()));
     for name in names {

@@ -13,8 +13,8 @@ use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        BackupHistory, CsiVolume, DataId, DataRecord, NodeVolumes, PluginScope, Schedule, Service, Volume,
-        VolumeSpec, find_volume_owner,
+        BackupHistory, CsiVolume, DataId, DataRecord, NodeVolumes, NoticeKind, PluginScope, Schedule,
+        Service, Volume, VolumeSpec, find_volume_owner,
     },
     state::{
         ReconcileQueue, State,
@@ -39,6 +39,7 @@ impl Domain for Volumes {
                 if let Some(volume) = get_mut(&mut state.volumes, name) {
                     volume.global |= scope == Some(PluginScope::Global);
                     volume.data.add_home(*node, &node_name);
+                    volume.data.follow_home();
                     volume.standby_history.expects_data = false;
                 }
             }
@@ -125,6 +126,7 @@ impl Domain for Volumes {
             Event::VolumeHeld { name, hold } => {
                 change(&mut state.volumes, name, |volume| {
                     volume.hold = *hold;
+                    volume.data.forget_unwritten();
                     if volume.backups.find_unfinished_restore().is_some() {
                         volume.backups.unfinished = None;
                     }
@@ -137,7 +139,13 @@ impl Domain for Volumes {
                 change(&mut state.volumes, name, |volume| volume.csi = Some(csi.clone()));
             }
             Event::BackupRecorded { name, due, result } => {
-                change(&mut state.volumes, name, |volume| volume.backups.record(*due, result.clone()));
+                change(&mut state.volumes, name, |volume| {
+                    volume.backups.record(*due, result.clone());
+                    // The schedule runs, so its next end is news again.
+                    if due.is_some() {
+                        volume.data.set_dismissed(NoticeKind::BackupsEnded, /* is_dismissed */ false);
+                    }
+                });
             }
             Event::RepositoryUsed { name, location } => {
                 change(&mut state.volumes, name, |volume| volume.add_repository(location));
@@ -266,6 +274,7 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
         volume.data.set_awaited(false);
     }
     volume.data.remove_home(node);
+    volume.data.follow_home();
 }
 
 /// Creates the record of a volume, or gives the existing volume a new spec.

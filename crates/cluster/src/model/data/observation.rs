@@ -1,0 +1,112 @@
+//! Transitions of a record for what nodes observe, and for what makes their observations obsolete.
+
+use super::{CopyState, DataRecord, DataWriter, MAX_DATA_WRITERS, NoticeKind};
+use crate::ids::{NodeId, TaskId};
+
+/// What the report of a task says about the copy on its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataObservation {
+    /// This task waits, because the data that was there is not there.
+    Missing(TaskId),
+    /// The missing data is back.
+    Returned,
+    /// A task has started with the data, and nothing has been written.
+    Unwritten,
+    /// A task has started with a writable mount of data that is written, or may be.
+    Writer {
+        /// The task.
+        writer: DataWriter,
+        /// True if its node has seen a write.
+        is_written: bool,
+    },
+}
+
+impl DataRecord {
+    /// Returns whether `node` has found its copy unwritten.
+    pub(crate) fn is_unwritten_on(&self, node: NodeId) -> bool {
+        self.copies.get(&node).is_some_and(|copy| copy.state == CopyState::Unwritten)
+    }
+
+    /// Records an observation of `node`. None of them undoes a known write, or changes a home.
+    pub(crate) fn observe(&mut self, node: NodeId, observation: &DataObservation) {
+        let state = self.copies.get(&node).map_or(CopyState::Present, |copy| copy.state);
+        let next = match (observation, state) {
+            (DataObservation::Missing(task), CopyState::Missing(earlier)) => {
+                CopyState::Missing(earlier.max(*task))
+            }
+            (DataObservation::Missing(task), CopyState::Present | CopyState::Unwritten) => {
+                CopyState::Missing(*task)
+            }
+            (DataObservation::Unwritten, CopyState::Present) if !self.is_written => {
+                self.writers.retain(|writer| writer.node != node);
+                CopyState::Unwritten
+            }
+            (DataObservation::Returned, CopyState::Missing(_))
+            | (DataObservation::Writer { .. }, CopyState::Unwritten) => CopyState::Present,
+            _ => state,
+        };
+        self.change_copy(node, |copy| copy.state = next);
+        if let DataObservation::Writer { writer, is_written } = observation {
+            self.is_written |= is_written;
+            self.add_writer(writer);
+        }
+    }
+
+    /// Adds a writer in place of the earlier task of its slot. A repeated or older one changes nothing.
+    fn add_writer(&mut self, writer: &DataWriter) {
+        // Each run has a new name, and they must not push the services out.
+        let is_replaced = |known: &DataWriter| {
+            (known.is_run() && writer.is_run())
+                || (known.service == writer.service
+                    && known.slot == writer.slot
+                    && known.target == writer.target)
+        };
+        if self.writers.iter().any(|known| is_replaced(known) && known.task >= writer.task) {
+            return;
+        }
+        self.writers.retain(|known| !is_replaced(known));
+        let position = self.writers.partition_point(|known| known.task <= writer.task);
+        self.writers.insert(position, writer.clone());
+        if self.writers.len() > MAX_DATA_WRITERS {
+            // Many replicas of one service must not push another service out either.
+            let writers = &self.writers;
+            let has_later = |index: &usize| {
+                writers[index + 1..].iter().any(|later| later.service == writers[*index].service)
+            };
+            let dropped = (0..writers.len()).find(has_later).unwrap_or(0);
+            self.writers.remove(dropped);
+        }
+        if !writer.is_run() {
+            self.dismissed.remove(&NoticeKind::LeftBehind);
+        }
+    }
+
+    /// Records that a person has accepted what `node` has in place of the missing data. The writers stay,
+    /// because it may be a copy of their data.
+    pub(crate) fn accept_present(&mut self, node: NodeId, number: u64) {
+        self.change_copy(node, |copy| {
+            if matches!(copy.state, CopyState::Missing(_)) {
+                copy.state = CopyState::Present;
+                copy.acceptance = Some(number);
+            }
+        });
+    }
+
+    /// Stops relying on findings of unwritten data, because something other than a task may write to it.
+    pub(crate) fn forget_unwritten(&mut self) {
+        let nodes = Vec::from_iter(self.copies.keys().copied().filter(|node| self.is_unwritten_on(*node)));
+        for node in nodes {
+            self.change_copy(node, |copy| copy.state = CopyState::Present);
+        }
+    }
+
+    /// Lets the writers follow a volume that has one home, as after a move, a failover or a restore.
+    pub(crate) fn follow_home(&mut self) {
+        let homes = Vec::from_iter(self.list_homes().take(2));
+        if let [home] = homes[..] {
+            for writer in &mut self.writers {
+                writer.node = home;
+            }
+        }
+    }
+}
