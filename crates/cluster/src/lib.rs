@@ -15,6 +15,7 @@ pub mod canary;
 pub mod command;
 pub mod csi;
 pub mod current_tasks;
+pub mod data_effects;
 pub mod diff;
 pub mod directories;
 pub mod docker_socket;

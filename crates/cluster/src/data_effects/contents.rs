@@ -1,0 +1,227 @@
+//! Finds the paths at which a service no longer finds what it has written, and the data that stays behind.
+
+use super::{
+    DataEffect, EffectKind,
+    uses::{Comparison, Use, count_most_tasks, find_program, list_services},
+};
+use crate::model::{ContainerSpec, DataId, Service, ServiceName, Slot};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Uses after the change, arranged for the questions of this module.
+struct Successors<'a> {
+    /// Uses by service and root.
+    by_root: BTreeMap<(&'a ServiceName, &'a str), Vec<&'a Use>>,
+    /// Roots that a service begins to write.
+    taken_over: BTreeSet<&'a str>,
+    /// Services without a past, by the program of their image.
+    new_programs: BTreeMap<&'a str, &'a ServiceName>,
+    /// Their uses of unwritten data, by path.
+    new_targets: BTreeMap<&'a str, &'a Use>,
+}
+
+impl<'a> Successors<'a> {
+    fn new(comparison: &'a Comparison<'a>) -> Self {
+        let is_new = |name: &ServiceName| {
+            comparison.before.service_named(name).is_none() && comparison.list_past_of(name).is_empty()
+        };
+        let had: BTreeSet<(&ServiceName, &str)> =
+            comparison.past.iter().map(|used| (&used.service, &*used.root)).collect();
+        let mut successors = Successors {
+            by_root: BTreeMap::new(),
+            taken_over: BTreeSet::new(),
+            new_programs: BTreeMap::new(),
+            new_targets: BTreeMap::new(),
+        };
+        for used in comparison.wanted.values() {
+            successors.by_root.entry((&used.service, &*used.root)).or_default().push(used);
+            if used.is_writable && !had.contains(&(&used.service, &*used.root)) {
+                successors.taken_over.insert(&*used.root);
+            }
+            if used.is_writable && is_new(&used.service) && !comparison.before.may_be_written(&used.data) {
+                successors.new_targets.insert(&*used.target, used);
+            }
+        }
+        for service in list_services(comparison.after, comparison.stack) {
+            if is_new(&service.name) {
+                successors
+                    .new_programs
+                    .insert(find_program(&service.spec.template.container.image), &service.name);
+            }
+        }
+        successors
+    }
+
+    /// Returns the mounts with which the service of `past` still has that data.
+    fn list_continuations(&self, past: &'a Use) -> Vec<&'a Use> {
+        let uses = self.by_root.get(&(&past.service, &*past.root)).into_iter().flatten().copied();
+        uses.filter(|used| past.is_continued_by(used)).collect()
+    }
+}
+
+pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let mut effects = list_unkept_writes(comparison);
+    if comparison.past.is_empty() {
+        return effects;
+    }
+    let successors = Successors::new(comparison);
+    for past in &comparison.past {
+        effects.extend(match comparison.after.service_named(&past.service) {
+            Some(service) => compare_path(comparison, &successors, past, service),
+            None => find_left_data(comparison, &successors, past),
+        });
+    }
+    effects
+}
+
+pub(super) fn list_deciding_images(comparison: &Comparison<'_>) -> BTreeSet<String> {
+    let mut images = BTreeSet::new();
+    for service in list_services(comparison.after, comparison.stack) {
+        let container = &service.spec.template.container;
+        let previous = comparison.before.service_named(&service.name);
+        let past = comparison.list_past_of(&service.name);
+        let is_changed = previous
+            .map(|previous| &previous.spec.template.container)
+            .is_none_or(|old| old.image != container.image || old.mounts != container.mounts);
+        let unkept = previous.filter(|previous| is_changed && has_unkept_writes(comparison, previous));
+        if is_changed && (!past.is_empty() || unkept.is_some()) {
+            images.insert(container.image.clone());
+            images.extend(past.iter().map(|used| used.image.to_string()));
+            images.extend(unkept.map(|previous| previous.spec.template.container.image.clone()));
+        }
+    }
+    images
+}
+
+/// Returns the effect on an earlier use of a service that exists after the change.
+fn compare_path<'a>(
+    comparison: &Comparison<'_>,
+    successors: &Successors<'a>,
+    past: &'a Use,
+    service: &Service,
+) -> Option<DataEffect> {
+    // A slot that is scaled away finds its data when it returns.
+    if let (Some(Slot::Replica(number)), Some(most)) = (past.slot, count_most_tasks(service))
+        && number > most.max(1)
+    {
+        return None;
+    }
+    let container = &service.spec.template.container;
+    let target = past.target.clone();
+    let create = |kind, is_shown_by_file| {
+        Some(DataEffect { is_shown_by_file, ..DataEffect::new(&past.service, &past.data, kind) })
+    };
+    let declared = comparison.find_declared(&container.image);
+    let continuations = successors.list_continuations(past);
+    if let Some(found) = comparison.find_wanted(&past.service, &past.target, past.slot) {
+        if !past.is_continued_by(found) {
+            // Whoever has filled the other volume knows of the data.
+            let is_shown = past.is_in_file || comparison.before.may_be_written(&found.data);
+            return create(EffectKind::OtherData { target, replacement: Some(found.data.clone()) }, is_shown);
+        }
+        if *past.image == *container.image || continuations.iter().any(|used| used.target != target) {
+            return None;
+        }
+        if declared.is_none() && !found.is_in_file {
+            return create(EffectKind::UnreadImage { target }, true);
+        }
+        // The mount stays, but the program has begun to look elsewhere.
+        let has_moved =
+            comparison.find_declared(&past.image)?.contains(&target) && !declared?.contains(&target);
+        let new_target = find_new_path(comparison, past, container).filter(|_| has_moved)?;
+        return create(EffectKind::VolumeMoved { target, new_target: Some(new_target) }, false);
+    }
+    let is_declared = declared.as_ref().map(|paths| paths.contains(&target));
+    if !continuations.is_empty() {
+        // The mount has another target now. That is harmless, unless the image still expects the old one.
+        let is_expected = is_declared == Some(true) && !container.is_disposable(&target);
+        return if is_expected {
+            create(EffectKind::OtherData { target, replacement: None }, true)
+        } else {
+            None
+        };
+    }
+    if container.has_mount_at(&target) {
+        return create(EffectKind::OtherData { target, replacement: None }, true);
+    }
+    if !past.is_in_file && !container.is_disposable(&target) {
+        let kind = if is_declared == Some(false) {
+            EffectKind::VolumeMoved { target, new_target: find_new_path(comparison, past, container) }
+        } else {
+            EffectKind::OtherData { target, replacement: None }
+        };
+        return create(kind, false);
+    }
+    if successors.taken_over.contains(&*past.root) {
+        None
+    } else if comparison.index_writers().contains_key(&past.root) {
+        create(EffectKind::OtherData { target, replacement: None }, true)
+    } else {
+        create(EffectKind::LeftBehind { target }, true)
+    }
+}
+
+/// Returns a path that only the new image declares, and at which the service starts empty.
+fn find_new_path(comparison: &Comparison<'_>, past: &Use, container: &ContainerSpec) -> Option<Arc<str>> {
+    let old = comparison.find_declared(&past.image).unwrap_or_default();
+    comparison.find_declared(&container.image)?.into_iter().find(|path| {
+        !old.contains(path)
+            && !container.has_mount_at(path)
+            && !container.is_disposable(path)
+            && comparison.find_wanted(&past.service, path, past.slot).is_none()
+    })
+}
+
+/// Returns the effect on an earlier use of a service that does not exist after the change.
+fn find_left_data(
+    comparison: &Comparison<'_>,
+    successors: &Successors<'_>,
+    past: &Use,
+) -> Option<DataEffect> {
+    let is_removed_now = comparison.before.service_named(&past.service).is_some();
+    // Earlier plans have named what earlier changes have left, but not what has changed since a `down`.
+    if !is_removed_now && comparison.before.stack(comparison.stack).is_some() {
+        return None;
+    }
+    if successors.taken_over.contains(&*past.root) || comparison.index_writers().contains_key(&past.root) {
+        return None;
+    }
+    let target = past.target.clone();
+    let at_target = successors.new_targets.get(&*past.target);
+    // The same program under another name looks for the data at its image's path, which no file shows.
+    let namesake = successors.new_programs.get(find_program(&past.image)).filter(|_| !past.is_in_file);
+    let effect = if is_removed_now {
+        DataEffect::new(&past.service, &past.data, EffectKind::LeftBehind { target })
+    } else {
+        let service = namesake.copied().or(at_target.map(|used| &used.service))?;
+        let replacement = at_target.filter(|used| used.service == *service).map(|used| used.data.clone());
+        DataEffect::new(service, &past.data, EffectKind::OtherData { target, replacement })
+    };
+    Some(DataEffect { is_shown_by_file: namesake.is_none(), ..effect })
+}
+
+/// Returns the effects on what replicas have written to their image's paths. That data is in no volume.
+fn list_unkept_writes(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let is_cut_off = |previous: &&Service| {
+        let Some(service) = comparison.after.service_named(&previous.name) else { return true };
+        let (old, new) = (&previous.spec.template.container, &service.spec.template.container);
+        let paths = comparison.find_declared(&old.image).zip(comparison.find_declared(&new.image));
+        paths.is_some_and(|(old_paths, new_paths)| {
+            let mut written =
+                old_paths.iter().filter(|path| !old.has_mount_at(path) && !new.is_disposable(path));
+            written.any(|path| !new_paths.contains(path) || new.has_mount_at(path))
+        })
+    };
+    let services = list_services(comparison.before, comparison.stack).into_iter().filter(is_cut_off);
+    let effects = services.filter(|previous| has_unkept_writes(comparison, previous)).map(|previous| {
+        let pattern = format!("{}_{}_*", previous.name.stack, previous.name.service);
+        DataEffect::new(&previous.name, &DataId::Volume(pattern.into()), EffectKind::LeftOnNodes)
+    });
+    effects.collect()
+}
+
+fn has_unkept_writes(comparison: &Comparison<'_>, service: &Service) -> bool {
+    comparison.before.tasks_of(service.id).any(|task| task.is_wanted() && task.status.has_unkept_writes)
+}

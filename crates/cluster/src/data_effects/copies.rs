@@ -1,0 +1,41 @@
+//! Finds the volumes that are deleted, or that lose their backups or their standby.
+
+use super::{DataEffect, EffectKind, uses::Comparison};
+use crate::model::{DataId, ServiceName};
+use std::collections::BTreeMap;
+
+pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let (before, after) = (comparison.before, comparison.after);
+    let no_user = ServiceName::new(comparison.stack, "");
+    let declared = before.stack(comparison.stack).into_iter().flat_map(|stack| stack.volumes.keys());
+    let mut users: BTreeMap<&str, &ServiceName> = declared.map(|name| (name.as_str(), &no_user)).collect();
+    for used in &comparison.past {
+        if let DataId::Volume(name) = &used.data {
+            users.insert(&**name, &used.service);
+        }
+    }
+    let mut effects = Vec::new();
+    for (name, service) in users {
+        let Some(old) = before.volume(name).filter(|old| !old.removing) else { continue };
+        let data = DataId::Volume(old.name.clone());
+        if !before.may_be_written(&data) {
+            continue;
+        }
+        let mut add = |kind| effects.push(DataEffect::new(service, &data, kind));
+        let Some(new) = after.volume(name).filter(|new| !new.removing) else {
+            add(EffectKind::Deleted);
+            continue;
+        };
+        if let Some(policy) = before.active_backup_policy(old)
+            && after
+                .active_backup_policy(new)
+                .is_none_or(|kept| kept.schedule.is_none() && policy.schedule.is_some())
+        {
+            add(EffectKind::BackupEnds);
+        }
+        if old.spec.standby.is_some() && new.spec.standby.is_none() {
+            add(EffectKind::StandbyEnds);
+        }
+    }
+    effects
+}

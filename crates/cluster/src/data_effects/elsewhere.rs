@@ -1,0 +1,92 @@
+//! Finds data that a service probably means, but that is under another stack's name or on another node.
+
+use super::{
+    DataEffect, EffectKind,
+    uses::{Comparison, find_program, normalize_path},
+};
+use crate::{
+    model::{DataId, DataWriter, ServiceName, Slot, StackSpec, Volume},
+    preview::PlannedTask,
+    state::State,
+};
+use std::collections::BTreeSet;
+
+/// Returns the volumes that the project of a new stack has written under another name. They are never
+/// mounted in its place, because the new stack may be meant as a fresh copy.
+pub(super) fn list_other_stacks(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let before = comparison.before;
+    if before.stack(comparison.stack).is_some() || before.find_source_of_preview(comparison.stack).is_some() {
+        return Vec::new();
+    }
+    let mut effects = Vec::new();
+    for volume in before.volumes().filter(|volume| !volume.removing) {
+        let Some(writer) = volume.data.find_last_writer().filter(|writer| !writer.is_run()) else { continue };
+        let service = ServiceName::new(comparison.stack, &writer.service.service);
+        if service != writer.service && starts_empty_instead(comparison, &service, volume, writer) {
+            let is_in_use = before.service_named(&writer.service).is_some();
+            let kind = EffectKind::OtherStack { target: normalize_path(&writer.target), is_in_use };
+            effects.push(DataEffect::new(&service, &DataId::Volume(volume.name.clone()), kind));
+        }
+    }
+    effects
+}
+
+/// Returns whether a service has the mount with which `writer` has written a volume, but no data there.
+fn starts_empty_instead(
+    comparison: &Comparison<'_>,
+    name: &ServiceName,
+    volume: &Volume,
+    writer: &DataWriter,
+) -> bool {
+    let Some(service) = comparison.after.service_named(name) else { return false };
+    match comparison.find_wanted(name, &normalize_path(&writer.target), /* slot */ None) {
+        Some(used) => {
+            let short_name = volume.name.strip_prefix(&*writer.service.stack);
+            short_name.is_some()
+                && short_name == used.data.as_str().strip_prefix(comparison.stack)
+                && !comparison.after.may_be_written(&used.data)
+        }
+        None => {
+            volume.image_mount.is_some()
+                && find_program(&writer.image) == find_program(&service.spec.template.container.image)
+        }
+    }
+}
+
+/// Adds the effects that only the nodes of the new tasks show: the same absolute path is other data on
+/// another node. A service then does not write beside the users of that data either.
+pub fn add_node_effects(
+    state: &State,
+    spec: &StackSpec,
+    placements: &[PlannedTask],
+    effects: &mut Vec<DataEffect>,
+) {
+    let (mut separated, mut joined) = (BTreeSet::new(), BTreeSet::new());
+    let mut added = BTreeSet::new();
+    for task in placements.iter().filter(|task| matches!(task.slot, Slot::Replica(_))) {
+        let Some(service) = spec.services.get(&*task.service.service) else { continue };
+        let container = &service.template.container;
+        if container.data_directories().next().is_none() {
+            continue;
+        }
+        for mount in state.list_data_mounts(&task.service, container, task.slot) {
+            let is_path = mount.is_writable && matches!(mount.data, DataId::Path(_));
+            let Some(record) = state.find_data(&mount.data).filter(|_| is_path) else { continue };
+            if record.is_used() && !record.is_on(task.node) && state.may_be_written(&mount.data) {
+                let kind =
+                    EffectKind::OtherNode { target: mount.target, node: task.node_name.as_str().into() };
+                added.insert(DataEffect::new(&task.service, &mount.data, kind));
+                separated.insert((task.service.clone(), mount.data));
+            } else {
+                joined.insert((task.service.clone(), mount.data));
+            }
+        }
+    }
+    effects.retain(|effect| {
+        let key = (effect.service.clone(), effect.data.clone());
+        let needs_data =
+            matches!(effect.kind, EffectKind::AnotherWriter { .. } | EffectKind::AnotherImage { .. });
+        !needs_data || !separated.contains(&key) || joined.contains(&key)
+    });
+    effects.splice(..0, added);
+}

@@ -1,0 +1,178 @@
+//! The weight and the words of an effect on data.
+
+use super::{DataEffect, EffectKind};
+use crate::{
+    model::{DataId, DataRecord},
+    preview::Severity,
+    state::State,
+};
+use wharf_units::text::escape_value;
+
+impl EffectKind {
+    /// Returns the name of the kind in messages and in JSON.
+    #[must_use]
+    pub fn to_keyword(&self) -> &'static str {
+        match self {
+            EffectKind::Deleted => "deleted",
+            EffectKind::VolumeMoved { .. } => "volume-moved",
+            EffectKind::OtherData { .. } => "other-data",
+            EffectKind::LeftBehind { .. } => "left-behind",
+            EffectKind::LeftOnNodes => "left-on-nodes",
+            EffectKind::OtherNode { .. } => "other-node",
+            EffectKind::OtherStack { .. } => "other-stack",
+            EffectKind::BackupEnds => "backup-ends",
+            EffectKind::StandbyEnds => "standby-ends",
+            EffectKind::AnotherWriter { .. } => "another-writer",
+            EffectKind::MoreTasks { .. } => "more-tasks",
+            EffectKind::UnreadImage { .. } => "unread-image",
+            EffectKind::AnotherImage { .. } => "another-image",
+        }
+    }
+
+    /// Returns the path in the container, if the effect is about one.
+    #[must_use]
+    pub fn find_target(&self) -> Option<&str> {
+        match self {
+            EffectKind::VolumeMoved { target, .. }
+            | EffectKind::OtherData { target, .. }
+            | EffectKind::LeftBehind { target }
+            | EffectKind::OtherNode { target, .. }
+            | EffectKind::OtherStack { target, .. }
+            | EffectKind::UnreadImage { target } => Some(target),
+            _ => None,
+        }
+    }
+}
+
+impl DataEffect {
+    /// Returns the weight of the effect in a plan. `state` is that before the change.
+    #[must_use]
+    pub fn weigh(&self, state: &State) -> Severity {
+        match &self.kind {
+            EffectKind::OtherStack { is_in_use: true, .. } => Severity::Note,
+            EffectKind::AnotherImage { after, .. } => {
+                // The plan shows an ordinary update as a difference, and most applications with uploads get
+                // one each day. It shows no image of a service that is created, nor that an image returns.
+                let is_update = state.service_named(&self.service).is_some_and(|service| {
+                    let mut templates = service.templates.values();
+                    !templates.any(|template| *template.spec.container.image == **after)
+                });
+                if is_update { Severity::Note } else { Severity::Warning }
+            }
+            EffectKind::MoreTasks { .. } | EffectKind::UnreadImage { .. } | EffectKind::LeftOnNodes => {
+                Severity::Warning
+            }
+            _ => Severity::Danger,
+        }
+    }
+
+    /// Returns the effect in words that follow the name of its service. `state` is that before the change.
+    #[must_use]
+    pub fn describe(&self, state: &State) -> String {
+        self.describe_for(state, &|_| true)
+    }
+
+    /// Returns the words for a reader who may only know the services of the stacks that `is_readable` selects.
+    #[must_use]
+    pub fn describe_for(&self, state: &State, is_readable: &dyn Fn(&str) -> bool) -> String {
+        let data = escape_value(&self.data.to_string());
+        let target = escape_value(self.kind.find_target().unwrap_or_default());
+        let behind = format!("its data in {target} stays behind in {data}");
+        match &self.kind {
+            EffectKind::Deleted => format!("{data} is deleted with its data"),
+            EffectKind::VolumeMoved { new_target: Some(new), .. } => format!(
+                "{behind}, and it starts empty, because the new image keeps its data in {}; to keep the data, {} \
+                 where that image expects it",
+                escape_value(new),
+                self.advise_mount(state)
+            ),
+            EffectKind::VolumeMoved { new_target: None, .. } => format!(
+                "{behind}, because the new image no longer declares that path; to keep the data, {} there",
+                self.advise_mount(state)
+            ),
+            EffectKind::OtherData { replacement, .. } => {
+                let found = describe_replacement(state, &self.data, replacement.as_ref());
+                format!("{behind}, and it {found}; to keep the data, {} there", self.advise_mount(state))
+            }
+            EffectKind::LeftBehind { .. } => format!(
+                "{behind}, which no service writes any more; to go on using it, {}",
+                self.advise_mount(state)
+            ),
+            EffectKind::LeftOnNodes => {
+                "what its tasks have written to a VOLUME of their image stays behind on their nodes"
+                    .to_owned()
+            }
+            EffectKind::OtherNode { node, .. } => {
+                let homes = state.find_data(&self.data).into_iter().flat_map(DataRecord::list_named_homes);
+                let homes = Vec::from_iter(homes.map(|(_, name)| &**name)).join(", ");
+                format!(
+                    "it starts on {node} with other or empty data in {target}: the data of {data} is on {homes}"
+                )
+            }
+            EffectKind::OtherStack { is_in_use: true, .. } => {
+                format!(
+                    "it does not get the data in {target} that its namesake in another stack has in {data}"
+                )
+            }
+            EffectKind::OtherStack { is_in_use: false, .. } => format!(
+                "it starts without the data in {target} that stays behind in {data}, which belongs to another \
+                 stack name; to keep the data, apply the project under that name, or {} there",
+                self.advise_mount(state)
+            ),
+            EffectKind::BackupEnds => format!(
+                "the backups of {data} end; to keep them, declare the volume with x-wharf-backup in the stack that \
+                 uses it"
+            ),
+            EffectKind::StandbyEnds => format!("the standby of {data} ends, so only one node has its data"),
+            EffectKind::AnotherWriter { other } => {
+                let other = if is_readable(&other.stack) {
+                    other.to_string()
+                } else {
+                    "a service of another stack".to_owned()
+                };
+                format!("it writes to {data}, which {other} writes too; two databases would damage that data")
+            }
+            EffectKind::MoreTasks { tasks } => format!(
+                "up to {tasks} tasks write to {data} at once; that suits uploads, but a database needs a single task"
+            ),
+            EffectKind::UnreadImage { .. } => format!(
+                "its new image could not be read, so it is unknown whether that finds the data in {target}, which is \
+                 in {data}"
+            ),
+            EffectKind::AnotherImage { before, after } => describe_images(before, after, &data),
+        }
+    }
+
+    /// Returns the edit of a Compose file with which a service mounts the data.
+    fn advise_mount(&self, state: &State) -> String {
+        let name = escape_value(self.data.as_str());
+        let DataId::Volume(volume) = &self.data else { return format!("mount {name}") };
+        let volume = state.volume(volume).filter(|volume| volume.stack.as_ref() == Some(&self.service.stack));
+        match volume.and_then(|volume| volume.spec.directory.as_ref()) {
+            Some(directory) => format!("mount {}", escape_value(&directory.path)),
+            None => format!("mount a volume with \"name: {name}\""),
+        }
+    }
+}
+
+fn describe_replacement(state: &State, data: &DataId, replacement: Option<&DataId>) -> String {
+    let Some(other) = replacement else { return "starts empty there".to_owned() };
+    let name = escape_value(&other.to_string());
+    match other {
+        _ if other == data => "gets another part of it".to_owned(),
+        // Only its node knows what a directory has, for example after a `mv`.
+        DataId::Path(_) => format!("gets what {name} has on its node"),
+        DataId::Volume(_) if state.may_be_written(other) => format!("gets the data of {name}"),
+        DataId::Volume(_) => format!("starts with the new {name}"),
+    }
+}
+
+fn describe_images(before: &str, after: &str, data: &str) -> String {
+    let strip_digest = |image: &str| escape_value(image.split_once('@').map_or(image, |(name, _)| name));
+    let (before, after) = (strip_digest(before), strip_digest(after));
+    if before == after {
+        format!("another build of {after} starts on the data in {data}, and may convert it")
+    } else {
+        format!("{after} starts on the data that {before} has in {data}, and may convert it, or fail on it")
+    }
+}

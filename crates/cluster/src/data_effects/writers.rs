@@ -1,0 +1,155 @@
+//! Finds data that gets a further writer, or another image.
+
+use super::{
+    DataEffect, EffectKind,
+    uses::{Comparison, Use, count_most_tasks, find_program},
+};
+use crate::{
+    directories::list_outer_paths,
+    model::{DataRecord, DataWriter, ServiceName},
+    state::State,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
+
+/// Largest number of other writers that are named for a new one, which keeps the cost linear.
+const MAX_OTHER_WRITERS: usize = 16;
+
+/// Uses of the stack's services before the change.
+struct Predecessors<'a> {
+    /// Services with the roots that they have written.
+    present: BTreeSet<(&'a ServiceName, &'a str)>,
+    /// Uses that end with the change, by root.
+    ending: BTreeMap<&'a str, Vec<&'a Use>>,
+}
+
+impl<'a> Predecessors<'a> {
+    fn new(comparison: &'a Comparison<'a>) -> Self {
+        let writable = comparison.wanted.values().filter(|used| used.is_writable);
+        let continued: BTreeSet<(&ServiceName, &str)> =
+            writable.map(|used| (&used.service, &*used.root)).collect();
+        let mut predecessors = Predecessors { present: BTreeSet::new(), ending: BTreeMap::new() };
+        // Uses without a place are those of services that were gone before.
+        for used in comparison.past.iter().filter(|used| used.place.is_some()) {
+            predecessors.present.insert((&used.service, &*used.root));
+            if !continued.contains(&(&used.service, &*used.root)) {
+                predecessors.ending.entry(&*used.root).or_default().push(used);
+            }
+        }
+        predecessors
+    }
+
+    /// Removes and returns the ending use that `used` replaces: one of the same program, or else at the same
+    /// path.
+    fn take_replaced(&mut self, used: &Use) -> Option<&'a Use> {
+        let ending = self.ending.get_mut(&*used.root)?;
+        let same_program =
+            ending.iter().position(|old| find_program(&old.image) == find_program(&used.image));
+        let index = same_program.or_else(|| ending.iter().position(|old| old.target == used.target))?;
+        Some(ending.swap_remove(index))
+    }
+}
+
+pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let (before, after) = (comparison.before, comparison.after);
+    let mut predecessors = Predecessors::new(comparison);
+    let mut effects = Vec::new();
+    for used in comparison.wanted.values().filter(|used| used.is_writable) {
+        effects.extend(find_more_tasks(comparison, used));
+        let (earlier_image, is_new_writer) = if predecessors.present.contains(&(&used.service, &*used.root)) {
+            let image = comparison.list_past_of(&used.service).first().map(|past| past.image.clone());
+            (image, !has_tasks(before, &used.service))
+        } else if before.may_be_written(&used.data) || predecessors.ending.contains_key(&*used.root) {
+            let replaced = predecessors.take_replaced(used);
+            let is_rename = replaced.is_some_and(|old| {
+                find_program(&old.image) == find_program(&used.image) && has_tasks(before, &old.service)
+            });
+            (
+                replaced.map(|old| old.image.clone()).or_else(|| find_recorded_image(comparison, used)),
+                !is_rename,
+            )
+        } else {
+            continue;
+        };
+        if let Some(earlier) = earlier_image.filter(|earlier| *earlier != used.image) {
+            let kind = EffectKind::AnotherImage { before: earlier, after: used.image.clone() };
+            effects.push(DataEffect::new(&used.service, &used.data, kind));
+        }
+        if is_new_writer && has_tasks(after, &used.service) {
+            let kinds = list_other_writers(comparison, used)
+                .into_iter()
+                .map(|other| EffectKind::AnotherWriter { other });
+            effects.extend(kinds.map(|kind| DataEffect::new(&used.service, &used.data, kind)));
+        }
+    }
+    effects
+}
+
+/// Returns whether a service exists, and is not scaled to zero for good.
+fn has_tasks(state: &State, name: &ServiceName) -> bool {
+    state.service_named(name).is_some_and(|service| count_most_tasks(service) != Some(0))
+}
+
+fn list_recorded<'a>(comparison: &Comparison<'a>, used: &Use) -> &'a [DataWriter] {
+    comparison.before.find_data(&used.data).map(DataRecord::list_writers).unwrap_or_default()
+}
+
+/// Returns the image with which a service, or one that it follows, has last written the data. Services that
+/// still exist only share the data.
+fn find_recorded_image(comparison: &Comparison<'_>, used: &Use) -> Option<Arc<str>> {
+    let is_candidate = |writer: &&DataWriter| {
+        writer.service == used.service
+            || (!writer.is_run() && comparison.after.service_named(&writer.service).is_none())
+    };
+    let candidates = Vec::from_iter(list_recorded(comparison, used).iter().filter(is_candidate));
+    let is_same = |writer: &&&DataWriter| {
+        writer.service == used.service || find_program(&writer.image) == find_program(&used.image)
+    };
+    let same = candidates.iter().rfind(is_same);
+    let writer = same.or_else(|| candidates.iter().rfind(|writer| *writer.target == *used.target))?;
+    Some(writer.image.clone())
+}
+
+/// Returns the services beside which `used` begins to write.
+fn list_other_writers(comparison: &Comparison<'_>, used: &Use) -> BTreeSet<ServiceName> {
+    let recorded = list_recorded(comparison, used);
+    // The short names also fit after the stack was renamed.
+    let has_written =
+        |name: &ServiceName| recorded.iter().any(|writer| writer.service.service == name.service);
+    // Services that start together, as after a `down`, share what they have shared before.
+    let has_shared = |other: &ServiceName| {
+        !has_tasks(comparison.before, other)
+            && (recorded.is_empty() || (has_written(other) && has_written(&used.service)))
+    };
+    let writers = comparison.index_writers();
+    let outer = list_outer_paths(&used.root).filter_map(|root| writers.get(root));
+    let prefix: Arc<str> = format!("{}/", used.root).into();
+    let inner = writers.range(prefix.clone()..).take_while(|(root, _)| root.starts_with(&*prefix));
+    let place = Path::new(&**used.locate());
+    let others = outer.chain(inner.map(|(_, uses)| uses)).flatten().filter(|other| {
+        let other_place = Path::new(&**other.locate());
+        other.service != used.service
+            && (place.starts_with(other_place) || other_place.starts_with(place))
+            && has_tasks(comparison.after, &other.service)
+            && !has_shared(&other.service)
+    });
+    others.take(MAX_OTHER_WRITERS).map(|other| other.service.clone()).collect()
+}
+
+/// Returns an effect if several tasks begin to write what one task has had for itself.
+fn find_more_tasks(comparison: &Comparison<'_>, used: &Use) -> Option<DataEffect> {
+    let service = comparison.after.service_named(&used.service)?;
+    let tasks = count_most_tasks(service).filter(|tasks| *tasks > 1 && used.slot.is_none())?;
+    let previous =
+        comparison.before.service_named(&used.service).and_then(|previous| count_most_tasks(previous));
+    // Autoscaling adds its tasks without a plan, so this is the last plan before the data is shared.
+    let is_new = if service.spec.active_scale().is_some() {
+        previous.is_none_or(|previous| previous <= 1)
+    } else {
+        previous == Some(1) && comparison.before.may_be_written(&used.data)
+    };
+    is_new.then(|| DataEffect::new(&used.service, &used.data, EffectKind::MoreTasks { tasks }))
+}
