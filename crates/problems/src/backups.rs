@@ -22,8 +22,8 @@ const MAX_BACKUP_TIME: Duration = Duration::from_secs(6 * 3600);
 /// has no schedule or no data yet.
 #[must_use]
 pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
-    let has_data = volume.data.is_used();
-    if !has_data {
+    // Missing data is a problem of its own.
+    if !volume.data.is_used() || volume.data.is_missing() {
         return None;
     }
     let schedule = volume.spec.backup.as_ref()?.schedule.as_ref()?;

@@ -25,6 +25,8 @@ pub(crate) struct CauseFinder<'a> {
     certificates: BTreeMap<&'a str, &'a Problem>,
     /// Problems of registries.
     outages: Vec<&'a Problem>,
+    /// Problems of missing data, by the service that waits for it.
+    missing_data: BTreeMap<&'a str, &'a Problem>,
 }
 
 impl<'a> CauseFinder<'a> {
@@ -36,7 +38,9 @@ impl<'a> CauseFinder<'a> {
             }
         }
         let is_outage = |problem: &&Problem| problem.kind() == Some(Kind::RegistryUnreachable);
+        let missing = problems.values().copied().filter(|problem| problem.kind() == Some(Kind::DataMissing));
         CauseFinder {
+            missing_data: missing.map(|problem| (problem.service.as_str(), problem)).collect(),
             problems,
             certificates,
             outages: problems.values().copied().filter(is_outage).collect(),
@@ -55,6 +59,12 @@ impl<'a> CauseFinder<'a> {
         // A task that cannot pull its image is explained by the outage of its registry.
         if let Some(outage) = self.outages.iter().copied().find(|outage| is_failed_pull(problem, outage)) {
             return Some(outage);
+        }
+        if matches!(problem.kind(), Some(Kind::SlowStart | Kind::ServiceWaiting | Kind::RouteDown))
+            && !problem.service.is_empty()
+            && let Some(missing) = self.missing_data.get(problem.service.as_str()).copied()
+        {
+            return Some(missing);
         }
         match (problem.kind()?, find_subject(problem)?) {
             // These problems are always root causes.

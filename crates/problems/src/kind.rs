@@ -61,6 +61,7 @@ define_kinds! {
     SourceFailing: "source-failing", Source;
     CommitFailed: "commit-failed", Source;
     CommitDelayed: "commit-delayed", Source;
+    DataMissing: "data-missing", Volume;
     ImageUpdateFailing: "image-update-failing", Service;
     ServiceFailing: "service-failing", Service;
     NoNode: "no-node", Service;
@@ -112,6 +113,8 @@ pub enum Subject<'a> {
     Certificate(&'a str),
     /// A volume.
     Volume(&'a str),
+    /// An absolute path on a node.
+    Path(&'a str),
     /// A stack that is deployed from a Git repository.
     Source(&'a str),
     /// A notification channel.
@@ -231,6 +234,9 @@ impl<'a> ProblemId<'a> {
             && let Some((volume, _snapshot)) = self.name.split_once('/')
         {
             return self.kind.make_subject(volume);
+        }
+        if self.kind == Kind::DataMissing && self.name.starts_with('/') {
+            return Subject::Path(self.name);
         }
         self.kind.make_subject(self.name)
     }

@@ -37,6 +37,8 @@ mod jobs;
 mod kind;
 mod legacy;
 mod machines;
+mod missing_data;
+mod notices;
 mod past;
 mod problem;
 mod programs;
@@ -77,6 +79,8 @@ pub use machines::{
     describe_loss_risk, describe_lost_leader, describe_proxy_failure, find_controller_problems,
     find_node_problem, warn_about_volume_data,
 };
+pub use missing_data::find_missing_data_problem;
+pub use notices::list_notices;
 pub use past::{MAX_PAST_PROBLEMS, PastProblems};
 pub use problem::{Work, find_logged_task, may_read, may_read_details, select_problems, split_consequences};
 pub use programs::list_needed_programs;

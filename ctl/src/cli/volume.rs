@@ -192,11 +192,14 @@ Examples:
     ///
     /// The data of a bind mount belongs to a task such as shop/db.1. After you have copied the directory to
     /// another node, use this command with the name of the task.
+    ///
+    /// If tasks wait because the data of a volume or a path is missing, they start with what is there now.
     #[command(after_help = "\
-Example:
-  wharf volume use shop_data --node a2")]
+Examples:
+  wharf volume use shop_data --node a2
+  wharf volume use /srv/uploads --node a1")]
     Use {
-        /// Name of the volume, or of a task with bind mounts
+        /// Name of the volume or of a task with bind mounts, or an absolute path
         name: String,
         /// Name or ID of the node
         #[arg(long, value_name = "NODE")]
@@ -207,6 +210,16 @@ Example:
         /// Accept empty or older data although a better copy is known
         #[arg(long)]
         force: bool,
+    },
+    /// Hide a notice of wharf status about a volume or a path
+    ///
+    /// This changes no data. The notice returns if its cause ends and comes again.
+    #[command(after_help = "\
+Example:
+  wharf volume dismiss left-behind:shop_data")]
+    Dismiss {
+        /// ID of the notice, as wharf status shows it
+        id: String,
     },
     /// Remove unused volumes with their data on all nodes
     ///

@@ -25,7 +25,8 @@ use crate::{
 };
 use std::time::Duration;
 use wharf_proto::v1::{
-    CreateVolumeRequest, GetRequest, Kind, RemoveVolumeRequest, VolumeJobRequest, VolumeSpec,
+    CreateVolumeRequest, DismissNoticeRequest, GetRequest, Kind, RemoveVolumeRequest, VolumeJobRequest,
+    VolumeSpec,
 };
 
 /// Runs a subcommand of `wharf volume`.
@@ -66,6 +67,11 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         }
         VolumeCommand::Move { name, to, detach } => {
             moves::move_volume(client, name, to, detach, wait_timeout).await
+        }
+        VolumeCommand::Dismiss { id } => {
+            let request = DismissNoticeRequest { request_id: request_id(), id: id.clone() };
+            client.write(request, async |mut api, request| api.dismiss_notice(request).await).await?;
+            print_line(&format!("notice {id} dismissed"))
         }
         VolumeCommand::Use { name, node, snapshot, force } => {
             choice::use_copy(client, name, node, snapshot, force).await

@@ -269,6 +269,8 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::StandbyLimited,
         Kind::FailedOver,
         Kind::FailoverWaiting,
+        // A script causes it.
+        Kind::DataMissing,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,
         Kind::NodeClockWrong,

@@ -37,6 +37,7 @@ const STACK_METHODS: &[&str] = &[
     "CreateNetwork",
     "CreateVolume",
     "DisconnectTask",
+    "DismissNotice",
     "LabelFile",
     "Logs",
     "MoveTask",

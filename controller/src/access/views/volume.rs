@@ -47,6 +47,7 @@ impl View for v1::Volume {
             spec.mask_passwords();
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
+        self.last_writer.take_if(|writer| !may_read_service(state, rights, &writer.service));
         self.companions.retain(|name| is_visible(state, rights, Subject::Volume(name)));
         is_visible(state, rights, subject)
     }
@@ -106,6 +107,12 @@ pub(crate) fn convert_volume(state: &State, volume: &model::Volume) -> v1::Volum
         conflicts: state.list_conflicts(volume),
         standby: convert_standby(state, volume).map(Box::new),
         held: volume.hold.is_some(),
+        is_written: volume.data.is_written(),
+        last_writer: volume.data.find_last_writer().map(|writer| v1::VolumeWriter {
+            service: writer.service.to_string(),
+            target: writer.target.to_string(),
+            image: writer.image.to_string(),
+        }),
         shared: volume.is_shared(),
         size: None,
         moving_to: volume.moving.map(|moving| state.node_name(moving.to)).unwrap_or_default(),

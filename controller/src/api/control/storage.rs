@@ -14,7 +14,7 @@ use crate::{
 use wharf_cluster::{
     access::{STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
     command::Command,
-    model::{RUN_STACK, ServiceName},
+    model::{DataId, NoticeId, RUN_STACK, ServiceName},
     state::State,
 };
 use wharf_proto::{
@@ -23,13 +23,15 @@ use wharf_proto::{
         parse_file_kind,
     },
     v1::{
-        CreateVolumeRequest, LabelFileRequest, RemoveFileRequest, RemoveVolumeRequest, StoreFileRequest,
-        UseVolumeRequest, WriteResponse,
+        CreateVolumeRequest, DismissNoticeRequest, LabelFileRequest, RemoveFileRequest, RemoveVolumeRequest,
+        StoreFileRequest, UseVolumeRequest, WriteResponse,
     },
 };
 
 /// Largest number of labels of a secret or config.
 const MAX_LABELS: usize = 256;
+/// Longest path that Linux accepts.
+const MAX_PATH_BYTES: usize = 4096;
 /// Time for plugins to remove a volume whose name is used again. Docker's clients do not wait for that.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -165,7 +167,13 @@ pub(super) async fn remove_volume(
 }
 
 /// Sets the node of a volume, if several nodes may have data of it, or the node of a slot's directories.
+/// For a path, it accepts the node's directory in place of missing data.
 pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result<WriteResponse, Status> {
+    if let DataId::Path(path) = DataId::parse(&request.name) {
+        check_path_length("name", &path)?;
+        let command = Command::AcceptPath { path: path.to_string(), node: find_node(call, &request.node)? };
+        return write(call, &request.request_id, command).await;
+    }
     if let Some((service, slot)) = parse_slot_name(&request.name)? {
         let node = Some(find_node(call, &request.node)?);
         return write(call, &request.request_id, Command::UseDirectories { service, slot, node }).await;
@@ -187,6 +195,24 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
         }
     }
     write(call, &request.request_id, command).await
+}
+
+/// Hides a notice about a volume or a path.
+pub(super) async fn dismiss_notice(
+    call: &Call,
+    request: DismissNoticeRequest,
+) -> Result<WriteResponse, Status> {
+    check_path_length("id", &request.id)?;
+    let id = request.id.parse::<NoticeId>().map_err(|error| Status::invalid_argument(error.0))?;
+    write(call, &request.request_id, Command::DismissNotice { id }).await
+}
+
+/// Keeps texts that are longer than any path out of the log.
+fn check_path_length(field: &str, text: &str) -> Result<(), Status> {
+    if text.len() > MAX_PATH_BYTES {
+        return Err(Status::invalid_argument(format!("{field}: it is longer than {MAX_PATH_BYTES} bytes")));
+    }
+    Ok(())
 }
 
 /// Parses the name of a slot, such as `shop/db.1`. Returns `None` for the name of a volume, which has no

@@ -11,11 +11,8 @@ use crate::{
     access::{Call, refuse},
     core::Core,
 };
-use wharf_cluster::{
-    access::{Action, Rights},
-    backup::describe_data_without_backup,
-};
-use wharf_problems::select_problems;
+use wharf_cluster::access::{Action, Rights};
+use wharf_problems::{list_notices, select_problems};
 use wharf_proto::v1::{
     ListProblemsRequest, Problems,
     metrics_api_client::MetricsApiClient,
@@ -54,9 +51,11 @@ impl ProblemApi for ProblemService {
         let stack = request.get_ref().stack.clone();
         let all = collect_problems(&self.0, request.into_inner()).await?;
         let problems = select_problems(&all.problems, call.rights(), &stack);
-        let without_backup = describe_data_without_backup(&self.0.published.state(), call.rights(), &stack)
-            .unwrap_or_default();
-        Ok(Response::new(Problems { problems, without_backup, ..all }))
+        let notices = list_notices(&self.0.published.state(), call.rights(), &stack);
+        // Older clients and scripts read the notice without an id from a field of its own.
+        let summary = notices.iter().find(|notice| notice.id.is_empty());
+        let without_backup = summary.map(|notice| notice.text.clone()).unwrap_or_default();
+        Ok(Response::new(Problems { problems, without_backup, notices, ..all }))
     }
 }
 

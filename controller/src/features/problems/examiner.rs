@@ -30,8 +30,9 @@ use wharf_cluster::{
 use wharf_problems::{
     Disk, Kind, ProblemList, ProblemTracker, Timing, announce_failovers, describe_proxy_failure,
     find_backup_problem, find_certificate_problems, find_clock_problem, find_controller_problems,
-    find_disk_problem, find_excess_names, find_node_problem, find_overdue_time, find_record_problem,
-    find_source_problems, find_target_problem, find_timing_problems, warn_about_volume_data,
+    find_disk_problem, find_excess_names, find_missing_data_problem, find_node_problem, find_overdue_time,
+    find_record_problem, find_source_problems, find_target_problem, find_timing_problems,
+    warn_about_volume_data,
 };
 use wharf_proto::v1::{self, Problem};
 
@@ -44,6 +45,8 @@ const PART_COST: usize = 20;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two examinations of a node that lacks a program, which any stack may come to need.
 const PROGRAM_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two examinations of missing data, for which tasks and backups may cease to wait.
+const MISSING_DATA_INTERVAL: Duration = Duration::from_secs(2);
 /// Shortest observation from which the growth of a disk is extrapolated. A build or a restore can write for
 /// minutes, and would cause a false alarm with a shorter one.
 const MIN_TREND_SECONDS: u64 = 1800;
@@ -224,6 +227,12 @@ impl Examiner {
                 .chain(state.services().map(|service| Part::Service(service.id)))
                 .chain(state.stacks().map(|stack| Part::Stack(stack.name.as_str().into())))
                 .chain(state.volumes().map(|volume| Part::Volume(volume.name.clone())))
+                .chain(
+                    state
+                        .list_data()
+                        .filter(|(_, record)| record.is_missing())
+                        .map(|(data, _)| Part::Data(data)),
+                )
                 .chain(state.sources().map(|source| Part::Source(source.name.clone())))
                 .chain(state.targets().map(|target| Part::Target(target.spec.name.clone())));
             for part in objects {
@@ -278,6 +287,14 @@ impl Examiner {
                 examine_volume(state, volume, *now)
                     .with_directory(state, volume, *now)
                     .with_standby(state, volume, *now)
+            }
+            Part::Data(data) => {
+                let mut examination =
+                    Examination::from(Vec::from_iter(find_missing_data_problem(state, data)));
+                if state.find_data(data)?.is_missing() {
+                    examination.repeat_by(now.plus(MISSING_DATA_INTERVAL));
+                }
+                examination
             }
             Part::Source(name) => find_source_problems(state, state.source(name)?).into(),
             Part::Target(name) => Vec::from_iter(find_target_problem(state.target(name)?)).into(),

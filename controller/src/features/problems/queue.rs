@@ -13,6 +13,7 @@ use crate::replica::Change;
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
+    model::{DataId, DataObservation},
     planted_bugs::{self, Bug},
     state::{NodeLoad, State},
 };
@@ -32,6 +33,8 @@ pub(super) enum Part {
     /// The routes with one name: `STACK/NAME`.
     Route(String),
     Volume(Arc<str>),
+    /// A volume or a path whose data may be missing.
+    Data(DataId),
     /// A Git repository that a stack follows.
     Source(Arc<str>),
     /// A notification channel.
@@ -124,6 +127,17 @@ impl Queue {
             | Event::BackupRecorded { name, .. }
             | Event::RepositoryChecked { name, .. }
             | Event::BackupsPaused { name, .. } => self.add(Part::Volume(name.clone())),
+            Event::DataObserved {
+                data,
+                observation: DataObservation::Missing(_) | DataObservation::Returned,
+                ..
+            }
+            | Event::DataAccepted { data, .. } => {
+                self.add(Part::Data(data.clone()));
+                if let DataId::Volume(name) = data {
+                    self.add(Part::Volume(name.clone()));
+                }
+            }
             Event::VolumeConflictsChanged { name, .. } | Event::VolumeDeletionRequested { name, .. } => {
                 self.add(Part::Volume(name.clone()));
             }

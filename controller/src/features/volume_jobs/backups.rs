@@ -69,6 +69,7 @@ pub(super) async fn create_by_hand(
 ) -> Result<()> {
     job.core.published.state().check_active("make backups")?;
     for volume in volumes {
+        check_not_missing(&job.core.published.state(), volume)?;
         let checked = check_not_paused(&job.core.published.state(), volume);
         // Paused backups are an error only without `resume`. With it, the present data is accepted, which
         // ends the pause.
@@ -231,7 +232,21 @@ async fn finish(
     Ok(BackupResult { at, id: Some(id.into()), message, warnings })
 }
 
+/// Rejects a volume at whose directory a task has found other data or none.
+fn check_not_missing(state: &State, volume: &JobVolume) -> Result<()> {
+    let name = &volume.name;
+    if state.volume(name).is_some_and(|found| found.data.find_waiting_task(volume.node).is_some()) {
+        let node = state.node_name(volume.node);
+        bail!(
+            "the data of volume {name} is missing on {node}: mount its disk; to go on with what is there now: wharf \
+             volume use {name} --node {node}"
+        );
+    }
+    Ok(())
+}
+
 fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
+    check_not_missing(state, volume)?;
     if state.volume(&volume.name).is_some_and(|volume| volume.backups.paused) {
         Err(anyhow!("the backups of volume {} are paused: {}", volume.name, describe_pause(&volume.name)))
     } else {

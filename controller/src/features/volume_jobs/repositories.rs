@@ -120,10 +120,11 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         let state = job.core.published.state();
         // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
         // replaced meanwhile, which pauses its backups.
-        let Some(current) = state
-            .volume(&volume.name)
-            .filter(|found| !found.backups.paused && state.active_backup_policy(found) == Some(policy))
-        else {
+        let Some(current) = state.volume(&volume.name).filter(|found| {
+            !found.backups.paused
+                && !found.data.is_missing()
+                && state.active_backup_policy(found) == Some(policy)
+        }) else {
             return Ok(String::new());
         };
         // The repository can also have backups of other clusters, and of earlier volumes with this name.

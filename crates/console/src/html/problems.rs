@@ -62,6 +62,28 @@ pub(crate) fn render_problems_on(page: &str, problems: &[Problem], rights: &Righ
     }
 }
 
+/// Renders the notices, closed, because they may be intended.
+pub(crate) fn render_notices(notices: &[wharf_proto::v1::Notice]) -> Markup {
+    html! {
+        @if !notices.is_empty() {
+            details #notices .card {
+                summary { (super::count(notices.len(), "notice")) " about data" }
+                @for notice in notices.iter().take(MAX_PROBLEMS) {
+                    p data-key=(format!("{} {}", notice.kind, notice.id)) {
+                        (clean_output(&notice.text))
+                        @if let Some(remedy) = &notice.dismissal {
+                            br; span .muted { (remedy.text) " " } (render_command(&remedy.command))
+                        }
+                    }
+                }
+                @if notices.len() > MAX_PROBLEMS {
+                    p .muted { "To see all: " (render_command("wharf status -o wide")) }
+                }
+            }
+        }
+    }
+}
+
 fn format_group_key(problem: &Problem) -> String {
     format!("{} {}", problem.kind, problem.severity)
 }
@@ -157,7 +179,8 @@ pub(crate) fn link_subject(problem: &Problem) -> Markup {
         Some(Subject::Source(name)) => link("source", "name", name),
         Some(Subject::Certificate(_) | Subject::Host(_)) => "routes".to_owned(),
         Some(Subject::Target(_)) => "notifications".to_owned(),
-        Some(Subject::Controller(_) | Subject::RemovedNode(_) | Subject::Registry(_)) | None => {
+        Some(Subject::Controller(_) | Subject::RemovedNode(_) | Subject::Registry(_) | Subject::Path(_))
+        | None => {
             return html! { (problem.title) };
         }
     };

@@ -152,8 +152,9 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     if name.is_empty() || (stacks.is_empty() && services.is_empty()) {
         return Err(Status::not_found(format!("there is no stack {name}")));
     }
-    let (problems, routes, nodes, source) = tokio::try_join!(
-        visitor.list_problems(name),
+    let client = visitor.client();
+    let (wharf_proto::v1::Problems { problems, notices, .. }, routes, nodes, source) = tokio::try_join!(
+        async { wharf_client::problems::list_problems(&client, name).await.map_err(Status::from) },
         visitor.list_routes(name),
         load_publishers(visitor, &services),
         source::find_source(visitor, name),
@@ -195,6 +196,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
             }
         }
         (render_problems_on(&link("stack", "name", name), &problems, &visitor.rights))
+        (crate::html::problems::render_notices(&notices))
         (releases::render(name, releases, &builds, source.as_ref(), &visitor.rights))
         @for service in &services { (super::service::render_rollout(service, &visitor.rights)) }
         section #services { h2 { "Services" } (render_services(&services, &problems, &addresses)) }

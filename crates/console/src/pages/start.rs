@@ -23,7 +23,7 @@ use crate::{
         addresses::Addresses,
         count, judge_use,
         objects::{judge_service, render_events},
-        problems::{find_tone, render_problems},
+        problems::{find_tone, render_notices, render_problems},
         render_bar, render_command,
         table::Selection,
     },
@@ -42,7 +42,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
     };
     let select = |kind| GetRequest { stale, ..list_request(kind) };
     let client = visitor.client();
-    let (services, events, Problems { problems, incomplete, .. }, used) = tokio::try_join!(
+    let (services, events, Problems { problems, incomplete, notices, .. }, used) = tokio::try_join!(
         visitor.get::<Service>(select(Kind::Service)),
         visitor.get::<Event>(select(Kind::Event)),
         async { wharf_client::problems::list_problems(&client, "").await.map_err(tonic::Status::from) },
@@ -58,6 +58,7 @@ pub(super) async fn load(visitor: &Visitor) -> Result<View> {
         (render_verdict(&services, &nodes, &problems, roots, &incomplete))
         @if !incomplete.is_empty() { p #incomplete .muted { "Problems may be missing: " (incomplete) "." } }
         (render_problems(&problems, &visitor.rights))
+        (render_notices(&notices))
         (render_figures(&services, &nodes, &used))
         section #stacks {
             h2 { a href="stacks" { "Stacks" } }

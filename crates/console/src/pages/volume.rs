@@ -87,6 +87,10 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
                 (link_services(&volume.used_by))
                 @if volume.used_by.is_empty() { span .muted { "no service" } }
             }
+            @if let Some(writer) = &volume.last_writer {
+                dt { "Last writer" }
+                dd { (writer.service) " at " code { (writer.target) } ", with " code { (writer.image) } }
+            }
             @if let Some(policy) = policy {
                 dt { "Last backup" } dd { (render_last_backup(&volume)) }
                 dt { "Next backup" } dd { (render_next_backup(&volume)) }

@@ -24,6 +24,8 @@ use wharf_units::text::clean_output_line;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of consequences below one problem, without `-o wide`.
 const MAX_CONSEQUENCES: usize = 10;
+/// Largest number of notices with an id, without `-o wide`.
+const MAX_NOTICES: usize = 10;
 
 /// Prints the problems.
 ///
@@ -106,11 +108,38 @@ fn print_text(list: &Problems, is_wide: bool) -> Result<()> {
         print_line("")?;
     }
     print_line(&summarize(list, ""))?;
-    if !list.without_backup.is_empty() {
-        let lines = Style::detect().wrap("", 2, &[(Ink::Plain, &list.without_backup)]) + "\n";
-        eprint!("{lines}");
-    }
+    let lines = format_notices(list, is_wide);
+    eprint!("{lines}");
     Ok(())
+}
+
+/// Returns the lines of the notices, each with its end.
+fn format_notices(list: &Problems, is_wide: bool) -> String {
+    let style = Style::detect();
+    let mut lines = Vec::new();
+    // An older controller sends only this notice.
+    if !list.without_backup.is_empty() {
+        lines.push(style.wrap("", 2, &[(Ink::Plain, &list.without_backup)]));
+    }
+    let notices = Vec::from_iter(list.notices.iter().filter(|notice| !notice.id.is_empty()));
+    let shown = if is_wide { notices.len() } else { notices.len().min(MAX_NOTICES) };
+    for notice in &notices[..shown] {
+        lines.push(style.wrap(
+            "notice: ",
+            2,
+            &[(Ink::Plain, &add_context(&clean_output_line(&notice.text)))],
+        ));
+        if let Some(remedy) = &notice.dismissal {
+            let command = remedy.format_command(find_advice_context());
+            lines.push(format!("  {} {}", remedy.text, style.paint(Ink::Cyan, &command)));
+        }
+    }
+    let hidden = notices.len() - shown;
+    if hidden > 0 {
+        let command = advise_wharf(["status", "-o", "wide"]);
+        lines.push(format!("and {hidden} more; to see all notices: {command}"));
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 /// Prints a change during `--watch`. The table formats show the problems that have begun and ended. The other

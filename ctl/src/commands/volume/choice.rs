@@ -60,14 +60,20 @@ pub(super) async fn use_copy(
 ) -> Result<()> {
     let request =
         UseVolumeRequest { request_id: request_id(), name: name.clone(), node: node.clone(), force };
-    if is_task(&name) {
+    let is_path = name.starts_with('/');
+    if is_path || is_task(&name) {
         if snapshot.is_some() {
+            let kind = if is_path { "path" } else { "task" };
             return Err(Failure::usage(format!(
-                "{name} is a task, and has no snapshots: leave out --snapshot"
+                "{name} is a {kind}, and has no snapshots: leave out --snapshot"
             )));
         }
         client.write(request, async |mut api, request| api.use_volume(request).await).await?;
-        return print_line(&format!("{name} now uses its directories on {node}"));
+        return print_line(&if is_path {
+            format!("tasks on {node} now start with what is in {name}")
+        } else {
+            format!("{name} now uses its directories on {node}")
+        });
     }
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
     let volume = volumes.iter().find(|volume| volume.name == name);

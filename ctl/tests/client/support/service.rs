@@ -293,6 +293,13 @@ impl ControlApi for FakeControl {
         self.0.write("use volume", &request.into_inner().request_id).await
     }
 
+    async fn dismiss_notice(
+        &self,
+        request: Request<wharf_proto::v1::DismissNoticeRequest>,
+    ) -> Reply<WriteResponse> {
+        self.0.write("dismiss notice", &request.into_inner().request_id).await
+    }
+
     async fn move_volume(&self, _: Request<MoveVolumeRequest>) -> Reply<Self::MoveVolumeStream> {
         Err(Status::unimplemented("not supported by the fake controller"))
     }

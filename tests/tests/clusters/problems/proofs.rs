@@ -36,6 +36,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::ServiceFailing => EndsIn("tests/sim/tests/scripts/cases/remedy_failing_service.script"),
         Kind::NoNode => EndsIn("tests/sim/tests/scripts/cases/remedy_stranded_volume.script"),
         Kind::ServiceWaiting => EndsIn("tests/sim/tests/scripts/cases/remedy_waiting_service.script"),
+        Kind::DataMissing => EndsIn("tests/sim/tests/scripts/cases/remedy_missing_data.script"),
         Kind::ClusterSilent => EndsIn("tests/tests/clusters/disaster_recovery.rs"),
         Kind::AdoptionStalled => EndsIn("tests/tests/clusters/adoption.rs"),
         Kind::RegistryUnreachable => EndsIn("tests/tests/clusters/lost_registry.rs"),

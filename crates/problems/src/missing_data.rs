@@ -1,0 +1,58 @@
+//! Problem of a volume or a path at which a task has not found the data that was there.
+
+use wharf_cluster::{
+    access::{find_service_owner, find_volume_owner},
+    model::{DataId, Node, Service},
+    state::State,
+};
+use wharf_proto::v1::Problem;
+use wharf_units::text::quote_word;
+
+use crate::{
+    Kind, Severity,
+    problem::{advise, advise_on_machine, create_problem},
+};
+
+/// Returns a problem if a task or a backup waits for missing data.
+#[must_use]
+pub fn find_missing_data_problem(state: &State, data: &DataId) -> Option<Problem> {
+    let record = state.find_data(data)?;
+    let volume = state.volume(data.as_str());
+    if volume.is_some_and(|volume| volume.removing) {
+        return None;
+    }
+    let has_backups = volume.is_some_and(|volume| state.active_backup_policy(volume).is_some());
+    let (node, service): (&Node, Option<&Service>) = record.list_missing().find_map(|id| {
+        let task = state.task(record.find_waiting_task(id)?).filter(|task| !task.is_final());
+        let service = task.and_then(|task| state.service(task.service)).map(|service| &**service);
+        (service.is_some() || has_backups).then_some((&**state.node(id)?, service))
+    })?;
+    let name = data.as_str();
+    let path = state.find_data_path(data);
+    let place =
+        path.map_or_else(|| "Its directory".to_owned(), |path| format!("The directory {}", quote_word(path)));
+    let consequence = match service {
+        Some(service) if has_backups => format!("{} waits, and no backups are made", service.name),
+        Some(service) => format!("{} waits", service.name),
+        None => "no backups are made until a task has found it again".to_owned(),
+    };
+    let reason = format!("{place} does not have the data that was there, so {consequence}.");
+    let text =
+        format!("If its disk is only not mounted, the tasks start when it is. On {}, check:", node.name);
+    let mut remedies = vec![advise_on_machine(&text, &["findmnt"])];
+    if volume.is_some_and(|volume| volume.backups.last_good.is_some()) {
+        let restore = ["volume", "restore", name, "--backup", "latest"];
+        remedies.push(advise("If the data is lost, restore its backup:", &restore));
+    }
+    remedies.push(advise("To go on with what is there now:", &["volume", "use", name, "--node", &node.name]));
+    let title = format!("The data of {data} is missing on {}", node.name);
+    // Those whose service waits have to learn why, also if the volume is of another stack.
+    let stack = service.map(|service| find_service_owner(&service.name, &service.spec));
+    let stack = stack.or(volume.map(|volume| find_volume_owner(volume))).unwrap_or_default();
+    Some(Problem {
+        stack: stack.to_owned(),
+        service: service.map(|service| service.name.to_string()).unwrap_or_default(),
+        node: node.name.clone(),
+        ..create_problem(Kind::DataMissing, name, Severity::Critical, title, &reason, remedies)
+    })
+}

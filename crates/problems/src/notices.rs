@@ -1,0 +1,30 @@
+//! Converts notices: risks for data that are listed beside the problems, but need no attention.
+
+use wharf_cluster::{
+    access::{Action, Rights},
+    notices,
+    state::State,
+};
+use wharf_proto::v1::Notice;
+
+use crate::problem::advise;
+
+/// Returns the notices that a user may see. `stack` limits them to one stack, unless it is empty.
+#[must_use]
+pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> {
+    let convert = |notice: notices::Notice| {
+        let Some(id) = notice.id else {
+            return Notice { kind: "no-backup".to_owned(), text: notice.text, ..Notice::default() };
+        };
+        let word = id.to_string();
+        let may_dismiss = rights.allows(Action::Deploy, &notice.stack);
+        Notice {
+            kind: id.kind.name().to_owned(),
+            dismissal: may_dismiss.then(|| advise("To dismiss this notice:", &["volume", "dismiss", &word])),
+            id: word,
+            stack: notice.stack,
+            text: notice.text,
+        }
+    };
+    notices::list_notices(state, rights, stack).into_iter().map(convert).collect()
+}
