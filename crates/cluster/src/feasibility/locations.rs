@@ -138,9 +138,9 @@ impl<'a> Locations<'a> {
         if volume.data.has_vanished_on(node.id) {
             let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
             return Err(Reason::Volume(format!(
-                "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {})",
+                "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {command})",
                 node.name,
-                self.state.format_empty_start(volume, node.id)
+                command = self.state.format_empty_start(volume, node.id)
             )));
         }
         // No task starts while a volume is being switched to its standby node.
@@ -357,9 +357,9 @@ impl<'a> Locations<'a> {
         let nodes = nodes.join(", ");
         if let Some(copy) = self.state.find_spare_copy(volume).filter(|copy| !copy.snapshot.is_empty()) {
             return Reason::Volume(format!(
-                "volume {name} was on {nodes}, which left the cluster; {} has a copy of it (to start from that: {})",
+                "volume {name} was on {nodes}, which left the cluster; {} has a copy of it (to start from that: {command})",
                 copy.node.name,
-                copy.format_command(name)
+                command = copy.format_command(name)
             ));
         }
         let copies = join_names(self.state.nodes_with_copies(volume).map(|node| &**node));

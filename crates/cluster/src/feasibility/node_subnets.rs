@@ -98,8 +98,8 @@ impl<'a> NodeSubnets<'a> {
     pub(crate) fn check_network(&self, name: &str, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         let Some(network) = self.networks.get(name) else {
             return Err(Reason::Network(format!(
-                "network {name} does not exist (to create it: {})",
-                advise_network_creation(self.state, name)
+                "network {name} does not exist (to create it: {command})",
+                command = advise_network_creation(self.state, name)
             )));
         };
         if let Some(list) = network.conf_list().filter(|list| !node.description.has_conf_list(list)) {

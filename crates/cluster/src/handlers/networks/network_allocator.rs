@@ -98,8 +98,8 @@ impl<'a> NetworkAllocator<'a> {
             match existing {
                 None if wanted.external => {
                     return Err(Rejection::Precondition(format!(
-                        "external network {name} does not exist; to create it: {}",
-                        advise_network_creation(self.state, name)
+                        "external network {name} does not exist; to create it: {command}",
+                        command = advise_network_creation(self.state, name)
                     )));
                 }
                 Some(_) if wanted.external => {}
@@ -465,8 +465,8 @@ impl<'a> NetworkAllocator<'a> {
         let Some(network) = self.networks.get(name) else {
             return Err(Rejection::Precondition(format!(
                 "service {service} uses network {name}, which does not exist: declare it in the stack, or create it first \
-                 ({})",
-                advise_network_creation(self.state, name)
+                 ({command})",
+                command = advise_network_creation(self.state, name)
             )));
         };
         check_local_network(self.state, service, name)?;

@@ -117,10 +117,10 @@ pub(crate) fn check_successor(state: &State, volume: &Volume, successor: &Node) 
         None => Ok(()),
         Some(copy) => Err(Rejection::Precondition(format!(
             "volume {name} would start empty on {}, although there is a copy on {}; copy the data first, or \
-             leave out --volumes, and then run: {}",
+             leave out --volumes, and then run: {command}",
             successor.name,
             copy.describe(state.now()),
-            copy.format_command(name)
+            command = copy.format_command(name)
         ))),
     }
 }

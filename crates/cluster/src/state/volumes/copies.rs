@@ -230,7 +230,8 @@ impl State {
     #[must_use]
     pub fn format_empty_start(&self, volume: &Volume, node: NodeId) -> String {
         let force = if self.needs_forced_empty_start(volume) { " --force" } else { "" };
-        format!("wharf volume use {} --node {}{force}", volume.name, self.node_name(node))
+        let command = format!("wharf volume use {} --node {}", volume.name, self.node_name(node));
+        command + force
     }
 
     /// Returns whether an empty start of a volume needs `--force`, because it would ignore a known copy.
@@ -246,10 +247,10 @@ impl State {
             && let Some(copy) = self.find_spare_copy(volume)
         {
             return Err(Obstacle(format!(
-                "volume {name} is on no node, but {} has a copy of it (to start from that: {}; to start with \
+                "volume {name} is on no node, but {} has a copy of it (to start from that: {command}; to start with \
                  an empty volume: wharf volume use {name} --node OTHER --force)",
                 copy.node.name,
-                copy.format_command(name)
+                command = copy.format_command(name)
             )));
         }
         if volume.data.is_awaited() {
@@ -341,7 +342,7 @@ impl State {
         };
         let advice = match best.role {
             CopyRole::Live => String::new(),
-            _ => format!("; to use the best copy: {}", best.format_command(name)),
+            _ => format!("; to use the best copy: {command}", command = best.format_command(name)),
         };
         Err(Obstacle(format!(
             "volume {name} would {start}, although there is better data on {better}{advice}; to go on \

@@ -180,9 +180,9 @@ impl State {
         }
         if let Some(copy) = self.find_newer_copy(volume) {
             return Err(Obstacle(format!(
-                "{} has a copy of volume {name} with later data than any other node (to use it: {})",
+                "{} has a copy of volume {name} with later data than any other node (to use it: {command})",
                 copy.node.name,
-                copy.format_command(name)
+                command = copy.format_command(name)
             )));
         }
         Ok(())
