@@ -241,3 +241,28 @@ async fn only_a_request_with_an_intent_is_amended_but_each_gets_the_warnings() {
         assert_eq!(kept, has_intent.then(|| vec!["web".to_owned()]));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_has_the_differences_of_its_volumes_without_passwords() {
+    use wharf_proto::v1::{GetRequest, Kind, VolumeSpec, object::Object};
+    let cluster = Cluster::start(1).await;
+    cluster.wait_for_newest_level().await;
+    let mut client = cluster.client(0).await;
+    for value in ["first", "second", "third"] {
+        let mut stack = create_web_stack(0);
+        let labels = [("key".to_owned(), value.to_owned())].into();
+        stack.volumes.insert(format!("{}_data", stack.name), VolumeSpec { labels, ..VolumeSpec::default() });
+        apply(&mut client, stack).await.unwrap();
+    }
+    for (show_values, expected) in [
+        (true, ["labels.key: first -> second", "labels.key: second -> third"]),
+        (false, ["labels.key: changed", "labels.key: changed"]),
+    ] {
+        let request = GetRequest { all: true, show_values, ..crate::harness::request_kind(Kind::Stack) };
+        let objects =
+            client.get(request).await.unwrap().into_inner().message().await.unwrap().unwrap().objects;
+        let Some(Object::Stack(stack)) = &objects[0].object else { panic!("{objects:?}") };
+        let volumes = stack.releases.iter().flat_map(|release| &release.volumes);
+        assert_eq!(Vec::from_iter(volumes.flat_map(|volume| volume.differences.clone())), expected);
+    }
+}

@@ -150,7 +150,22 @@ pub fn summarize_release(
         let names = names.join(", ");
         if differences.is_empty() { format!("{action} {names}") } else { format!("{names} ({differences})") }
     });
-    changes.chain(release.objects.iter().cloned()).collect()
+    changes.chain(describe_objects(release, &describe)).collect()
+}
+
+/// Returns the changes of a release apart from its services: `volume shop_data (x-wharf-standby: added)`,
+/// `secret shop_key`.
+pub fn describe_objects(release: &Release, describe: impl Fn(&Difference) -> String) -> Vec<String> {
+    let mut others = BTreeSet::from_iter(release.objects.iter().cloned());
+    let mut texts = Vec::new();
+    for volume in &release.volumes {
+        let object = format!("{} {}", volume.kind, volume.name);
+        others.remove(&object);
+        texts
+            .push(format!("{object} ({})", Vec::from_iter(volume.settings.iter().map(&describe)).join(", ")));
+    }
+    texts.extend(others);
+    texts
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    diff::{Disclosure, copy_authorship, diff_specs},
+    diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
     model::{self, ReleaseOutcome, ServiceChange},
     releases::find_left_failure,
     state::State,
@@ -63,12 +63,38 @@ pub(crate) fn convert_releases(
                 .map(|(name, change)| convert_service(number, name, change))
                 .collect(),
             objects: release.objects.iter().cloned().collect(),
+            volumes: if with_differences { convert_volumes(stack, release) } else { Vec::new() },
             undoes: release.undoes.iter().copied().collect(),
             kept: convert_kept(&stack.name, &release.kept),
             undone_by: successor.map_or(0, |later| later.number),
         }
     });
     releases.collect()
+}
+
+/// Returns the differences of the volumes that a release has changed.
+fn convert_volumes(stack: &model::Stack, release: &model::Release) -> Vec<v1::PlannedObject> {
+    let changed = release.earlier_volumes.iter().filter_map(|(name, before)| {
+        // A release stores what it has replaced, so the next change of the volume has its result.
+        let mut later = stack.releases.iter().filter(|later| later.number > release.number);
+        let replaced = later.find_map(|later| {
+            later
+                .earlier_volumes
+                .get(name)
+                .and_then(Option::as_ref)
+                .or_else(|| later.dropped_volumes.get(name))
+        });
+        let differences = diff_volumes(before.as_ref()?, replaced.or_else(|| stack.volumes.get(name))?);
+        let settings = Vec::from_iter(differences.into_iter().map(v1::Difference::from));
+        (!settings.is_empty()).then(|| v1::PlannedObject {
+            kind: "volume".to_owned(),
+            name: name.clone(),
+            action: "update".to_owned(),
+            differences: settings.iter().map(ToString::to_string).collect(),
+            settings,
+        })
+    });
+    changed.collect()
 }
 
 /// Returns the outcome of a release with its reason. A rollback is not good while the failed service stays.
@@ -101,5 +127,8 @@ fn describe_action(change: &ServiceChange) -> &'static str {
 pub(super) fn hide_values(releases: &mut [v1::Release], disclosure: Disclosure) {
     for change in releases.iter_mut().flat_map(|release| &mut release.services) {
         disclose(&mut change.settings, &mut change.differences, disclosure);
+    }
+    for volume in releases.iter_mut().flat_map(|release| &mut release.volumes) {
+        disclose(&mut volume.settings, &mut volume.differences, disclosure);
     }
 }

@@ -8,7 +8,9 @@ use std::{
 
 use maud::{Markup, html};
 use wharf_client::{
-    release_changes::{Builds, describe_images, fetch_builds, list_moved_digests, summarize_release},
+    release_changes::{
+        Builds, describe_images, describe_objects, fetch_builds, list_moved_digests, summarize_release,
+    },
     rollout::describe_reason,
 };
 use wharf_cluster::{
@@ -120,13 +122,13 @@ fn render_release(
             }
             @if !reason.is_empty() { code .excerpt { (reason) } }
             @for kept in &release.kept { p { (describe_kept(kept)) } }
-            @if !release.services.is_empty() || !release.objects.is_empty() {
+            @if !release.services.is_empty() || !release.objects.is_empty() || !release.volumes.is_empty() {
                 details {
                     summary { "Changes of " (count(release.services.len(), "service")) }
                     ul .differences {
                         @for change in release.services.iter().take(MAX_SERVICES) { (render_change(change, builds)) }
                         @if release.services.len() > MAX_SERVICES { li { "…" } }
-                        @for object in &release.objects { li { (object) } }
+                        @for object in describe_objects(release, ToString::to_string) { li { (object) } }
                     }
                 }
             }
