@@ -237,4 +237,9 @@ fn standbys_serve_the_images_of_a_lost_registry_under_the_same_names() {
     wait_until("the unused copy is a problem", 120, read_status, |status| {
         status.contains("registry-diverged")
     });
+    // The remedy that makes it a standby.
+    drop(returned);
+    std::fs::rename(cluster.path("second/store"), cluster.path("unused-store")).unwrap();
+    let _standby = cluster.start_standby_registry(&hosts[0], "second");
+    wait_until("the problem ends", 120, read_status, |status| !status.contains("registry-diverged"));
 }

@@ -2,6 +2,7 @@
 //! remedy, and sees its end. Some kinds need over a minute, so they begin first, and the faults of machines
 //! happen meanwhile.
 
+mod corrections;
 mod observer;
 mod proofs;
 mod remedies;
@@ -19,8 +20,8 @@ use remedies::{expect_end, run_command};
 use serde_json::Value;
 use wharf_problems::Kind;
 use wharf_tests::{
-    ALL_PACKETS, Cluster, Direction, GitServer, NtfyMessage, Options, Process, import_busybox, wait_for,
-    wait_until,
+    ALL_PACKETS, Cluster, Direction, GitRepository, GitServer, NtfyMessage, Options, Process, import_busybox,
+    wait_for, wait_until,
 };
 
 /// Services that are broken from the start. `break_services` does the rest.
@@ -195,14 +196,15 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
 
     let programs = [take_port(&cluster, 1, "80"), take_port(&cluster, 1, "8099")];
     break_services(&cluster, &image);
-    let _server = break_sources(&cluster, &image);
+    let (server, refused) = break_sources(&cluster, &image);
     observer.expect(&cluster, &["port-taken:a2", "proxy-failing:a2"]);
     find_programs(&cluster, &observer);
     drop(programs);
     lose_node(&cluster, &observer);
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let project = "com.docker.compose.project=blog";
-    let crash = "echo no theme; exit 1";
+    // Only its first start fails.
+    let crash = "test -e /theme && exec sleep 1000000; touch /theme; echo no theme; exit 1";
     cluster.docker().run_ok(&[
         "run",
         "-d",
@@ -223,6 +225,8 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     check_other_readers(&cluster, &observer);
     observer.expect(&cluster, &["node-needed:a3"]);
     follow_remedies(&cluster, &observer, &image);
+    observer.operator.expect_ends(&cluster, MACHINE_PROBLEMS);
+    corrections::correct_causes(&cluster, &observer.operator, &image, (&server, &refused));
     cluster.run_line("node check-loss off");
     split_paths(&cluster, &observer, &image);
 
@@ -231,8 +235,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         cluster.run_ok(&["source", "rm", name]);
     }
     cluster.run_line("notify rm gone");
-    cluster.docker().run_ok(&["rm", "blog-web-1"]);
-    fs::write(cluster.agent_dirs(0).1.join("volumes/late_data/_data/go"), "").expect("the volume exists");
+    cluster.docker().run_ok(&["rm", "--force", "blog-web-1"]);
     cluster.run_line("down bad held late split --yes --detach");
     wait_until("all problems end", 120, || cluster.read_status(""), is_well);
     assert!(
@@ -293,6 +296,17 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
     };
     assert_eq!(Kind::ALL.iter().find(is_untested), None);
 }
+
+/// Problems whose causes on the machines last only for a while.
+const MACHINE_PROBLEMS: &[&str] = &[
+    "port-taken:a2",
+    "proxy-failing:a2",
+    "node-limited:a1",
+    "disk-filling:a2",
+    "node-troubled:a2",
+    "nodes-unreached:a2",
+    "controller-troubled:c",
+];
 
 /// Problems that `break_services` and `break_sources` cause.
 const STACK_PROBLEMS: &[&str] = &[
@@ -409,9 +423,11 @@ fn request_errors(cluster: &Cluster) {
     }
 }
 
-fn break_sources(cluster: &Cluster, image: &str) -> GitServer {
+/// Returns the server, and the repository whose commit is refused.
+fn break_sources(cluster: &Cluster, image: &str) -> (GitServer, GitRepository) {
     let server = GitServer::start(cluster);
-    server.create("refused").commit(&[("compose.yaml", "services: {web: {imgae: typo}}")]);
+    let refused = server.create("refused");
+    refused.commit(&[("compose.yaml", "services: {web: {imgae: typo}}")]);
     let held = format!("services: {{web: {{image: '{image}', init: true, command: [sleep, 1h]}}}}");
     server.create("held").commit(&[("compose.yaml", &held)]);
     for name in SOURCES {
@@ -419,7 +435,7 @@ fn break_sources(cluster: &Cluster, image: &str) -> GitServer {
         let token = server.token_file();
         cluster.run_line(&format!("source add {name} {url} --token-file {token} --needs-approval --detach"));
     }
-    server
+    (server, refused)
 }
 
 fn lose_node(cluster: &Cluster, observer: &Observer) {
@@ -579,6 +595,7 @@ fn lose_leader(cluster: &mut Cluster, observer: &Observer) {
     wait_until("there is a leader again", 90, read_ids, |ids| {
         !ids.contains("no-leader") && cluster.find_leader("5s").is_some()
     });
+    observer.operator.expect_ends(cluster, &["no-leader:cluster"]);
     observer.expect(cluster, &["quorum-lost:cluster"]);
     let id = format!("controller-unreachable:c{}", (leader + 1) % 3 + 1);
     observer.operator.repair(cluster, &id, "wharf controller rm");

@@ -110,3 +110,22 @@ fn the_name_of_a_node_is_one_word_in_each_remedy() {
         assert!(commands.contains(r" 'a1; it'\''s'") && !commands.contains(name), "{commands}");
     }
 }
+
+#[test]
+fn the_problems_of_time_end_with_their_causes() {
+    let mut tracker = wharf_problems::ProblemTracker::default();
+    let mut list_ids = |offset: i64, term_age: u64| {
+        let (outage, now) = (Duration::from_secs(83), Timestamp(NOW + term_age));
+        let mut found = find_timing_problems(
+            Timing { outage, term_age: Duration::from_millis(term_age), clocks: None },
+            now,
+        );
+        found.extend(find_clock_problem("a1", offset));
+        tracker.record((), found);
+        Vec::from_iter(tracker.compile(now).problems.into_iter().map(|problem| problem.id))
+    };
+    assert_eq!(list_ids(3_600_000, 0), ["quorum-lost:cluster"]);
+    assert_eq!(list_ids(3_600_000, MINUTE), ["quorum-lost:cluster", "node-clock-wrong:a1"]);
+    assert_eq!(list_ids(10, 2 * MINUTE), ["quorum-lost:cluster"]);
+    assert!(list_ids(10, 5 * MINUTE).is_empty());
+}

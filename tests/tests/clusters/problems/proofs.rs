@@ -9,19 +9,18 @@ use wharf_problems::Kind;
 pub(super) enum Proof {
     /// The test of this module runs a remedy that ends it.
     EndsHere,
-    /// The test of this module runs a remedy that shows the cause. The text says why no command can end it.
-    ExplainedHere(&'static str),
+    /// The test of this module runs a remedy that shows the cause, removes that cause, and sees the end.
+    ExplainedHere,
+    /// The test of this module removes the cause, and sees the end. No remedy can run there, for this reason.
+    CauseEndsHere(&'static str),
     /// A test in this file, from the root of the repository, runs a remedy that ends it.
     EndsIn(&'static str),
-    /// No test runs a remedy, for this reason.
-    NotRun(&'static str),
+    /// No command of Wharf ends it. A test in this file sees it end with its cause.
+    CauseEndsIn(&'static str),
 }
 
-const FILE: &str = "a person has to correct the Compose file, or the program";
-const SYSTEMD: &str = "its remedies need systemd on the machine";
-
 pub(super) fn find_proof(kind: Kind) -> Proof {
-    use Proof::{EndsHere, EndsIn, ExplainedHere, NotRun};
+    use Proof::{CauseEndsHere, CauseEndsIn, EndsHere, EndsIn, ExplainedHere};
     match kind {
         Kind::ControllerUnreachable
         | Kind::NodeLost
@@ -29,6 +28,9 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         | Kind::UpdateStopped
         | Kind::UpdateRolledBack
         | Kind::JobOverdue
+        | Kind::JobFailed
+        | Kind::ImageUpdateFailing
+        | Kind::TargetFailing
         | Kind::BackupFailing
         | Kind::DataSplit
         | Kind::FileConflict
@@ -47,32 +49,31 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::StateBackupFailing => EndsIn("tests/tests/clusters/state_backups.rs"),
         Kind::NetworkSplit | Kind::PortsSplit => EndsIn("tests/tests/clusters/compose_placement.rs"),
         Kind::ClusterTimeWrong => EndsIn("controller/tests/cluster/clocks.rs"),
+        Kind::RouteDown => EndsIn("tests/sim/tests/scripts/cases/remedy_taken_route_port.script"),
+        Kind::NodeRemoved => EndsIn("tests/tests/clusters/removed_nodes.rs"),
+        Kind::RegistryDiverged => EndsIn("tests/tests/clusters/lost_registry.rs"),
         Kind::SlowStart
-        | Kind::JobFailed
         | Kind::ContainerFailing
         | Kind::RouteUnusable
-        | Kind::RouteDown
         | Kind::RouteErrors
         | Kind::CommitFailed
-        | Kind::ImageUpdateFailing => ExplainedHere(FILE),
-        Kind::NodeTroubled | Kind::DiskFilling => {
-            ExplainedHere("a person has to choose the data that can go")
-        }
-        Kind::PortTaken | Kind::ProxyFailing => ExplainedHere("another program has the port"),
-        Kind::NodeLimited => ExplainedHere("it is a property of the machine, so its remedy only silences it"),
-        Kind::NodeNeeded => ExplainedHere("it needs another machine"),
-        Kind::SourceFailing | Kind::TargetFailing => ExplainedHere("the fault is on another server"),
-        Kind::BackupOverdue => ExplainedHere("it ends with the backup that runs"),
-        Kind::NoLeader | Kind::NodeRemoved | Kind::RegistryDiverged => NotRun(SYSTEMD),
-        Kind::QuorumLost | Kind::FailedOver => NotRun("it reports a past event, and ends after a fixed time"),
+        | Kind::NodeTroubled
+        | Kind::DiskFilling
+        | Kind::PortTaken
+        | Kind::ProxyFailing
+        | Kind::NodeLimited
+        | Kind::NodeNeeded
+        | Kind::SourceFailing
+        | Kind::BackupOverdue => ExplainedHere,
+        Kind::NoLeader => CauseEndsHere("its remedies need systemd on the machine"),
         Kind::ControllerTroubled => {
-            NotRun("no command of Wharf frees the disk of a controller, or sets its clock")
+            CauseEndsHere("its remedies look at the disks and the clock of a machine")
         }
-        Kind::NodesUnreached => NotRun("only the owner of the network can repair it"),
-        Kind::DockerRevived => NotRun("a person has to find the program that starts the containers"),
-        Kind::NodeClockWrong => NotRun("its command would set the clock of this machine"),
-        Kind::StandbyBehind | Kind::StandbyLimited => {
-            NotRun("it needs another node or disk, and its command only shows the state")
+        Kind::NodesUnreached => CauseEndsHere("its remedy is for the time after the repair of the network"),
+        Kind::DockerRevived => CauseEndsIn("tests/tests/clusters/adoption.rs"),
+        Kind::QuorumLost | Kind::NodeClockWrong => CauseEndsIn("crates/problems/tests/troubles/machines.rs"),
+        Kind::StandbyBehind | Kind::StandbyLimited | Kind::FailedOver => {
+            CauseEndsIn("crates/problems/tests/troubles/standbys.rs")
         }
     }
 }
@@ -82,12 +83,12 @@ fn the_tests_that_follow_remedies_name_their_kinds() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for kind in Kind::ALL {
         match find_proof(*kind) {
-            Proof::EndsIn(file) => {
+            Proof::EndsIn(file) | Proof::CauseEndsIn(file) => {
                 let text = fs::read_to_string(root.join(file)).unwrap_or_default();
                 assert!(text.contains(kind.name()), "{file} does not name {}", kind.name());
             }
-            Proof::ExplainedHere(reason) | Proof::NotRun(reason) => assert!(!reason.is_empty(), "{kind:?}"),
-            Proof::EndsHere => {}
+            Proof::CauseEndsHere(reason) => assert!(!reason.is_empty(), "{kind:?}"),
+            Proof::EndsHere | Proof::ExplainedHere => {}
         }
     }
 }

@@ -16,6 +16,8 @@ use super::{
 pub(super) struct Operator {
     /// Kinds for which a remedy has helped.
     helped: RefCell<BTreeSet<Kind>>,
+    /// Kinds that have ended with their cause.
+    ended: RefCell<BTreeSet<Kind>>,
 }
 
 impl Operator {
@@ -45,12 +47,28 @@ impl Operator {
         expect_end(cluster, id, &self.find_command(cluster, id, start));
     }
 
-    /// Fails for a kind whose remedy was not run, although its proof says so.
+    /// Waits for the end of the problems whose ids begin like this. Their objects still exist.
+    pub(super) fn expect_ends(&self, cluster: &Cluster, starts: &[&str]) {
+        let list_open = || {
+            let ids = cluster.read_status("-o name");
+            Vec::from_iter(starts.iter().filter(|start| ids.contains(**start)))
+        };
+        wait_until("the problems end with their causes", 150, list_open, Vec::is_empty);
+        self.ended.borrow_mut().extend(starts.iter().filter_map(|id| ProblemId::parse(id)).map(|id| id.kind));
+    }
+
+    /// Fails for a kind whose remedy was not run, or whose end was not seen, although its proof says so.
     pub(super) fn check_all_kinds(&self) {
         let helped = self.helped.borrow();
-        let is_due = |kind: &Kind| matches!(find_proof(*kind), Proof::EndsHere | Proof::ExplainedHere(_));
+        let is_due = |kind: &Kind| matches!(find_proof(*kind), Proof::EndsHere | Proof::ExplainedHere);
         let missing = Vec::from_iter(Kind::ALL.iter().filter(|kind| is_due(kind) && !helped.contains(*kind)));
         assert!(missing.is_empty(), "run a remedy of {missing:?}, or correct `find_proof`");
+        let ended = self.ended.borrow();
+        let must_end =
+            |kind: &Kind| matches!(find_proof(*kind), Proof::ExplainedHere | Proof::CauseEndsHere(_));
+        let missing =
+            Vec::from_iter(Kind::ALL.iter().filter(|kind| must_end(kind) && !ended.contains(*kind)));
+        assert!(missing.is_empty(), "remove the cause of {missing:?}, or correct `find_proof`");
     }
 }
 
