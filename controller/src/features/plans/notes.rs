@@ -140,7 +140,11 @@ pub(super) fn describe_ports(state: &State, spec: &StackSpec) -> Vec<PlannedNote
         let has_restricted_ingress = !wanted.allowed_sources.is_empty()
             && wanted.template.container.ports.iter().any(|port| port.mode == PortMode::Ingress);
         // An agent announces with `limits_sources` that it can restrict a port to source addresses.
-        if has_restricted_ingress && state.nodes().any(|node| !node.description.limits_sources) {
+        let is_new = state.service_named(&name).is_none_or(|known| {
+            known.spec.allowed_sources != wanted.allowed_sources
+                || known.spec.template.container.ports != wanted.template.container.ports
+        });
+        if has_restricted_ingress && is_new && state.nodes().any(|node| !node.description.limits_sources) {
             let text =
                 "nodes whose agent is too old for x-wharf-allow do not publish its ports (wharf upgrade)";
             add_note(text.to_owned(), false);

@@ -58,7 +58,12 @@ pub(super) fn create_notes(
 /// Returns the notes that concern several services of a stack together.
 pub(super) fn create_stack_notes(before: &State, after: &State, spec: &StackSpec) -> Vec<Note> {
     let mut network_warnings = splits::create_warnings(after, &spec.name);
-    let network_notes = routing::create_notes(after, spec, &mut network_warnings);
+    let mut network_notes = routing::create_notes(after, spec, &mut network_warnings);
+    if let Some(stack) = before.stack(&spec.name).filter(|_| !network_notes.is_empty()) {
+        let present = before.complete_spec(stack, before.list_declared_specs(&spec.name));
+        let known = BTreeSet::from_iter(routing::create_notes(before, &present, &mut Vec::new()));
+        network_notes.retain(|note| !known.contains(note));
+    }
     let groups = [
         (Severity::Warning, NoteKind::Network, network_warnings),
         (Severity::Warning, NoteKind::Standby, standbys::create_warnings(before, after, &spec.name)),

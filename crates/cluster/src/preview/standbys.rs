@@ -115,7 +115,10 @@ enum StandbyEffect {
 fn find_effect(before: &State, after: &State, volume: &Volume) -> Option<StandbyEffect> {
     let name = &volume.name;
     if let Some(obstacle) = after.explain_missing_standby(volume) {
-        return Some(StandbyEffect::Hindered(format!("volume {name} has no standby: {obstacle}")));
+        // From the first plan on, it is a problem in `wharf status`.
+        let known = before.volume(name).and_then(|previous| before.explain_missing_standby(previous));
+        let is_new = known.is_none_or(|known| known.0 != obstacle.0);
+        return is_new.then(|| StandbyEffect::Hindered(format!("volume {name} has no standby: {obstacle}")));
     }
     // A volume that is on no node yet has no data to copy, so it needs no note.
     let previous = before.volume(name).filter(|previous| previous.data.has_home())?;
