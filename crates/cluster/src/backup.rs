@@ -91,11 +91,14 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
 }
 
 /// Returns advice with the command that restores a volume whose node is lost. Returns `None` if the volume
-/// cannot have a backup.
+/// has no backup.
 #[must_use]
 pub fn advise_restore(volume: &Volume) -> Option<String> {
     let name = &volume.name;
-    (volume.backups.last_good.is_some() || volume.spec.backup.is_some())
+    volume
+        .backups
+        .last_good
+        .is_some()
         .then(|| format!("to restore it: wharf volume restore {name} --backup latest --node NODE"))
 }
 
