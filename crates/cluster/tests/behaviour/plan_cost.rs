@@ -2,12 +2,12 @@
 
 use crate::world::{
     World,
-    spec::{replicated, volume_mount},
+    spec::{host_port, replicated},
 };
-use std::{cell::Cell, time::Instant};
+use std::{cell::Cell, collections::BTreeSet};
 use wharf_cluster::{
     command::Command,
-    model::{Condition, Dependency, ServiceSpec, StackSpec, VolumeSpec},
+    model::{Condition, Dependency, Port, PortMode, ServiceSpec, StackSpec},
     preview::{Preview, preview, preview_command},
 };
 
@@ -16,8 +16,6 @@ fn create_stack(count: usize, change: impl Fn(usize, &mut ServiceSpec)) -> Stack
     for number in 0..count {
         let mut service = replicated("web:1", 1);
         change(number, &mut service);
-        let volumes = service.template.container.volume_names();
-        stack.volumes.extend(volumes.map(|name| (name.to_owned(), VolumeSpec::default())));
         stack.services.insert(format!("s{number}"), service);
     }
     stack
@@ -27,12 +25,6 @@ fn create_chain(count: usize) -> StackSpec {
     let dependency = Dependency { condition: Condition::Started, required: true, restart: false };
     create_stack(count, |number, service| {
         service.depends_on.extend(number.checked_sub(1).map(|previous| (format!("s{previous}"), dependency)));
-    })
-}
-
-fn create_with_volumes(count: usize) -> StackSpec {
-    create_stack(count, |number, service| {
-        service.template.container.mounts.push(volume_mount(&format!("shop_v{number}")));
     })
 }
 
@@ -72,19 +64,22 @@ fn a_plan_ends_when_it_is_abandoned() {
 }
 
 #[test]
-#[ignore = "measures time, so it needs an idle machine"]
-fn ten_times_the_services_cost_at_most_fifteen_times_as_much() {
+fn many_local_ports_get_the_node_to_which_the_last_one_is_bound_or_any_common_one() {
     let world = World::at_newest_level(3);
-    let measure = |spec: &StackSpec| {
-        let runs = (0..3).map(|_| {
-            let start = Instant::now();
-            assert_eq!(preview(&world.state, spec).unwrap().placements.len(), spec.services.len());
-            start.elapsed()
+    let node = world.state.node(world.node(2)).unwrap();
+    for is_bound in [false, true] {
+        let mut spec = create_stack(100, |number, service| {
+            let port = host_port(8000 + u16::try_from(number).unwrap());
+            let port = Port { host_ip: Some("127.0.0.1".into()), mode: PortMode::Host, ..port };
+            service.template.container.ports.push(port);
         });
-        runs.min().unwrap()
-    };
-    let shapes = [[100, 1000].map(create_with_volumes), [100, 1000].map(create_chain)];
-    let times = shapes.map(|specs| specs.each_ref().map(measure));
-    eprintln!("with volumes: {:.0?}, in a chain: {:.0?}", times[0], times[1]);
-    assert!(times.iter().all(|[small, large]| *large <= *small * 15));
+        if is_bound {
+            let constraint = format!("node.hostname=={}", node.description.hostname).parse().unwrap();
+            spec.services.get_mut("s99").unwrap().template.placement.constraints.push(constraint);
+        }
+        let placements = preview(&world.state, &spec).unwrap().placements;
+        let nodes = BTreeSet::from_iter(placements.iter().map(|task| task.node));
+        assert_eq!((placements.len(), nodes.len()), (100, 1));
+        assert!(!is_bound || nodes.contains(&node.id));
+    }
 }
