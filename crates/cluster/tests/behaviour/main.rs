@@ -67,6 +67,7 @@ mod random;
 mod rebalance;
 mod recovery;
 mod redaction;
+mod refusal_advice;
 mod registries;
 mod registry_roles;
 mod releases;
