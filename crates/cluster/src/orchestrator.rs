@@ -142,7 +142,10 @@ pub fn reconcile(state: &State, scope: &Scope, now: Timestamp, limits: &Limits) 
 fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
     if context.service.removing {
         reaper::remove_service(context, changes);
-        wake_waiting_services(context, changes);
+        // The tasks of a new service with the same name may wait for the end of these.
+        if let Some(successor) = context.state.service_named(&context.service.name) {
+            changes.reconcile_at(successor.id, context.now);
+        }
         return;
     }
     if let Some(run) = context.service.spec.run {
@@ -173,21 +176,4 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         }
     }
     reaper::delete_ended_tasks(context, changes);
-}
-
-/// Requests a reconciliation of the services whose tasks may wait for the end of a removed service's tasks,
-/// because they write to the same data.
-fn wake_waiting_services(context: &Context<'_>, changes: &mut ReconciliationBuilder) {
-    // A new service with the same name.
-    if let Some(successor) = context.state.service_named(&context.service.name) {
-        changes.reconcile_at(successor.id, context.now);
-    }
-    // Services that mount the same writable relative path, such as `./data`. That is the case after a service
-    // was renamed in the Compose file.
-    if context.service.has_project_volumes() {
-        let others = context.state.services_of(&context.service.name.stack);
-        for other in others.filter(|other| !other.removing && other.shares_directory(context.service)) {
-            changes.reconcile_at(other.id, context.now);
-        }
-    }
 }

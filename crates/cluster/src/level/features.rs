@@ -333,6 +333,8 @@ impl Level {
 impl Level {
     /// Nodes report whether the mounts of a task are written or missing, and the state records the writers.
     pub const DATA_RECORDS: Level = Level::NINTH;
+    /// A task waits for each writer that leaves its data, whatever the name of its service.
+    pub const WRITERS_BY_DATA: Level = Level::NINTH;
 }
 
 /// Features of level 9 that give facts a type, which older levels have only in their texts.

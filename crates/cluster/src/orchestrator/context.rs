@@ -117,8 +117,8 @@ impl<'a> Context<'a> {
         self.service.is_paused()
     }
 
-    /// Returns when the first task of a slot may run. It has to wait while a task of a removed service with
-    /// the same name may still write to the same data, or a writer of its directories is leaving a node.
+    /// Returns when the first task of a slot may run. It has to wait while a task that it replaces under
+    /// any name may still write to the same data, or a writer of its directories is leaving a node.
     pub(super) fn choose_first_start(&self, slot: Slot) -> Start {
         let version = self.service.template_version;
         let claim = SlotClaim::new(self.service.id, slot, version);

@@ -8,9 +8,12 @@ use super::{NodeLoad, State};
 use crate::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId, Timestamp},
-    model::{Service, ServiceName},
+    model::{DesiredState, Service, ServiceName, Task},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Services to reconcile.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct ReconcileQueue {
     pub(crate) all: bool,
     /// True if all global services have to be reconciled now, because a node has changed.
     all_global: bool,
+    /// True if a writer may have left its data, so that the services with waiting tasks have to be reconciled.
+    all_waiting: bool,
     /// True if the scheduler has to run. This is never reset: the leader's scheduler has a `ReconcileQueue`
     /// of its own, uses only this field of it, and replaces the queue after each run.
     pub(crate) needs_scheduling: bool,
@@ -58,6 +63,7 @@ impl ReconcileQueue {
     pub fn is_due(&self, now: Timestamp) -> bool {
         self.all
             || self.all_global
+            || self.all_waiting
             || !self.services.is_empty()
             || self.next_wake().is_some_and(|earliest| earliest <= now)
     }
@@ -80,6 +86,13 @@ impl ReconcileQueue {
             let all_global = state.services().filter(|service| service.spec.mode.is_global());
             services.extend(all_global.map(|service| service.id));
         }
+        if std::mem::take(&mut self.all_waiting) {
+            let has_waiting_writer = |service: &&Arc<Service>| {
+                let is_waiting = |task: &Arc<Task>| task.is_wanted() && task.desired == DesiredState::Ready;
+                service.writes_data(service.template_version) && state.tasks_of(service.id).any(is_waiting)
+            };
+            services.extend(state.services().filter(has_waiting_writer).map(|service| service.id));
+        }
         let due = self.later.iter().filter(|(_, at)| **at <= now).map(|(service, _)| *service);
         services.extend(due);
         self.later.retain(|service, _| !services.contains(service));
@@ -98,10 +111,16 @@ impl ReconcileQueue {
         }
     }
 
-    /// Adds the dependencies of a task's service that may stop next. Called when the task is stopping or has
+    /// Adds the services that may wait for data which a task of the service `id` leaves.
+    pub(crate) fn add_data_successors(&mut self, state: &State, id: ServiceId) {
+        self.all_waiting |= state.service(id).is_some_and(|service| service.may_leave_data());
+    }
+
+    /// Adds the dependencies of a task's service that may stop next, and the successors to its data. Called when the task is stopping or has
     /// ended.
     pub(crate) fn add_stoppable_dependencies(&mut self, state: &State, id: TaskId) {
         let Some(task) = state.task(id) else { return };
+        self.add_data_successors(state, task.service);
         let Some(service) = state.service(task.service).filter(|service| !service.spec.depends_on.is_empty())
         else {
             return;
@@ -157,6 +176,7 @@ impl ReconcileQueue {
         self.needs_scheduling = true;
         for id in state.find_load(id).into_iter().flat_map(NodeLoad::services) {
             self.services.insert(id);
+            self.add_data_successors(state, id);
             if let Some(service) = state.service(id) {
                 self.add_dependencies_being_removed(state, service);
             }

@@ -52,8 +52,8 @@ impl State {
     /// Returns the task that must end before the task of `claim` may run:
     ///
     /// * another task of the slot, unless the update's order is start-first
-    /// * a task that may write to the same data as the task of `claim`. It belongs to the same slot, or to a
-    ///   removed service with the same name or the same directory of their project
+    /// * a task that may write to the same data as the task of `claim`. It belongs to the same slot, also of
+    ///   a removed service with the same name, or it leaves that data (`replaced_writers`)
     ///
     /// A task whose node is down may still run, but nobody can tell when it ends. It counts only if it could
     /// write to the same data.
@@ -71,29 +71,28 @@ impl State {
                 || (self.level() < Level::EXCLUSIVE_DATA
                     && self.blocks_below_level_4(service, task, claim.id))
         });
-        in_same_slot.or_else(|| self.find_writer_of_removed_service(service, &claim))
+        in_same_slot.or_else(|| self.find_earlier_writer(service, &claim))
     }
 
-    /// Returns a task of a service that is being removed and may still write to the data of `claim`. That
-    /// service has the name of `service`, or has another name and shares a directory with it.
-    fn find_writer_of_removed_service(&self, service: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
+    /// Returns a task outside of the slot of `claim` that has to end first, because both write data.
+    fn find_earlier_writer(&self, service: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
         if !service.writes_data(claim.template_version) {
             return None;
         }
+        let may_share = |other: &Service, task: &Task| self.may_share_data(other, task, claim);
         let find_writer = |removed: &Arc<Service>| {
             self.tasks_of(removed.id).find(|task| {
-                removed.writes_data(task.template_version)
-                    && !task.is_final()
-                    && self.may_share_data(removed, task, claim)
+                removed.writes_data(task.template_version) && !task.is_final() && may_share(removed, task)
             })
         };
-        let with_same_name = self.removing_services_named(&service.name).find_map(find_writer);
-        if with_same_name.is_some() || !service.has_project_volumes() {
-            return with_same_name;
-        }
-        self.removing_services_in(&service.name.stack)
-            .filter(|removed| removed.shares_directory(service))
-            .find_map(find_writer)
+        // As within a slot, the names of the data do not matter here.
+        self.removing_services_named(&service.name).find_map(find_writer).or_else(|| {
+            if self.level() < Level::WRITERS_BY_DATA {
+                return self.list_removed_with_directory(service).find_map(find_writer);
+            }
+            let container = &service.templates.get(&claim.template_version)?.spec.container;
+            self.find_replaced_writer((service, container), (claim.slot, claim.node), may_share)
+        })
     }
 
     /// Returns whether a task could not start on `node`, because a task on a node that is down may write to

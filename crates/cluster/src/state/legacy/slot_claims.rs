@@ -1,4 +1,4 @@
-//! Decides whether a task may run beside the other tasks of its slot, by the rule of feature levels 1 to 3.
+//! Decides whether a task may run beside other tasks, by the rules of older feature levels.
 //! `state/slot_claims.rs` has the present rule.
 
 use crate::{
@@ -7,8 +7,19 @@ use crate::{
     planted_bugs::{self, Bug},
     state::State,
 };
+use std::sync::Arc;
 
 impl State {
+    /// Returns the services that are being removed and have a project volume of `service`. Below feature level
+    /// 9, these are the only ones of another name for whose tasks it waits.
+    pub(crate) fn list_removed_with_directory<'a>(
+        &'a self,
+        service: &Service,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let removed = service.has_project_volumes().then(|| self.removing_services_in(&service.name.stack));
+        removed.into_iter().flatten().filter(|removed| removed.shares_directory(service))
+    }
+
     /// Returns whether a slot has a task that prevents another task from running, by the rule that applies
     /// below feature level 4. `except` is the task that is to run, if it exists already.
     pub(crate) fn is_occupied(&self, service: ServiceId, slot: Slot, except: Option<TaskId>) -> bool {

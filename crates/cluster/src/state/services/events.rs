@@ -166,6 +166,7 @@ impl Domain for Services {
                 queue.services.insert(*id);
                 queue.needs_scheduling = true;
                 queue.add_dependents(state, *id);
+                queue.add_data_successors(state, *id);
             }
             Event::ServiceRemoved { id } => {
                 queue.services.remove(id);

@@ -1,0 +1,121 @@
+//! Finds the task that a task replaces under another name: that of a renamed service, of a stack that had
+//! another name, or of a service that hands its volume over.
+//!
+//! The rule follows the data. A task waits for each writer that *leaves* its data for good. It does not wait
+//! for a writer beside which its own slot has run, because these two share the data on purpose.
+
+use super::State;
+use crate::{
+    ids::{NodeId, ServiceId, Timestamp},
+    model::{ContainerSpec, DataId, DataMount, DesiredState, Mode, Service, Slot, Task, TaskState},
+};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
+
+impl Service {
+    /// Returns whether the service may have a task that leaves data to another service.
+    pub(super) fn may_leave_data(&self) -> bool {
+        let mounts = &self.spec.template.container.mounts;
+        self.templates.iter().any(|(version, template)| {
+            (self.removing || template.spec.container.mounts != *mounts) && self.writes_data(*version)
+        })
+    }
+}
+
+/// Returns the time in which a task has run, by the controllers' clock, as far as the state still tells.
+fn find_run_time(task: &Task) -> Option<Range<Timestamp>> {
+    let status = &task.status;
+    let start = status.running.or((status.state == TaskState::Starting).then_some(status.since))?;
+    Some(start..if task.is_final() { status.since } else { Timestamp(u64::MAX) })
+}
+
+fn list_writable(mounts: Vec<DataMount>) -> Vec<DataId> {
+    mounts.into_iter().filter(|mount| mount.is_writable).map(|mount| mount.data).collect()
+}
+
+impl State {
+    /// Returns a task of another slot that must end before a task of `service` with `container` starts in
+    /// `slot`. `may_share` tells whether the two can get the same copy of their data.
+    pub(super) fn find_replaced_writer(
+        &self,
+        (service, container): (&Service, &ContainerSpec),
+        (slot, node): (Slot, Option<NodeId>),
+        may_share: impl Fn(&Service, &Task) -> bool,
+    ) -> Option<&Arc<Task>> {
+        let removed = self.removing_services.iter().filter_map(|(_, id)| self.service(*id));
+        // Several replicas share their data on purpose. A single one can come back in another slot.
+        let is_single = service.spec.mode == Mode::Replicated { replicas: 1 };
+        let staying = self.services_of(&service.name.stack).filter(|other| {
+            if other.id == service.id { is_single } else { other.rollout.is_some() && other.may_leave_data() }
+        });
+        let mut own_data = None;
+        for other in removed.chain(staying) {
+            for task in self.tasks_of(other.id) {
+                // A task that is only prepared does not start before its desired state changes.
+                let may_write = !task.is_final()
+                    && task.desired != DesiredState::Ready
+                    && other.writes_data(task.template_version);
+                let is_elsewhere = matches!(slot, Slot::Node(_)) && task.node != node && node.is_some();
+                if !may_write
+                    || (other.id, task.slot) == (service.id, slot)
+                    || (is_elsewhere && !self.writes_shared_data(task))
+                {
+                    continue;
+                }
+                let own = own_data.get_or_insert_with(|| {
+                    list_writable(self.list_data_mounts(&service.name, container, slot))
+                });
+                let is_replaced = |data: &DataId| {
+                    self.writes_to(task, data)
+                        && self.is_leaving_data((other, task), data, service)
+                        && !self.has_run_beside((service.id, slot), task, data)
+                };
+                if own.iter().any(is_replaced) && may_share(other, task) {
+                    return Some(task);
+                }
+            }
+        }
+        None
+    }
+
+    fn writes_to(&self, task: &Task, data: &DataId) -> bool {
+        list_writable(self.list_task_data(task)).iter().any(|other| self.is_same_data(other, data))
+    }
+
+    /// Returns whether `task` is the last one of its slot with `data`, and ends without the help of `waiting`.
+    fn is_leaving_data(&self, (service, task): (&Service, &Task), data: &DataId, waiting: &Service) -> bool {
+        if service.removing || task.desired == DesiredState::Remove {
+            return true;
+        }
+        if service.id == waiting.id {
+            return task.desired > DesiredState::Running && matches!(task.slot, Slot::Node(_));
+        }
+        let next = self.list_data_mounts(&service.name, &service.spec.template.container, task.slot);
+        let continues = task.template_version == service.template_version
+            || list_writable(next).iter().any(|other| self.is_same_data(other, data));
+        // The update of a dependent begins only when its dependencies run, so it would never stop the task.
+        !continues && (task.desired > DesiredState::Running || !self.is_needed_by(waiting, service.id))
+    }
+
+    /// Returns whether the service `dependent` depends on `service`, also through other services.
+    fn is_needed_by(&self, service: &Service, dependent: ServiceId) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut open = vec![service.name.clone()];
+        while let Some(name) = open.pop() {
+            let found = self.dependents_of(&name).filter(|other| seen.insert(other.id));
+            open.extend(found.map(|other| other.name.clone()));
+        }
+        seen.contains(&dependent)
+    }
+
+    /// Returns whether a slot and that of `other` have had `data` at the same time.
+    fn has_run_beside(&self, (service, slot): (ServiceId, Slot), other: &Task, data: &DataId) -> bool {
+        let list_times = |service, slot| {
+            let writers = self.slot_tasks(service, slot).filter(|task| self.writes_to(task, data));
+            Vec::from_iter(writers.filter_map(|task| find_run_time(task)))
+        };
+        let others = list_times(other.service, other.slot);
+        let overlaps =
+            |own: &Range<Timestamp>| others.iter().any(|time| own.start < time.end && time.start < own.end);
+        list_times(service, slot).iter().any(overlaps)
+    }
+}
