@@ -189,8 +189,10 @@ impl Runner {
                 memory.change(&data.id, examine).await
             }
         };
-        // What does not answer in time counts as written.
-        self.data.record(target, found.flatten());
+        // What does not answer in time counts as written, unless another examination follows.
+        if found.is_some() || moment != Moment::Running || !self.data.has(target, DataFinding::Unwritten) {
+            self.data.record(target, found.flatten());
+        }
     }
 
     fn plan_examination(&self, source: PathBuf, target: &str, moment: Moment) -> Examination {

@@ -68,7 +68,20 @@ impl DispatcherState {
             Event::VolumeDeletionRequested { node, .. } => {
                 self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
             }
-            Event::LevelRaised { level } => self.node_updates.set_level(*level),
+            // Agents repeat their findings when they learn that the state records them.
+            Event::LevelRaised { level } => {
+                self.node_updates.set_level(*level);
+                for task in state.tasks().filter(|task| !task.is_final()) {
+                    let Some(node) = task.node else { continue };
+                    self.mark_task_changed(node, task.id);
+                }
+            }
+            // The assignment has the acceptance. Only the tasks that it concerns are sent again.
+            Event::DataAccepted { node, .. } => {
+                for task in Vec::from_iter(self.node_tasks.tasks_of(*node)) {
+                    self.mark_task_changed(*node, task);
+                }
+            }
             Event::RegistryRecorded { .. } | Event::RegistryRemoved { .. } => {
                 self.update_all_outboxes(|outbox| outbox.registry_settings = true);
             }
@@ -177,7 +190,6 @@ impl DispatcherState {
             | Event::BackupsPaused { .. }
             | Event::DataObserved { .. }
             | Event::NoticeDismissed { .. }
-            | Event::DataAccepted { .. }
             | Event::DirectoryAssigned { .. }
             | Event::DirectoryReleased { .. }
             | Event::NetworkRemoving { .. }
