@@ -64,6 +64,8 @@ const MENTIONS: &[&str] = &[
     "this",
     "warning:",
 ];
+/// Words in advice for an admin. The reader's own context would lack the rights.
+const FOR_ADMIN: &str = "an admin ";
 /// Parts of commands that need no context, or that name one.
 const WITHOUT_CONTEXT: &[&str] =
     &["--context", "--help", "--local", "context add", "context ls", "context set", "context use"];
@@ -209,6 +211,7 @@ fn list_advice(line: &str) -> impl Iterator<Item = Advice<'_>> {
         if !(introduction.is_empty() || introduction.ends_with([' ', '(', '`']))
             || !rest.starts_with(|c: char| c.is_ascii_lowercase() || c == '{')
             || MENTIONS.iter().any(|words| last_words.ends_with(&format!(" {words}")))
+            || introduction.rsplit(';').next().is_some_and(|clause| clause.contains(FOR_ADMIN))
             || WITHOUT_CONTEXT.iter().any(|part| arguments.contains(part))
         {
             return None;
@@ -264,6 +267,7 @@ mod tests {
     fn mentions_and_local_commands_are_left_out() {
         for source in [
             r#""reserved for the tasks of `wharf run`""#,
+            r#""an admin can allow it: {command}""#,
             r#""to list the contexts: wharf context ls""#,
             r#"// "to see the problems: wharf status""#,
         ] {

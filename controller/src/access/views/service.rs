@@ -418,7 +418,11 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
         assess(state, service, crate::base::clock::now())?;
     let checked = service.image_history.checked.0;
     let skipped = service.image_history.skipped.clone();
+    let steps = remedy
+        .iter()
+        .flat_map(|advice| advice.commands.iter().map(|command| v1::Remedy::new(advice.text, command)));
     Some(v1::ImageUpdate {
+        steps: steps.collect(),
         stage: stage.to_string(),
         image,
         message,

@@ -12,8 +12,8 @@ use crate::{
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output::{
-        Ink, Style, advise_wharf, clean_lines, describe_schedule, fit_rows, fit_table, format_value,
-        object_table, run_table, service_image, time::format_timestamp, use_colours,
+        Ink, Style, advise_wharf, clean_lines, describe_schedule, find_advice_context, fit_rows, fit_table,
+        format_value, object_table, run_table, service_image, time::format_timestamp, use_colours,
     },
 };
 use std::io::{Write, stdout};
@@ -203,7 +203,15 @@ fn add_image_update(text: &mut String, update: &ImageUpdate) {
     add_line(text, "Image updates", &format!("{}; {checked}", update.stage));
     add_line(text, "  New image", &update.image);
     add_line(text, "  Reason", &update.message);
-    add_line(text, "  Next step", &update.remedy);
+    let commands = update.steps.iter().map(|step| step.format_command(find_advice_context()));
+    let commands = Vec::from_iter(commands).join(" && ");
+    let next_step = match update.steps.first() {
+        // Released controllers send only the text.
+        None => update.remedy.clone(),
+        Some(step) if step.text.is_empty() => commands,
+        Some(step) => format!("{}: {commands}", step.text),
+    };
+    add_line(text, "  Next step", &next_step);
 }
 
 fn add_resources_and_placement(text: &mut String, service: &Service) {
