@@ -69,7 +69,10 @@ impl State {
         let slots: Vec<Slot> = if spec.mode.is_global() {
             self.nodes().map(|node| Slot::Node(node.id)).collect()
         } else {
-            (1..=sizes.iter().map(count_replicas).fold(1, u32::max)).map(Slot::Replica).collect()
+            // A slot with data of its own has a record, so a huge number of replicas costs nothing.
+            let records = self.volumes.len() + self.paths.len();
+            let last = sizes.iter().map(count_replicas).fold(1, u32::max);
+            (1..=last).take(records + 1).map(Slot::Replica).collect()
         };
         let mounts =
             slots.into_iter().flat_map(|slot| self.list_data_mounts(service, &spec.template.container, slot));
