@@ -21,7 +21,7 @@ mod rollback;
 pub use nested::{
     CopiedVolumes, list_companions, list_inner_volumes, list_nested_volumes, select_copied_volumes,
 };
-pub use rollback::list_hidden_volumes;
+pub use rollback::list_unshared_volumes;
 pub(crate) use rollback::mount_current_volumes;
 
 use crate::{

@@ -5,20 +5,23 @@
 //! * `plan`: the one function that plans a rollback; `targets`: what each service returns to, or why it stays
 //! * `failures`: whether a failure is rolled back; `undo`: the requests of users
 //! * `builds`: images that were rolled back
-//! * `conversions`: data that an undo would give to an earlier image
+//! * `data_risks`: the check of a finished plan; `limits`: who then stays
+//! * `protections`: backups and standbys that return
 //! * `left_failures`: rollbacks that leave the failed service as it is
 
 mod builds;
-mod conversions;
+mod data_risks;
 mod failures;
 mod left_failures;
+mod limits;
 mod plan;
+mod protections;
 mod scope;
 mod targets;
 mod undo;
 
 pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list_rolled_back_builds};
-pub use conversions::{Conversion, find_conversion};
+pub use data_risks::{DataRisk, RiskKind, find_undo_risk, returns_in_any_case};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{plan_automatic_rollback, plan_failure};
 pub use left_failures::find_left_failure;

@@ -66,7 +66,7 @@ mod single_attempts;
 mod slot_claims;
 mod snapshot;
 pub(crate) mod sources;
-mod stack_specs;
+pub(crate) mod stack_specs;
 mod stop_reason;
 pub(crate) mod tasks;
 mod time_reset;

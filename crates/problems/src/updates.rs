@@ -9,7 +9,7 @@ use wharf_cluster::{
         Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Slot, Stack, TaskTemplate,
         Volume,
     },
-    releases::{find_conversion, plan_service_undo, plan_stack_undo},
+    releases::{RiskKind, find_undo_risk, plan_service_undo, plan_stack_undo, returns_in_any_case},
     state::{Candidate, State, check_placement_rules},
 };
 use wharf_proto::{
@@ -135,16 +135,38 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
                 && has_place(state, service, &template.spec)
         })
     });
+    if returns_in_any_case(state, service) {
+        return;
+    }
+    let mut may_be_converted = false;
     for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::RollBack) {
         let version = remedy.version;
         let rollback = plan_service_undo(state, &service.name, Some(version)).ok();
-        let conversion = rollback.and_then(|rollback| find_conversion(state, &rollback));
-        if conversion.is_some_and(|conversion| conversion.needs_consent) {
-            let (name, number) = (service.name.to_string(), version.to_string());
-            let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--yes"];
-            let text = "If the previous image can read the present data, return to it:";
-            *remedy = Remedy { version, ..offer(RemedyKind::RollBack, text, &arguments) };
-        }
+        let Some(risk) = rollback.and_then(|rollback| find_undo_risk(state, &rollback)) else { continue };
+        let text = match risk.kind {
+            RiskKind::EarlierImage { .. } => {
+                may_be_converted = true;
+                "If the previous image can read the present data, return to it:".to_owned()
+            }
+            RiskKind::LeftData => format!("To leave what it has written to {}, and go back:", risk.data),
+            RiskKind::SecondWriter(other) => format!("If it may share {} with {other}, go back:", risk.data),
+        };
+        let (name, number) = (service.name.to_string(), version.to_string());
+        let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--yes"];
+        *remedy = Remedy { version, ..offer(RemedyKind::RollBack, &text, &arguments) };
+    }
+    let mut changes = stack.list_changes(&service.name.service);
+    let update =
+        changes.find(|(release, change)| change.replaces_tasks && release.origin != ReleaseOrigin::Restart);
+    if let Some((release, _)) = update
+        && may_be_converted
+    {
+        // The earlier image may need the earlier data, so the backups come first.
+        let mut backups = offer_earlier_data(state, stack, service, release.number.saturating_sub(1));
+        backups.retain(|backup| !problem.remedies.contains(backup));
+        let first =
+            problem.remedies.iter().position(|remedy| remedy.kind() == RemedyKind::RollBack).unwrap_or(0);
+        problem.remedies.splice(first..first, backups);
     }
 }
 

@@ -19,13 +19,12 @@ use wharf_cluster::{
     handlers::check_command,
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
-        Conversion, create_undo, find_conversion, limit_restored_routes, plan_acceptance, plan_service_undo,
-        plan_stack_acceptance, plan_stack_undo,
+        DataRisk, RiskKind, create_undo, find_undo_risk, limit_restored_routes, plan_acceptance,
+        plan_service_undo, plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
     },
     state::{Rejection, State},
 };
 use wharf_proto::{
-    display::strip_digest,
     remarks::NoteKind,
     v1::{PlanUndoRequest, PlannedNote, UndoPlan, UndoRolloutRequest, WriteResponse},
 };
@@ -136,11 +135,11 @@ fn create_command(
     };
     let mut command = planned.map_err(reject)?;
     if let Command::RollBack { rollback } = &mut command {
-        if let Some(conversion) = find_conversion(state, rollback)
-            && conversion.needs_consent
-            && !request.accepts_converted_data
+        if !request.accepts_converted_data
+            && let Some(risk) = find_undo_risk(state, rollback)
+            && needs_consent(state, &risk)
         {
-            return Err(refuse_conversion(&conversion));
+            return Err(refuse_risk(&risk, request.to));
         }
         if !call.rights().is_admin() {
             limit_restored_routes(state, rollback);
@@ -149,26 +148,25 @@ fn create_command(
     Ok(command)
 }
 
-/// Says why an earlier image endangers the data of a service.
-fn explain_conversion(conversion: &Conversion) -> String {
-    let converter = strip_digest(&conversion.converter);
-    let earlier = match strip_digest(&conversion.earlier) {
-        earlier if earlier == converter => "its earlier build",
-        earlier => earlier,
-    };
-    format!(
-        "{converter} has started on its data, and may have converted it; {earlier} may fail on that data, or damage it"
-    )
+/// Returns false if the cluster itself would take a risk after a failure. A warning is enough then.
+fn needs_consent(state: &State, risk: &DataRisk) -> bool {
+    state.service_named(&risk.service).is_some_and(|service| !returns_in_any_case(state, service))
 }
 
-/// Returns the error for a client that has shown no warning. Its command also works with clients that cannot
-/// send a consent.
-fn refuse_conversion(conversion: &Conversion) -> Status {
-    let service = conversion.service.to_string();
-    let command = CommandLine::wharf(["update", &service, "--image", &conversion.earlier]);
+/// Returns the error for a client that has shown no warning. Released clients cannot send a consent.
+fn refuse_risk(risk: &DataRisk, to: Option<u64>) -> Status {
+    let service = risk.service.to_string();
+    let advice = if let RiskKind::EarlierImage { earlier, .. } = &risk.kind {
+        let command = CommandLine::wharf(["update", &service, "--image", earlier]);
+        format!("If it can read the data, or you have restored a backup: {command}")
+    } else {
+        let version = to.into_iter().flat_map(|to| ["--to".to_owned(), to.to_string()]);
+        let command = CommandLine::wharf(["rollout", "undo", &service]).args(version).arg("--yes");
+        format!("To return nevertheless, upgrade the client, and run: {command}")
+    };
     reject(Rejection::Precondition(format!(
-        "service {service}: {}. Nothing was changed. If it can read the data, or you have restored a backup: {command}",
-        explain_conversion(conversion)
+        "service {service}: {}. Nothing was changed. {advice}",
+        risk.describe()
     )))
 }
 
@@ -193,10 +191,9 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         let text = format!("this version has failed in release {number}, and may fail again");
         plan.notes.insert(0, PlannedNote::warning(NoteKind::Rollout, service, text));
     }
-    let conversion = find_conversion(&state, &rollback);
-    if let Some(conversion) = &conversion {
-        let note = PlannedNote::danger(NoteKind::Data, &conversion.service, explain_conversion(conversion));
-        plan.notes.insert(0, note);
+    let risk = find_undo_risk(&state, &rollback);
+    if let Some(risk) = &risk {
+        plan.notes.insert(0, PlannedNote::danger(NoteKind::Data, &risk.service, risk.describe()));
     }
     let (release, others) = list_others(&state, &rollback).filter(|_| !is_rolled_back).unwrap_or_default();
     Ok(UndoPlan {
@@ -206,7 +203,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         kept: convert_kept(&rollback.spec.name, &rollback.kept),
         release,
         others,
-        risks_converted_data: conversion.is_some_and(|conversion| conversion.needs_consent),
+        risks_converted_data: risk.is_some_and(|risk| needs_consent(&state, &risk)),
         is_rolled_back,
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::examiner::Examination;
 use crate::access::views::convert_volume;
 use wharf_cluster::{
-    directories::list_hidden_volumes,
+    directories::list_unshared_volumes,
     ids::Timestamp,
     model::{Binding, Service, Task, Volume},
     state::State,
@@ -85,7 +85,7 @@ impl Examination {
             // Both problems have the same id.
             return self;
         }
-        let hidden = list_hidden_volumes(state, service);
+        let hidden = list_unshared_volumes(state, service);
         let written =
             hidden.iter().find(|(volume, _)| state.nodes_with_volume_data(&volume.name).next().is_some());
         if let Some((volume, reader)) = written {

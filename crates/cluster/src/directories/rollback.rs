@@ -74,13 +74,10 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
     older.mounts.extend(added);
 }
 
-/// Returns the volumes that the rollback of `service` has hidden from a service of its stack, each with that
-/// service. It mounts only the project's files of the volume's path, because of one of these:
-///
-/// * The failed update has added the volume, and the automatic rollback has kept the older template.
-/// * The rollback has made the path writable again, and has not changed the other services.
+/// Returns the volumes that the undo of `service` has made writable again, each with a service of the stack that
+/// has not changed, and so mounts only the project's files of that path.
 #[must_use]
-pub fn list_hidden_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a Volume, &'a Service)> {
+pub fn list_unshared_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a Volume, &'a Service)> {
     use RolloutState::{RollbackPaused, RolledBack, RollingBack};
     let rollout = service.rollout.as_ref();
     let rollback =
@@ -91,7 +88,7 @@ pub fn list_hidden_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a 
     let before = list_volume_names(&undone.spec.container);
     let after = list_volume_names(&service.spec.template.container);
     let mut hidden = Vec::new();
-    for volume in before.symmetric_difference(&after).filter_map(|name| state.volume(name)) {
+    for volume in after.difference(&before).filter_map(|name| state.volume(name)) {
         let Some(directory) = volume.spec.directory.as_deref() else { continue };
         let overlaps = |mount: &Mount| {
             let MountKind::Project { source, .. } = &mount.kind else { return false };
@@ -100,11 +97,7 @@ pub fn list_hidden_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a 
         };
         for reader in state.services_of(&service.name.stack).filter(|reader| !reader.removing) {
             let container = &reader.spec.template.container;
-            // If the volume has left the service, an apply has seen it and has decided for the others.
-            let is_affected = reader.id == service.id || after.contains(&*volume.name);
-            if is_affected
-                && container.mounts.iter().any(overlaps)
-                && !list_volume_names(container).contains(&*volume.name)
+            if container.mounts.iter().any(overlaps) && !list_volume_names(container).contains(&*volume.name)
             {
                 hidden.push((&**volume, &**reader));
             }

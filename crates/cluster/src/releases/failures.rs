@@ -1,6 +1,7 @@
 //! Decides whether the failure of a service is rolled back.
 
 use super::{
+    data_risks::returns_in_any_case,
     plan::{explain_no_change, limit_restored_routes, plan_rollback},
     scope::list_abandoned,
     targets::Scope,
@@ -68,20 +69,18 @@ pub(crate) fn plan_automatic_rollback(
     {
         return Err("it is not rolled back, because somebody has changed the stack".to_owned());
     }
-    // The slot of a rejected canary gets the old version anyway, and Swarm's rollback knows nothing of data.
-    let forces_subject = service.runs_canary() || !state.follows_compose(service);
+    let forces_subject = returns_in_any_case(state, service);
     let scope = Scope { state, stack, releases: &releases, subject: Some(name), forces_subject };
-    let targets = scope.find_targets();
+    let refuse = |reason: String| format!("it can't go back: {reason}");
+    let failure = Failure { service: name.to_owned(), message: message.to_owned() };
+    let (mut rollback, targets) = plan_rollback(scope, /* chosen */ None, Some(&failure))
+        .map_err(|rejection| refuse(rejection.to_string()))?;
     if targets
         .iter()
         .any(|(name, target)| target.reverted.is_some_and(|first| has_never_worked(scope, name, first)))
     {
         return Err(NO_EARLIER_VERSION.to_owned());
     }
-    let refuse = |reason: String| format!("it can't go back: {reason}");
-    let failure = Failure { service: name.to_owned(), message: message.to_owned() };
-    let mut rollback =
-        plan_rollback(scope, targets, Some(failure)).map_err(|rejection| refuse(rejection.to_string()))?;
     if let Some(reason) = explain_no_change(scope, &rollback) {
         return Err(refuse(reason));
     }

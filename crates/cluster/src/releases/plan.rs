@@ -3,11 +3,16 @@
 //!
 //! Everything returns, with these exceptions:
 //!
-//! * Some services stay (see `targets`).
-//! * Volumes keep their settings, so that no backup or standby ends.
+//! * Some services stay: for the sake of their data (see `data_risks`), or of other services (see `targets`).
+//! * Volumes keep their settings, and get back the backups and standbys that have ended (see `protections`).
 //! * Published ports keep their limits, so that none is opened.
 
-use super::targets::{Scope, Targets};
+use super::{
+    data_risks::{find_unstarted_image, list_risks},
+    limits::{avoid_missing_dependencies, avoid_risks},
+    protections::restore_protections,
+    targets::{Limits, Scope, Target, Targets},
+};
 use crate::{
     access::limit_routes,
     command::{Failure, Rollback},
@@ -21,16 +26,59 @@ use crate::{
     state::{
         Rejection, State,
         dependency::{has_finished, is_one_shot},
+        stack_specs::declare_backup_secrets,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the rollback that gives the services their `targets`. Without a `failure`, a user has asked for
-/// it.
+/// Returns the rollback that takes the releases of `scope` back as far as that is safe for data, with what each
+/// service gets. `chosen` is the target of the subject, if a user has chosen a version. Without a `failure`, a
+/// user has asked for the rollback.
 ///
 /// # Errors
 /// When the state machine would reject it, for example because another stack has taken a port.
 pub(super) fn plan_rollback(
+    scope: Scope<'_>,
+    chosen: Option<&Target>,
+    failure: Option<&Failure>,
+) -> Result<(Rollback, Targets), Rejection> {
+    let state = scope.state;
+    let mut limits = Limits::new();
+    // A service that stays can make the return of another one unsafe, so each plan is checked as a whole.
+    loop {
+        let mut targets = scope.find_targets(&limits);
+        targets.extend(scope.subject.map(str::to_owned).zip(chosen.cloned()));
+        if avoid_missing_dependencies(scope, &targets, &mut limits) {
+            continue;
+        }
+        let mut rollback = create_rollback(scope, targets.clone(), failure.cloned())?;
+        let events = derive_rollback(state, &rollback)?;
+        let risks = list_risks(state, &rollback, &events);
+        if !avoid_risks(scope, &targets, &risks, /* is_automatic */ failure.is_some(), &mut limits) {
+            add_protections(scope, &mut rollback);
+            return Ok((rollback, targets));
+        }
+    }
+}
+
+/// Brings back the backups and standbys that have ended, unless the state machine would then reject the
+/// rollback. The return of the services matters more.
+fn add_protections(scope: Scope<'_>, rollback: &mut Rollback) {
+    let mut volumes = rollback.spec.volumes.clone();
+    restore_protections(scope, &rollback.undoes, &mut volumes);
+    if volumes == rollback.spec.volumes {
+        return;
+    }
+    let mut protected = rollback.clone();
+    protected.spec.volumes = volumes;
+    declare_backup_secrets(&mut protected.spec);
+    if derive_rollback(scope.state, &protected).is_ok() {
+        *rollback = protected;
+    }
+}
+
+/// Returns the rollback that gives the services their `targets`.
+fn create_rollback(
     scope: Scope<'_>,
     targets: Targets,
     failure: Option<Failure>,
@@ -43,12 +91,19 @@ pub(super) fn plan_rollback(
         failure,
         ..Rollback::default()
     };
+    // The finished release of a named service counts as undone if it has changed no other service.
+    let named = rollback.named.as_ref().and_then(|name| stack.release(targets.get(name)?.reverted?));
+    rollback.undoes.extend(named.filter(|release| release.services.len() == 1).map(|release| release.number));
     let mut services = state.list_declared_specs(&stack.name);
     let mut restored = BTreeSet::new();
     for (name, target) in targets {
         rollback.kept.extend(target.obstacle.map(|reason| (name.clone(), reason)));
-        rollback.unstarted.extend(target.unstarted);
         let service = scope.find_service(&name);
+        if let Some(service) = service
+            && !(scope.forces_subject && scope.subject == Some(&*name))
+        {
+            rollback.unstarted.extend(find_unstarted_image(state, stack, service, target.spec.as_ref()));
+        }
         let Some(mut spec) = target.spec else {
             services.remove(&name);
             continue;
@@ -69,7 +124,6 @@ pub(super) fn plan_rollback(
         services.insert(name, spec);
     }
     rollback.spec = complete_spec(scope, services, &restored)?;
-    derive_rollback(state, &rollback)?;
     Ok(rollback)
 }
 
@@ -209,10 +263,11 @@ fn restore_files(scope: Scope<'_>, files: &[FileUse], spec: &mut StackSpec) {
     }
 }
 
-/// Returns why a rollback would change no service, or `None` if it changes one.
+/// Returns why a rollback would change no service and no volume, or `None` if it changes one.
 pub(super) fn explain_no_change(scope: Scope<'_>, rollback: &Rollback) -> Option<String> {
     let present = scope.state.list_declared_specs(&scope.stack.name);
-    (present == rollback.spec.services).then(|| match rollback.kept.iter().next() {
+    let is_same = present == rollback.spec.services && scope.stack.volumes == rollback.spec.volumes;
+    is_same.then(|| match rollback.kept.iter().next() {
         Some((name, reason)) => format!("{name} stays, because {reason}"),
         None => "its services are the same as before".to_owned(),
     })

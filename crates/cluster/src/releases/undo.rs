@@ -5,7 +5,7 @@ use super::{
     left_failures::find_left_failure,
     plan::{explain_no_change, plan_rollback},
     scope::list_abandoned,
-    targets::{Scope, Target, revert},
+    targets::{Limits, Scope, Target, revert},
 };
 use crate::{
     access::credit_template,
@@ -112,7 +112,7 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
         let later = stack.releases.iter().map(|release| release.number);
         let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();
         let scope = Scope { state, stack, releases: &releases, subject: None, forces_subject: false };
-        let rollback = plan_rollback(scope, scope.find_targets(), /* failure */ None)?;
+        let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
         let Some(reason) = explain_no_change(scope, &rollback) else { return Ok((number, rollback)) };
         // An even older release would take back more than the user expects.
         if to.is_some() || !rollback.kept.is_empty() {
@@ -124,7 +124,7 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
 }
 
 /// Plans the undo of a service's last update, or its return to the template version `to`. If the update is
-/// unfinished, the rest of its release returns too. The service returns even if it may have converted data.
+/// unfinished, the rest of its release returns too. The service returns even if that is a risk for its data.
 ///
 /// # Errors
 /// When there is no such version, or the service cannot return to it.
@@ -139,18 +139,14 @@ pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> 
         releases.clear();
     }
     let scope = Scope { state, stack, releases: &releases, subject: Some(short_name), forces_subject: true };
-    let mut targets = scope.find_targets();
+    let targets = scope.find_targets(&Limits::new());
     let returned = targets.get(short_name).and_then(|target| target.spec.as_ref());
-    if to.is_some() || returned.is_none_or(|spec| spec.template == service.spec.template) {
-        targets.insert(short_name.to_owned(), find_version(stack, service, version)?);
-    }
-    let reverted = targets.get(short_name).and_then(|target| stack.release(target.reverted?));
-    let mut rollback = plan_rollback(scope, targets, /* failure */ None)?;
-    // A finished release counts as undone if it has changed nothing else.
-    rollback
-        .undoes
-        .extend(reverted.filter(|release| release.services.len() == 1).map(|release| release.number));
-    Ok(rollback)
+    let chosen = if to.is_some() || returned.is_none_or(|spec| spec.template == service.spec.template) {
+        Some(find_version(stack, service, version)?)
+    } else {
+        None
+    };
+    Ok(plan_rollback(scope, chosen.as_ref(), /* failure */ None)?.0)
 }
 
 /// Returns the template version to which a service returns by itself.

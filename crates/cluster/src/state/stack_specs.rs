@@ -72,7 +72,7 @@ impl State {
 }
 
 /// Declares the external secrets of the volumes' backups. Without them, the spec would be rejected.
-fn declare_backup_secrets(spec: &mut StackSpec) {
+pub(crate) fn declare_backup_secrets(spec: &mut StackSpec) {
     let policies = spec.volumes.values().filter_map(|volume| volume.backup.as_ref());
     for name in policies.flat_map(|policy| policy.secrets.values()) {
         let external = || FileSpec { external: true, ..FileSpec::default() };

@@ -9,8 +9,8 @@ use wharf_cluster::{
     ids::Millis,
     model::{ReleaseOutcome, RolloutState, ServiceName, ServiceSpec},
     releases::{
-        find_conversion, find_left_failure, plan_acceptance, plan_service_undo, plan_stack_acceptance,
-        plan_stack_undo,
+        RiskKind, find_left_failure, find_undo_risk, plan_acceptance, plan_service_undo,
+        plan_stack_acceptance, plan_stack_undo,
     },
 };
 
@@ -35,7 +35,10 @@ fn apply(world: &mut World, services: Vec<(&str, ServiceSpec)>) {
 
 fn find_converter(world: &World, to: Option<u64>) -> Option<String> {
     let rollback = plan_service_undo(&world.state, &ServiceName::new("shop", "db"), to).unwrap();
-    find_conversion(&world.state, &rollback).map(|conversion| conversion.converter)
+    match find_undo_risk(&world.state, &rollback)?.kind {
+        RiskKind::EarlierImage { converter, .. } => Some(converter),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]
@@ -46,7 +49,7 @@ fn only_an_outside_image_that_has_started_on_data_may_have_converted_it() {
         apply(&mut world, vec![("db", create("db@2"))]);
         find_converter(&world, None)
     };
-    assert_eq!(find_after(&create_database).as_deref(), Some("db@2"));
+    assert_eq!(find_after(&create_database).as_deref(), Some("db"));
     assert_eq!(find_after(&create_server), None);
     let create_build =
         |image: &str| modify(create_database(image), |spec| spec.rollback_hints.is_built = true);

@@ -225,7 +225,7 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
 pub(crate) fn render_risky_undo(service: &str, version: u64, plan: &PlanStackResponse) -> Markup {
     let (number, accepted) = (version.to_string(), plan.version.to_string());
     let fields = [("name", service), ("version", number.as_str()), ("accepted", accepted.as_str())];
-    let question = format!("Can version {version} of {service} read the present data?");
+    let question = format!("Return {service} to version {version}, although that is a risk for its data?");
     html! {
         div #notice role="status" {
             div .card {

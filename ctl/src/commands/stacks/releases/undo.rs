@@ -183,8 +183,8 @@ fn refuse_risk(service: &str, to: Option<u64>) -> Failure {
     let version = to.into_iter().flat_map(|to| ["--to".to_owned(), to.to_string()]);
     let command = CommandLine::wharf(["rollout", "undo", service]).args(version).arg("--yes");
     Failure::failed(format!(
-        "the earlier image of {service} may damage its data, so nothing was changed\n  if it can read the data, or you \
-         have restored a backup: {}",
+        "the earlier version of {service} may damage its data or leave it behind, so nothing was changed\n  if the \
+         warning above does not apply, or you have restored a backup: {}",
         advise(&command)
     ))
 }

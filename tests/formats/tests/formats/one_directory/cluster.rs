@@ -11,7 +11,7 @@ use std::{
 use wharf_agent::volumes::directory::{Delivery, DirectoryCopy, select_merges};
 use wharf_cluster::{
     command::{Command, Envelope, TaskReport},
-    directories::{find_inner_path, has_data, list_hidden_volumes},
+    directories::{find_inner_path, has_data, list_unshared_volumes},
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
@@ -287,7 +287,7 @@ impl Cluster {
 
     /// Returns the services from which the rollback of a service has hidden a volume.
     pub fn list_readers_without_volume(&self, name: &str) -> Vec<String> {
-        let hidden = list_hidden_volumes(&self.state, self.find_service(name));
+        let hidden = list_unshared_volumes(&self.state, self.find_service(name));
         hidden.iter().map(|(_, reader)| reader.name.service.to_string()).collect()
     }
 

@@ -1,0 +1,354 @@
+//! Checks a finished rollback: which of its effects on written data (see [`crate::data_effects`]) put that
+//! data at risk.
+//!
+//! Most effects of a return are harmless, because the earlier release had them too. So each is compared with
+//! what has really run since. The names of the services do not matter, and neither does the kind of storage.
+
+use crate::{
+    command::{Rollback, UnstartedImage},
+    data_effects::{DataEffect, DeclaredVolumes, EffectKind, list_data_effects},
+    event::Event,
+    handlers::derive_rollback,
+    model::{DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Stack, has_same_digest},
+    planted_bugs::{self, Bug},
+    state::{State, dependency::is_one_shot},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Harm that the return of a service may do to its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataRisk {
+    /// Service that returns, or is removed.
+    pub service: ServiceName,
+    /// Data at risk.
+    pub data: DataId,
+    /// What would happen to it.
+    pub kind: RiskKind,
+    /// The same service under another name: the rollback removes one of the two, and creates the other.
+    pub(super) counterpart: Option<String>,
+}
+
+/// Kind of a [`DataRisk`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RiskKind {
+    /// Another image has started on the data, and may have converted it.
+    EarlierImage {
+        /// That image, for people.
+        converter: String,
+        /// Full name of the image to which the service returns.
+        earlier: String,
+    },
+    /// This service goes on writing the data, and has never shared it with the one that returns.
+    SecondWriter(ServiceName),
+    /// The service has started on the data, and would go on without it.
+    LeftData,
+}
+
+impl DataRisk {
+    /// Says what would happen to the data.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let data = &self.data;
+        match &self.kind {
+            RiskKind::EarlierImage { converter, earlier } => {
+                let earlier = match strip_digest(earlier) {
+                    earlier if earlier == converter => "its earlier build",
+                    earlier => earlier,
+                };
+                format!(
+                    "{converter} has started on its data, and may have converted it; {earlier} may fail on that \
+                     data, or damage it"
+                )
+            }
+            RiskKind::SecondWriter(other) => format!("it would write to {data} together with {other}"),
+            RiskKind::LeftData => {
+                format!(
+                    "it has started on {data}, and its earlier version does not get what it has written there"
+                )
+            }
+        }
+    }
+}
+
+/// Returns the risk that the service which a user has named in `rollback` takes. The other services of a
+/// rollback take none.
+#[must_use]
+pub fn find_undo_risk(state: &State, rollback: &Rollback) -> Option<DataRisk> {
+    let named = rollback.named.as_deref()?;
+    let events = derive_rollback(state, rollback).ok()?;
+    list_risks(state, rollback, &events).into_iter().find(|risk| *risk.service.service == *named)
+}
+
+/// Returns whether the cluster returns a service whatever it has done to its data. The slot of a rejected
+/// canary gets the old version anyway, and Swarm's rollback knows nothing of data.
+#[must_use]
+pub fn returns_in_any_case(state: &State, service: &Service) -> bool {
+    service.runs_canary() || !state.follows_compose(service)
+}
+
+/// Returns the first risk of each service in a rollback with these `events`.
+pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -> Vec<DataRisk> {
+    let Some(stack) = state.stack(&rollback.spec.name) else { return Vec::new() };
+    let after = state.with_events(events);
+    let effects = list_data_effects(state, &after, &stack.name, &DeclaredVolumes::new());
+    if effects.is_empty() {
+        return Vec::new();
+    }
+    let check = Check::new(state, &after, stack, rollback);
+    let mut risks = BTreeMap::new();
+    for effect in effects.iter().filter(|effect| *effect.service.stack == *stack.name) {
+        if !risks.contains_key(&effect.service)
+            && let Some(risk) = check.judge(effect)
+        {
+            risks.insert(effect.service.clone(), risk);
+        }
+    }
+    risks.into_values().collect()
+}
+
+/// Returns the present image of a service, if it may only get the spec `restored` because that image has not
+/// started yet.
+pub(super) fn find_unstarted_image(
+    state: &State,
+    stack: &Stack,
+    service: &Service,
+    restored: Option<&ServiceSpec>,
+) -> Option<UnstartedImage> {
+    let name = &*service.name.service;
+    let (release, change) = stack.list_changes(name).find(|(_, change)| change.replaces_tasks)?;
+    let (spec, image) = (&*service.spec, get_image(&service.spec));
+    let is_waiting =
+        change.progress == Progress::Waiting && !state.may_have_run(service, image, release.created);
+    if !is_waiting || is_job(state, &service.name, spec) {
+        return None;
+    }
+    let list_data = |other: &ServiceSpec| state.list_writable_data(&service.name, other, &[spec]);
+    let data = list_data(spec);
+    let matters = restored.is_none_or(|restored| {
+        can_convert(spec, restored, /* is_renamed */ false) || list_data(restored) != data
+    });
+    (matters && !data.is_empty()).then(|| UnstartedImage {
+        service: name.to_owned(),
+        image: image.to_owned(),
+        since: release.created,
+    })
+}
+
+/// Spec of a service, with the data that it can write and the paths of that data.
+struct Writer<'a> {
+    spec: &'a ServiceSpec,
+    data: BTreeMap<DataId, Arc<str>>,
+}
+
+/// The services of a stack as they have run, and as a rollback leaves them. Jobs are left out, because one
+/// that returns does not run.
+struct Check<'a> {
+    state: &'a State,
+    stack: &'a Stack,
+    /// The last spec of each service that may have started, also if the service has been removed.
+    started: BTreeMap<&'a str, Writer<'a>>,
+    restored: BTreeMap<&'a str, Writer<'a>>,
+    /// Existing services that the rollback takes off data on which they have started.
+    leaving: BTreeMap<DataId, &'a str>,
+    /// Services that the rollback creates again, by the repository of their image and the path of their data.
+    revived: BTreeMap<(&'a str, Arc<str>), &'a str>,
+    /// Data that a restored service can write.
+    kept_data: BTreeSet<DataId>,
+}
+
+impl<'a> Check<'a> {
+    fn new(state: &'a State, after: &State, stack: &'a Stack, rollback: &'a Rollback) -> Self {
+        let mut check = Check {
+            state,
+            stack,
+            started: BTreeMap::new(),
+            restored: BTreeMap::new(),
+            leaving: BTreeMap::new(),
+            revived: BTreeMap::new(),
+            kept_data: BTreeSet::new(),
+        };
+        let changed = stack.releases.iter().flat_map(|release| release.services.keys());
+        let names: BTreeSet<&str> =
+            changed.chain(rollback.spec.services.keys()).map(String::as_str).collect();
+        for name in names {
+            let service = ServiceName::new(&stack.name, name);
+            let specs = [find_started_spec(state, stack, &service), rollback.spec.services.get(name)];
+            // Fewer replicas are no risk, so both specs are compared in the same slots.
+            let sizes = Vec::from_iter(specs.into_iter().flatten());
+            let describe = |known: &State, spec: Option<&'a ServiceSpec>| {
+                let spec = spec.filter(|spec| !is_job(state, &service, spec))?;
+                Some(Writer { spec, data: known.list_writable_data(&service, spec, &sizes) })
+            };
+            check.add(name, describe(state, specs[0]), describe(after, specs[1]));
+        }
+        check
+    }
+
+    fn add(&mut self, name: &'a str, started: Option<Writer<'a>>, restored: Option<Writer<'a>>) {
+        if self.state.service_named(&ServiceName::new(&self.stack.name, name)).is_some() {
+            let had = started.iter().flat_map(|started| started.data.keys());
+            let left = had.filter(|data| restored.as_ref().is_none_or(|own| !own.data.contains_key(*data)));
+            self.leaving.extend(left.map(|data| (data.clone(), name)));
+        } else if let Some(restored) = &restored {
+            let repository = get_repository(restored.spec);
+            self.revived.extend(restored.data.values().map(|target| ((repository, target.clone()), name)));
+        }
+        self.kept_data.extend(restored.iter().flat_map(|restored| restored.data.keys().cloned()));
+        self.started.extend(started.map(|started| (name, started)));
+        self.restored.extend(restored.map(|restored| (name, restored)));
+    }
+
+    fn judge(&self, effect: &DataEffect) -> Option<DataRisk> {
+        let (kind, counterpart) = match &effect.kind {
+            EffectKind::AnotherWriter { other } => {
+                self.is_second_writer(effect, other).then(|| (RiskKind::SecondWriter(other.clone()), None))?
+            }
+            EffectKind::AnotherImage { .. } => self.find_conversion(effect)?,
+            _ if effect.cuts_off() => self.find_left_data(effect)?,
+            // The earlier release had as many tasks, and a rollback ends no backup and no standby.
+            _ => return None,
+        };
+        Some(DataRisk { service: effect.service.clone(), data: effect.data.clone(), kind, counterpart })
+    }
+
+    /// Returns false if `other` could already write the data when the returning service last had it.
+    fn is_second_writer(&self, effect: &DataEffect, other: &ServiceName) -> bool {
+        let Check { state, stack, .. } = *self;
+        let writes = |service: &ServiceName, spec: &ServiceSpec| {
+            let own = state.list_writable_data(service, spec, &[spec]);
+            own.keys().any(|own| state.is_same_data(own, &effect.data))
+        };
+        let is_own_stack = other.stack == effect.service.stack;
+        let present = state.service_named(other).map(|present| &*present.spec);
+        let is_server = if is_own_stack {
+            self.restored.contains_key(&*other.service)
+        } else {
+            present.is_some_and(|spec| !is_job(state, other, spec))
+        };
+        if !is_server || !self.restored.contains_key(&*effect.service.service) {
+            return false;
+        }
+        let parting = stack.list_changes(&effect.service.service).find(|(_, change)| {
+            change.before.as_deref().is_some_and(|before| writes(&effect.service, before))
+        });
+        let Some((parting, _)) = parting else { return true };
+        let changes =
+            state.stack(&other.stack).into_iter().flat_map(|stack| stack.list_changes(&other.service));
+        let since = changes.take_while(|(release, _)| {
+            if is_own_stack { release.number >= parting.number } else { release.created >= parting.created }
+        });
+        let earlier = since.last().map_or(present, |(_, change)| change.before.as_deref());
+        earlier.is_none_or(|earlier| !writes(other, earlier))
+    }
+
+    /// Returns the risk of an earlier image, with the service that has the data under another name.
+    fn find_conversion(&self, effect: &DataEffect) -> Option<(RiskKind, Option<String>)> {
+        let name = &*effect.service.service;
+        let restored = self.restored.get(name)?.spec;
+        let own = self.started.get(name).filter(|started| started.data.contains_key(&effect.data));
+        let has_it_now = own.is_some() && self.state.service_named(&effect.service).is_some();
+        let holder = self.leaving.get(&effect.data).copied().filter(|_| !has_it_now);
+        let earlier = get_image(restored).to_owned();
+        // The last writer may be gone, or belong to another stack.
+        let recorded = self.state.find_data(&effect.data).and_then(|record| record.find_last_writer());
+        if let Some(writer) = recorded.filter(|_| !has_it_now && holder.is_none())
+            && !writer.is_run()
+            && own.is_none_or(|own| *get_image(own.spec) != *writer.image)
+            && ImageParts::split(&writer.image).repository == get_repository(restored)
+            && !restored.rollback_hints.is_built
+        {
+            let converter = strip_digest(&writer.image).to_owned();
+            return is_other_image(&writer.image, &earlier)
+                .then_some((RiskKind::EarlierImage { converter, earlier }, None));
+        }
+        let started = holder.and_then(|holder| self.started.get(holder)).or(own)?.spec;
+        let kind = RiskKind::EarlierImage { converter: describe_image(started, restored), earlier };
+        can_convert(started, restored, /* is_renamed */ holder.is_some())
+            .then(|| (kind, holder.map(str::to_owned)))
+    }
+
+    /// Returns the risk that a service goes on without data on which it has started. A new service may simply
+    /// be removed, unless it has replaced one that would return.
+    fn find_left_data(&self, effect: &DataEffect) -> Option<(RiskKind, Option<String>)> {
+        let name = &*effect.service.service;
+        let present = self.state.service_named(&effect.service)?;
+        let started = self.started.get(name)?;
+        let target = started.data.get(&effect.data)?;
+        let is_abandoned = !self.kept_data.contains(&effect.data);
+        let Some(restored) = self.restored.get(name) else {
+            let replaced = self.revived.get(&(get_repository(started.spec), target.clone()))?;
+            return is_abandoned.then(|| (RiskKind::LeftData, Some((*replaced).to_owned())));
+        };
+        // The effect is about the present spec. If that has not started, the earlier one may fit the data.
+        let differs =
+            !restored.data.contains_key(&effect.data) || started.spec.template == present.spec.template;
+        // A service may give up a mount of data that others go on using.
+        let is_cut_off = is_abandoned || restored.spec.template.container.has_mount_at(target);
+        (differs && is_cut_off).then_some((RiskKind::LeftData, None))
+    }
+}
+
+/// Returns the last spec of a service of which a task may have started, or may start at any moment.
+fn find_started_spec<'a>(state: &'a State, stack: &'a Stack, name: &ServiceName) -> Option<&'a ServiceSpec> {
+    let service = state.service_named(name);
+    let mut spec = service.map(|service| &*service.spec);
+    for (release, change) in stack.list_changes(&name.service) {
+        let has_started = |spec: &ServiceSpec| {
+            change.progress != Progress::Waiting
+                || service
+                    .is_some_and(|service| state.may_have_run(service, get_image(spec), release.created))
+        };
+        if spec.is_some_and(has_started) {
+            break;
+        }
+        spec = change.before.as_deref();
+    }
+    spec
+}
+
+/// Returns whether the image of `started` may have left data that the image of `restored` cannot read. The
+/// project's own build has not, because its migrations have to suit the previous release anyway. That does not
+/// hold for the programs of another base image. If the service `is_renamed`, so is its build.
+fn can_convert(started: &ServiceSpec, restored: &ServiceSpec, is_renamed: bool) -> bool {
+    // `wharf update --image` keeps the hints, whatever image it names.
+    let is_own_build = started.rollback_hints.is_built
+        && (is_renamed || get_repository(started) == get_repository(restored))
+        && !has_other_base(started, restored);
+    is_other_image(get_image(started), get_image(restored)) && !is_own_build
+}
+
+fn has_other_base(first: &ServiceSpec, second: &ServiceSpec) -> bool {
+    let (first, second) = (&first.rollback_hints.base_image, &second.rollback_hints.base_image);
+    !first.is_empty() && !second.is_empty() && first != second
+}
+
+fn is_other_image(first: &str, second: &str) -> bool {
+    first != second && !has_same_digest(first, second) && !planted_bugs::is_active(Bug::ConversionIgnored)
+}
+
+/// Names the image of `started` so that people can tell it from that of `restored`.
+fn describe_image(started: &ServiceSpec, restored: &ServiceSpec) -> String {
+    if has_other_base(started, restored) {
+        return format!("a build from {}", started.rollback_hints.base_image);
+    }
+    strip_digest(get_image(started)).to_owned()
+}
+
+fn is_job(state: &State, name: &ServiceName, spec: &ServiceSpec) -> bool {
+    spec.mode.is_job() || state.service_named(name).is_some_and(|service| is_one_shot(state, service))
+}
+
+fn get_image(spec: &ServiceSpec) -> &str {
+    &spec.template.container.image
+}
+
+fn get_repository(spec: &ServiceSpec) -> &str {
+    ImageParts::split(get_image(spec)).repository
+}
+
+fn strip_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(tagged, _)| tagged)
+}
