@@ -23,7 +23,7 @@ use crate::{
     access::{Requester, audit},
     core::{Core, propose::WriteError},
     features::{
-        plans::{Change, NodeImages, plan_change},
+        plans::{Change, ImageReader, NodeImages, plan_change},
         registry_lookup::choose_nodes,
         volume_jobs,
     },
@@ -33,8 +33,9 @@ use check::{AnswerCache, Check};
 use wharf_cluster::{
     access::Rights,
     command::Command,
+    data_effects::{DeclaredVolumes, apply_command, list_images_to_read},
     image_updates::{
-        create_check_result, create_update, find_due_image, find_policy, is_check_due,
+        create_check_result, create_update, find_data_obstacle, find_due_image, find_policy, is_check_due,
         list_volumes_to_back_up,
     },
     model::{ImageCheckResult, Service},
@@ -48,6 +49,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECKS: usize = 8;
 /// Delay after a result could not be stored. Without it, the registry would be asked again each second.
 const FAILURE_DELAY: Duration = Duration::from_secs(30);
+/// Longest wait for the `VOLUME` instructions of an image.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest reason in the state, in characters. It can come from a registry.
 const MAX_REASON_LENGTH: usize = 500;
 /// Name of the caller in the audit log.
@@ -158,8 +161,18 @@ impl Job {
             let Some(image) = find_due_image(&state, service, core.proposer.now()) else { return Ok(()) };
             (image, list_volumes_to_back_up(&state, service))
         };
+        // This comes before the backup, which a stopped update would repeat at each interval.
+        if let Some(obstacle) = self.check_data(&image).await {
+            return self.record(obstacle).await;
+        }
         if let Err(error) = volume_jobs::back_up_before_update(core, &self.sessions, &volumes).await {
             return self.record(ImageCheckResult::Postponed(shorten(&error))).await;
+        }
+        // The first write may have come during the backup.
+        if !volumes.is_empty()
+            && let Some(obstacle) = self.check_data(&image).await
+        {
+            return self.record(obstacle).await;
         }
         // The backup may have taken long. An admin may have revoked a permit or turned off updates by labels
         // meanwhile, so the policy and the permissions are checked with the current state.
@@ -183,6 +196,23 @@ impl Job {
         }
         let entry = audit::attribute(entry, AUDIT_NAME, Ipv4Addr::UNSPECIFIED.into());
         core.proposer.propose_audited(/* request */ None, command, Some(Box::new(entry))).await.map(drop)
+    }
+
+    /// Returns why the update to `image` must wait for a person, if it is a risk for data.
+    async fn check_data(&self, image: &str) -> Option<ImageCheckResult> {
+        let state = self.core.published.state();
+        let stack = &self.service.name.stack;
+        // The later steps report why an update is refused.
+        let after = apply_command(&state, &create_update(&state, &self.service, image).ok()?).ok()?;
+        let rights = Rights::ADMIN;
+        let reader = NodeImages::for_leader(&self.core, &rights);
+        let mut declared = DeclaredVolumes::new();
+        for image in list_images_to_read(&state, &after, stack) {
+            if let Ok(Some(paths)) = tokio::time::timeout(READ_TIMEOUT, reader.read_volumes(&image)).await {
+                declared.insert(image, paths);
+            }
+        }
+        find_data_obstacle(&state, &after, stack, &declared)
     }
 
     /// Makes the plan of an update, and returns its remarks as one line, the most harmful first.

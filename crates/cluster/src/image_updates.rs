@@ -4,7 +4,7 @@
 //! 1. When `is_check_due`, it asks the registry, and records the new images as *candidates*.
 //! 2. A candidate waits for its minimum age, the maintenance window, and a healthy service
 //!    (`find_due_image`).
-//! 3. The leader backs up the volumes (`list_volumes_to_back_up`), and proposes the update (`create_update`).
+//! 3. Unless the update is a risk for data (`find_data_obstacle`), the leader backs up the volumes (`list_volumes_to_back_up`), and proposes the update (`create_update`).
 //!
 //! `assess` describes this progress for users. An image is *skipped* once a rollback or a user has taken it
 //! away from the service, and is not installed automatically again. A *one-shot* service runs once for each
@@ -33,11 +33,13 @@ pub use policy::{WATCHTOWER_PREFIX, find_policy};
 use crate::{
     access::Refusal,
     command::Command,
+    data_effects::{DeclaredVolumes, EffectKind, list_data_effects},
     handlers::check_as_authors,
     ids::Timestamp,
+    level::Level,
     model::{
-        ExcludedImage, Exclusion, ImageCandidate, ImageParts, ImagePolicy, Service, TaskState,
-        has_same_digest,
+        ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageParts, ImagePolicy, Service,
+        TaskState, has_same_digest,
     },
     state::{State, dependency::is_one_shot},
 };
@@ -68,7 +70,7 @@ pub enum Stage {
     Updating,
     /// The newest image was rolled back.
     Failed,
-    /// A new image needs a person: the backup fails, or the service's author lacks a right.
+    /// A new image needs a person: the backup fails, data is at risk, or the service's author lacks a right.
     Blocked,
     /// The registry gives no answer.
     Unchecked,
@@ -115,6 +117,12 @@ pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assess
     let policy = find_active_policy(state, service)?;
     let assessment = assess_images(state, service, &policy, now);
     Some(match (&service.image_history.postponed, assessment.stage) {
+        (Some(stop), Stage::Due | Stage::Waiting) if stop.needs_person => {
+            Assessment::new(Stage::Blocked, &assessment.image, stop.since, &stop.reason).with_remedy(
+                "to see what the update does to the data, and to decide",
+                list_update_commands(state, service, &assessment.image),
+            )
+        }
         (Some(failure), Stage::Due | Stage::Waiting) => {
             Assessment::new(Stage::Blocked, &assessment.image, failure.since, &failure.reason).with_remedy(
                 "the update follows a good backup; see",
@@ -181,6 +189,27 @@ pub fn create_update(state: &State, service: &Service, image: &str) -> Result<Co
         check_as_authors(state, changed, &command)?;
     }
     Ok(command)
+}
+
+/// Returns the result that stops an update of `stack` which does more to data than give it the new image.
+/// `after` is the state with the update, and `declared` has the images that could be read.
+#[must_use]
+pub fn find_data_obstacle(
+    state: &State,
+    after: &State,
+    stack: &str,
+    declared: &DeclaredVolumes,
+) -> Option<ImageCheckResult> {
+    let mut effects = list_data_effects(state, after, stack, declared).into_iter();
+    let effect = effects.find(|effect| !matches!(effect.kind, EffectKind::AnotherImage { .. }))?;
+    // The users of this stack read the reason.
+    let text = effect.describe_for(state, &|other| other == stack);
+    let reason = format!("the update would change the data of {}: {text}", effect.service);
+    Some(if state.level() >= Level::GUARDED_IMAGE_UPDATES {
+        ImageCheckResult::Stopped(reason)
+    } else {
+        ImageCheckResult::Postponed(reason)
+    })
 }
 
 /// Returns the image names whose digests a check asks the registry for, the best first. `tags` are the tags

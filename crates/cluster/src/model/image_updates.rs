@@ -76,7 +76,7 @@ pub struct ImageHistory {
     pub candidates: Vec<ImageCandidate>,
     /// Set while checks fail.
     pub unanswered: Option<ImageSetback>,
-    /// Set while the backup before an update fails.
+    /// Set while the backup before an update fails, or the update is a risk for data.
     pub postponed: Option<ImageSetback>,
     /// Images that a rollback or a user has taken away, oldest first. The cluster does not install them
     /// again.
@@ -147,6 +147,9 @@ pub struct ImageSetback {
     pub at: Timestamp,
     /// Its reason.
     pub reason: String,
+    /// True if the update itself is a risk for data, so that a person has to make it. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_person: bool,
 }
 
 /// Update that the cluster has made by itself.
@@ -176,6 +179,8 @@ pub enum ImageCheckResult {
     /// The check has succeeded. Unlike `Found`, this also has the details of `ImageFindings`. (Since feature
     /// level 7.)
     Examined(Box<ImageFindings>),
+    /// The update would do this to data, besides giving it the new image. (Since feature level 9.)
+    Stopped(String),
 }
 
 /// Parts of the name of an image.

@@ -37,10 +37,14 @@ pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
     })
 }
 
-/// Records the result of a check for new images, or the failure of the backup before an update (`Postponed`).
+/// Records the result of a check for new images, or why an update does not begin.
 /// The command is ignored if the service no longer has this `version`.
 pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Handler<'_> {
-    let level = if matches!(news, ImageCheckResult::Examined(_)) { Level::SEVENTH } else { Level::SIXTH };
+    let level = match news {
+        ImageCheckResult::Stopped(_) => Level::GUARDED_IMAGE_UPDATES,
+        ImageCheckResult::Examined(_) => Level::SEVENTH,
+        _ => Level::SIXTH,
+    };
     Rules::for_controllers(level).with_events(move |state| {
         let Ok(service) = find_unchanged(state, id, version) else { return Vec::new() };
         let previous = &*service.image_history;
@@ -48,7 +52,8 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
         // A repeated failure keeps the time of the first one.
         let describe_failure = |earlier: &Option<ImageSetback>, reason: &String| {
             let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
-            Some(ImageSetback { since, at: now, reason: reason.clone() })
+            let needs_person = matches!(news, ImageCheckResult::Stopped(_));
+            Some(ImageSetback { since, at: now, reason: reason.clone(), needs_person })
         };
         let mut history = previous.clone();
         match news {
@@ -64,7 +69,7 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
                 history.checked = now;
                 history.unanswered = describe_failure(&previous.unanswered, reason);
             }
-            ImageCheckResult::Postponed(reason) => {
+            ImageCheckResult::Postponed(reason) | ImageCheckResult::Stopped(reason) => {
                 history.postponed = describe_failure(&previous.postponed, reason);
             }
         }
