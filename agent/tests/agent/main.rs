@@ -7,6 +7,7 @@ mod build;
 mod command_line;
 mod container_settings;
 mod containers;
+mod data;
 mod directories;
 mod dns;
 mod end_to_end;

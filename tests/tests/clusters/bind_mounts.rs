@@ -2,7 +2,7 @@
 //! test cluster share the machine's disk, so each has its own path.
 
 use std::{fs, path::Path};
-use wharf_tests::{Cluster, Terminal, import_busybox, wait_until};
+use wharf_tests::{Cluster, Options, Terminal, import_busybox, wait_until};
 
 /// Returns a stack with a database that reports whether it has found its data. `directory` contains one for
 /// each node.
@@ -85,6 +85,50 @@ fn a_database_stays_on_the_node_with_its_directory_until_a_user_moves_it() {
     cluster.run_ok(&arguments);
     assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, other);
     wait_for_log(&cluster, "found 1 rows");
+}
+
+/// Returns a stack whose service takes a moment to stop, and logs its start and its end in `path`.
+fn slow_writer_stack(image: &str, service: &str, path: &str) -> String {
+    format!(
+        r#"name: shop
+services:
+  {service}:
+    image: {image}
+    restart: always
+    command:
+      - /bin/sh
+      - -c
+      - |
+        trap 'sleep 2; echo end-{service} >> /data/log; exit' TERM
+        echo start-{service} >> /data/log
+        while :; do sleep 1 & wait; done
+    volumes: ["{path}:/data"]
+    deploy: {{ update_config: {{ monitor: 0s }} }}
+"#
+    )
+}
+
+#[test]
+fn a_task_starts_after_its_renamed_predecessor_and_only_with_its_directory() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let (path, away) = (cluster.path("db"), cluster.path("away"));
+    let wait_for_lines = |count: usize| {
+        let read = || fs::read_to_string(Path::new(&path).join("log")).ok();
+        wait_until("the log", 60, read, |log| log.as_ref().is_some_and(|log| log.lines().count() == count))
+    };
+    cluster.apply(&slow_writer_stack(&image, "db", &path));
+    wait_for_lines(1);
+    cluster.apply(&slow_writer_stack(&image, "postgres", &path));
+    assert_eq!(wait_for_lines(3).as_deref(), Some("start-db\nend-db\nstart-postgres\n"));
+
+    fs::rename(&path, &away).expect("move the directory");
+    cluster.run_ok(&["restart", "shop/postgres", "--detach"]);
+    let message = wait_for_message(&cluster, "shop/postgres", "is missing on");
+    assert!(!Path::new(&path).exists());
+    let (_, command) = message.split_once("wharf ").expect("the message contains a command");
+    cluster.run_ok(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(wait_for_lines(1).as_deref(), Some("start-postgres\n"));
 }
 
 /// Returns a stack whose task starts only on the nodes with a directory in `directory`.

@@ -6,7 +6,7 @@
 
 use super::State;
 use crate::{
-    ids::{NodeId, ServiceId, Timestamp},
+    ids::{ServiceId, Timestamp},
     model::{ContainerSpec, DataId, DataMount, DesiredState, Mode, Service, Slot, Task, TaskState},
 };
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
@@ -38,7 +38,7 @@ impl State {
     pub(super) fn find_replaced_writer(
         &self,
         (service, container): (&Service, &ContainerSpec),
-        (slot, node): (Slot, Option<NodeId>),
+        slot: Slot,
         may_share: impl Fn(&Service, &Task) -> bool,
     ) -> Option<&Arc<Task>> {
         let removed = self.removing_services.iter().filter_map(|(_, id)| self.service(*id));
@@ -54,7 +54,7 @@ impl State {
                 let may_write = !task.is_final()
                     && task.desired != DesiredState::Ready
                     && other.writes_data(task.template_version);
-                let is_elsewhere = matches!(slot, Slot::Node(_)) && task.node != node && node.is_some();
+                let is_elsewhere = matches!(slot, Slot::Node(node) if task.node != Some(node));
                 if !may_write
                     || (other.id, task.slot) == (service.id, slot)
                     || (is_elsewhere && !self.writes_shared_data(task))

@@ -91,7 +91,7 @@ impl State {
                 return self.list_removed_with_directory(service).find_map(find_writer);
             }
             let container = &service.templates.get(&claim.template_version)?.spec.container;
-            self.find_replaced_writer((service, container), (claim.slot, claim.node), may_share)
+            self.find_replaced_writer((service, container), claim.slot, may_share)
         })
     }
 

@@ -72,6 +72,7 @@ mod registries;
 mod registry_roles;
 mod releases;
 mod removals;
+mod replaced_writers;
 mod reported_texts;
 mod requests;
 mod restarts;

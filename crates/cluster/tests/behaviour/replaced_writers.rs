@@ -1,0 +1,119 @@
+//! A task waits for the writer that it replaces under any name, and for no other one.
+
+use crate::world::{
+    World,
+    spec::{modify, replicated, volume_mount},
+};
+use wharf_cluster::{
+    command::Command,
+    model::{Condition, Dependency, Mount, MountKind, ServiceSpec, Submounts},
+};
+
+const MINUTE: u64 = 60_000;
+
+/// Returns a service that mounts a volume or an absolute path.
+fn create_writer(source: &str, replicas: u32) -> ServiceSpec {
+    let mut mount = volume_mount(source);
+    if source.starts_with('/') {
+        let kind = MountKind::Bind {
+            source: source.to_owned(),
+            create_host_path: true,
+            propagation: None,
+            submounts: Submounts::Included,
+        };
+        mount = Mount { kind, ..mount };
+    }
+    modify(replicated("db:1", replicas), |spec| spec.template.container.mounts = vec![mount])
+}
+
+fn add_dependency(spec: ServiceSpec, name: &str) -> ServiceSpec {
+    let dependency = Dependency { condition: Condition::Healthy, required: true, restart: false };
+    modify(spec, |spec| spec.depends_on.extend([(name.to_owned(), dependency)]))
+}
+
+/// Starts the stack `shop` on one node, whose containers then do not end when they are asked to.
+fn start_shop(services: Vec<(&str, ServiceSpec)>) -> World {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", services).unwrap();
+    world.run_until_idle();
+    world.run_for(MINUTE);
+    ignore_stops(&mut world, true);
+    world
+}
+
+fn ignore_stops(world: &mut World, ignores_stop: bool) {
+    for agent in world.agents.values_mut() {
+        agent.ignores_stop = ignores_stop;
+    }
+}
+
+/// Returns whether `service` starts only once the stopping tasks end. It has to run in the end.
+fn waits(mut world: World, service: &str) -> bool {
+    world.run_for(MINUTE);
+    let has_waited = world.running(service).is_empty();
+    ignore_stops(&mut world, false);
+    world.run_for(MINUTE);
+    assert!(!world.running(service).is_empty(), "{service} does not start");
+    has_waited
+}
+
+#[test]
+fn a_renamed_service_waits_for_its_data_only() {
+    let cases = [
+        ("shop_data", "shop_data", true),
+        ("/srv/db", "/srv/db/", true),
+        ("/srv/db", "/srv/db/base", true),
+        ("/srv/db", "/srv/db2", false),
+        ("shop_data", "shop_other", false),
+        ("/", "/srv/db", false),
+        ("/srv/db", "/", false),
+    ];
+    for (old, new, expected) in cases {
+        let mut world = start_shop(vec![("db", create_writer(old, 1))]);
+        world.apply("shop", vec![("postgres", create_writer(new, 1))]).unwrap();
+        assert_eq!(waits(world, "shop/postgres"), expected, "{old}, then {new}");
+    }
+}
+
+#[test]
+fn a_stack_of_another_name_waits() {
+    let mut world = start_shop(vec![("db", create_writer("/srv/db", 1))]);
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.apply("store", vec![("db", create_writer("/srv/db", 1))]).unwrap();
+    assert!(waits(world, "store/db"));
+}
+
+#[test]
+fn a_writer_that_stops_after_its_dependents_is_waited_for() {
+    let web = add_dependency(replicated("web:1", 1), "db");
+    let mut world = start_shop(vec![("db", create_writer("shop_data", 1)), ("web", web)]);
+    world.apply("shop", vec![("postgres", create_writer("shop_data", 1))]).unwrap();
+    assert!(waits(world, "shop/postgres"));
+}
+
+#[test]
+fn a_service_that_hands_its_volume_over_is_waited_for_unless_it_needs_the_new_one() {
+    let without_data = || replicated("db:1", 1);
+    for (app, expected) in [(without_data(), true), (add_dependency(without_data(), "db"), false)] {
+        let mut world = start_shop(vec![("app", create_writer("shop_data", 1))]);
+        world.apply("shop", vec![("app", app), ("db", create_writer("shop_data", 1))]).unwrap();
+        assert_eq!(waits(world, "shop/db"), expected);
+    }
+}
+
+#[test]
+fn services_that_share_a_volume_do_not_wait_for_each_other() {
+    let writer = || create_writer("shop_uploads", 1);
+    let mut world = start_shop(vec![("web", writer()), ("worker", writer())]);
+    world.apply("shop", vec![("web", writer())]).unwrap();
+    let crashed = world.running("shop/web")[0].id;
+    let now = world.now;
+    world.agents.values_mut().for_each(|agent| agent.fail(crashed, now));
+    assert!(!waits(world, "shop/web"));
+
+    // The first service goes on with the volume.
+    let mut world = start_shop(vec![("web", writer())]);
+    let updated = modify(writer(), |spec| spec.template.container.image = "db:2".to_owned());
+    world.apply("shop", vec![("web", updated), ("worker", writer())]).unwrap();
+    assert!(!waits(world, "shop/worker"));
+}
