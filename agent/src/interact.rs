@@ -24,6 +24,7 @@ mod port_forward;
 mod processes;
 mod signals;
 mod stdio;
+mod volume_copy;
 
 pub(crate) use processes::to_usage;
 
@@ -126,6 +127,9 @@ async fn run(
         Some(What::DescribeNode(request)) => {
             return node_details::describe(worker, builder, request, sender).boxed().await;
         }
+        Some(What::CopyVolume(request)) => {
+            return volume_copy::copy(worker, request, client, sender).boxed().await;
+        }
         what => what,
     };
     let found = worker.wait_until(|| worker.find_task(&request.task));
@@ -178,9 +182,10 @@ fn interact_with_task<'a>(
         Some(What::Resize(request)) => containers::resize(task, request).boxed(),
         // The caller handles the interactions with the node. `Run` creates a task, so the leading controller
         // handles it.
-        Some(What::Build(_) | What::Image(_) | What::DescribeNode(_) | What::Run(_)) | None => {
-            ready(Err(refusal(Code::InvalidArgument, "the request contains no interaction"))).boxed()
-        }
+        Some(
+            What::Build(_) | What::Image(_) | What::DescribeNode(_) | What::CopyVolume(_) | What::Run(_),
+        )
+        | None => ready(Err(refusal(Code::InvalidArgument, "the request contains no interaction"))).boxed(),
     }
 }
 

@@ -73,6 +73,33 @@ fn check_checkpoint_name(action: &v1::checkpoint_action::Action) -> Result<(), I
     }
 }
 
+fn check_copy_out(copy: &v1::CopyOut) -> Result<(), Invalid> {
+    check_path("path", &copy.path)?;
+    // Name of a copied directory in the archive. If it is empty, the directory keeps its own name.
+    match &copy.name[..] {
+        b"" | b"." | b"/" => Ok(()),
+        _ => Err(Invalid::new("name", "must be empty, \".\" or \"/\"")),
+    }
+}
+
+fn check_copy_in(copy: &v1::CopyIn) -> Result<(), Invalid> {
+    check_path("path", &copy.path)?;
+    limits::check_text("user", &copy.user)?;
+    copy.source.as_ref().map_or(Ok(()), |source| check_file_name("source.name", &source.name))
+}
+
+fn check_volume_copy(request: &v1::CopyVolume) -> Result<(), Invalid> {
+    use v1::copy_volume::Direction;
+    match &request.direction {
+        Some(Direction::CopyOut(copy)) => check_copy_out(copy),
+        Some(Direction::CopyIn(copy)) if copy.user.is_empty() => check_copy_in(copy),
+        Some(Direction::CopyIn(_)) => {
+            Err(Invalid::new("user", "must be empty, because a volume has no users"))
+        }
+        None => Err(Invalid::new("direction", "is missing")),
+    }
+}
+
 /// Checks a client's request. The caller checks its target, which is the task or node that it is meant for.
 ///
 /// # Errors
@@ -117,19 +144,9 @@ pub fn check_interaction(interaction: &v1::Interaction) -> Result<(), Invalid> {
                 limits::check_text("user.password", &user.password)
             })
         }
-        Some(What::CopyOut(copy)) => {
-            check_path("path", &copy.path)?;
-            // Name of a copied directory in the archive. If it is empty, the directory keeps its own name.
-            match &copy.name[..] {
-                b"" | b"." | b"/" => Ok(()),
-                _ => Err(Invalid::new("name", "must be empty, \".\" or \"/\"")),
-            }
-        }
-        Some(What::CopyIn(copy)) => {
-            check_path("path", &copy.path)?;
-            limits::check_text("user", &copy.user)?;
-            copy.source.as_ref().map_or(Ok(()), |source| check_file_name("source.name", &source.name))
-        }
+        Some(What::CopyOut(copy)) => check_copy_out(copy),
+        Some(What::CopyIn(copy)) => check_copy_in(copy),
+        Some(What::CopyVolume(request)) => check_volume_copy(request),
         Some(What::Kill(kill)) => {
             check_signal(kill.signal)?;
             kill.stop.as_ref().map_or(Ok(()), check_stop)

@@ -93,7 +93,8 @@ impl<'a> Layers<'a> {
             .map_err(|error| failed(self.task_handle, error))?;
         let name = PathBuf::from("./");
         let ids = self.view.ids.clone();
-        copy::send_archive(self.task_handle, root, name, ids, MountedContent::Skipped, sender).await
+        copy::send_archive(&self.task_handle.to_place(), root, name, ids, MountedContent::Skipped, sender)
+            .await
     }
 
     /// Creates an image from the changes. The request selects one of three destinations:

@@ -14,25 +14,27 @@
 //! * `conflicts/content`: the project's versions of the files that a container has changed or deleted
 //! * `conflicts/removed/content`: an empty file for each file that a container has changed, and the project
 //!   has removed
+//! * `edits.json`: the edits of the project that have stopped an apply, with the user's choices (`edits`)
 //!
 //! Containers can change all of `_data` at any time. So paths are resolved without following symbolic links,
 //! and the record is untrusted input.
 
 mod conflicts;
+mod edits;
 mod merge;
 mod remaining_version;
 mod uploaded;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Metadata};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, join_paths};
@@ -45,6 +47,8 @@ pub use uploaded::record_upload;
 const RECORD_NAME: &str = "delivered.json";
 const REMOVAL_CONFLICTS: &str = "conflicts/removed";
 const UNWRITTEN_MARK: &str = "unwritten";
+/// File in `_data` that gets its final name when it is complete.
+const INCOMING_NAME: &str = ".incoming";
 /// Largest size of a record in bytes.
 const MAX_RECORD_BYTES: u64 = 32 << 20;
 /// Largest number of conflicts that are listed.
@@ -122,12 +126,35 @@ impl DataRoot {
     /// Reads the record. A missing or invalid record is returned as an empty one. All files then count as
     /// written by a container, so none is replaced.
     fn read_record(&self) -> io::Result<Record> {
-        let Some(file) = if_exists(self.open(RECORD_NAME))?.filter(|file| file.metadata().is_file()) else {
-            return Ok(Record::new());
+        self.read_json(RECORD_NAME)
+    }
+
+    /// Reads one of the agent's files. If it is missing or invalid, returns the default.
+    fn read_json<T: DeserializeOwned + Default>(&self, name: &str) -> io::Result<T> {
+        let Some(file) = if_exists(self.open(name))?.filter(|file| file.metadata().is_file()) else {
+            return Ok(T::default());
         };
         let mut text = Vec::new();
         File::open(file.path())?.take(MAX_RECORD_BYTES).read_to_end(&mut text)?;
         Ok(serde_json::from_slice(&text).unwrap_or_default())
+    }
+
+    /// Writes one of the agent's files atomically and durably.
+    fn write_json(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
+        self.replace(name, |incoming| {
+            let mut file = create_file(incoming)?;
+            file.write_all(&serde_json::to_vec(value)?)?;
+            file.sync_all()
+        })?;
+        self.0.sync_all()
+    }
+
+    /// Replaces a path atomically: `create` makes the entry under a temporary name, which is then renamed.
+    fn replace(&self, path: &str, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let incoming = self.locate(INCOMING_NAME)?;
+        if_exists(fs::remove_file(&incoming.path))?;
+        create(&incoming.path)?;
+        fs::rename(&incoming.path, &self.locate(path)?.path)
     }
 
     /// Creates the directories that lead to a path: `a` and `a/b` for `a/b/c`.
@@ -145,6 +172,10 @@ impl DataRoot {
             created => created,
         }
     }
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Returns whether a file is a mount point from `create_mount_point`, which marks it with size 0 and time 0.
@@ -261,7 +292,8 @@ impl DirectoryCopy {
     /// Returns up to `MAX_CONFLICTS` files that both a container and the project have changed, by their paths
     /// in `content`.
     pub fn list_conflicts(&self) -> Vec<String> {
-        let mut paths = Vec::new();
+        let edits = self.open_root().and_then(|root| root.read_edits()).unwrap_or_default();
+        let mut paths = Vec::from_iter(edits.list_undecided().take(MAX_CONFLICTS));
         for directory in [CONFLICTS_NAME, REMOVAL_CONFLICTS] {
             let conflicts = self.open_root().and_then(|root| root.open(&join_paths(directory, CONTENT_NAME)));
             let Ok(conflicts) = conflicts else { continue };
@@ -275,7 +307,7 @@ impl DirectoryCopy {
                 // more.
                 let is_resolved =
                     directory == REMOVAL_CONFLICTS && !self.contains(&Self::locate_content(&path));
-                if !file.metadata().is_dir() && !is_resolved {
+                if !file.metadata().is_dir() && !is_resolved && !paths.contains(&path) {
                     paths.push(path);
                 }
                 Ok(())

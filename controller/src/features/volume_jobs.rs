@@ -7,7 +7,8 @@
 //!
 //! Kinds of jobs:
 //! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
-//! * `inner_volumes`: chooses the nested directories of a restore
+//! * `inner_volumes`: chooses the nested directories of a restore; `kept_files`: guards a node's directory
+//! * `conflicts`: finds and ends the conflicts in the copies of a project's paths
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
 //! * `registry_backups`: adds the images of the cluster's registry to each backup of the state
 //! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
@@ -33,6 +34,7 @@ mod handover;
 mod inner_volumes;
 mod job;
 mod job_volume;
+mod kept_files;
 mod legacy_copy;
 mod locks;
 mod moves;
@@ -53,6 +55,7 @@ mod transfer;
 mod unfinished;
 mod upload;
 
+pub(crate) use conflicts::{Delivery, check_deliveries};
 pub(crate) use csi_record::change_csi_record;
 pub(crate) use job::Job;
 pub(crate) use job_volume::JobVolume;

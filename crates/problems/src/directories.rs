@@ -14,7 +14,7 @@ use wharf_cluster::{
     model::{ImageMount, ServiceName},
 };
 use wharf_proto::{
-    project::{CONFLICTS_NAME, CONTENT_NAME},
+    project::CONTENT_NAME,
     v1::{Problem, Volume},
 };
 
@@ -86,15 +86,12 @@ pub fn find_conflict_problem(volume: &Volume) -> Option<Problem> {
     let format_file_path = |inner: &String| wharf_proto::project::join_paths(path, inner);
     let files = Vec::from_iter(volume.conflicts.iter().map(format_file_path)).join(", ");
     let reason = format!(
-        "Both the project and a container or an upload have changed {files}. The containers keep their version, and that of the project is in \
-         the directory {CONFLICTS_NAME} of volume {name}. A file that the project has removed stays until you delete it."
+        "Both the project and a container or an upload have changed {files}. The containers keep their version until you \
+         choose. A file that the project has removed stays until you delete it."
     );
     let remedies = vec![
         advise("Keep the container's version:", &["volume", "resolve", name, "--keep", "container"]),
-        advise(
-            "Or replace it by the project's, and restart the services:",
-            &["volume", "resolve", name, "--keep", "project"],
-        ),
+        advise("Or replace it by the project's:", &["volume", "resolve", name, "--keep", "project"]),
     ];
     let title = format!("Changes of {path} have not arrived in {}", volume.stack);
     let problem = create_problem(Kind::FileConflict, name, Severity::Warning, title, &reason, remedies);

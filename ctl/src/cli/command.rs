@@ -118,7 +118,7 @@ Examples:
     ///
     /// A task that exits is restarted according to the restart policy of its service.
     Kill(Kill),
-    /// Copy files between a running task and the local file system
+    /// Copy files between a running task or a volume and the local file system
     ///
     /// Write a path in a task as TASK:PATH, or as SERVICE:PATH for the first running task of a service. Use -
     /// to write a tar archive to standard output or to read one from standard input. Write ./NAME for a local
@@ -131,6 +131,8 @@ Examples:
     /// Volumes and other mounts are included as the task sees them. Symbolic links cannot lead out of the
     /// task or out of the destination directory. Files copied into a task belong to its root user, and files
     /// copied from a task belong to you, unless --archive is given.
+    ///
+    /// VOLUME:PATH needs no running task. Files copied into a volume get the owner of its root directory.
     Cp(Cp),
     /// Forward local ports to a task
     ///

@@ -309,7 +309,8 @@ Examples:
   wharf cp nginx.conf shop/web.3:/etc/nginx/
   wharf cp -a shop/db.1:/var/lib/data/. backup/
   wharf cp shop/web.3:/etc - | tar tv
-  tar c assets | wharf cp - shop/web.3:/srv")]
+  tar c assets | wharf cp - shop/web.3:/srv
+  wharf cp chat_dir.files:/homeserver.yaml files/")]
 pub struct Cp {
     /// Copy the target of a symbolic link instead of the link
     #[arg(short = 'L', long)]
@@ -317,10 +318,10 @@ pub struct Cp {
     /// Preserve owners (user and group IDs) and all attributes
     #[arg(short, long)]
     pub archive: bool,
-    /// TASK:PATH, a local path, or - for a tar archive on standard input
+    /// TASK:PATH, VOLUME:PATH, a local path, or - for a tar archive on standard input
     #[arg(value_name = "SOURCE")]
     pub source: OsString,
-    /// TASK:PATH, a local path, or - for a tar archive on standard output
+    /// TASK:PATH, VOLUME:PATH, a local path, or - for a tar archive on standard output
     #[arg(value_name = "DESTINATION")]
     pub destination: OsString,
 }

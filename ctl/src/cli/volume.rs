@@ -129,12 +129,13 @@ Examples:
     },
     /// Choose the version of files that both a container and the project have changed
     ///
-    /// The other version is deleted. A file keeps its owner, and one that the project has removed stays.
+    /// The other version is deleted. A file keeps its owner, and one that the project has removed stays. If the
+    /// conflict has stopped an apply, the choice takes effect when you apply again.
     #[command(after_help = "\
 Example:
   wharf volume resolve shop_dir.config --keep project")]
     Resolve {
-        /// Volume that wharf status names
+        /// Volume that wharf apply or wharf status names
         name: String,
         /// Whose version to keep
         #[arg(long, value_name = "SIDE")]

@@ -8,7 +8,7 @@ use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
 use wharf_proto::project::{CONFLICTS_NAME, CONTENT_NAME, JOURNAL_ENDS, join_paths};
 
-use super::{DataRoot, DirectoryCopy, merge::is_open_for_writing};
+use super::{DataRoot, DirectoryCopy, edits::Side, merge::is_open_for_writing};
 
 /// First bytes of an SQLite database.
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
@@ -18,10 +18,12 @@ impl DirectoryCopy {
     /// the files keep their owners. A file that the project has removed stays in both cases. After an
     /// interruption, the next call completes the work.
     ///
+    /// Returns the paths in `content` whose edits have stopped an apply. The next merge follows the choice.
+    ///
     /// # Errors
     /// If a program writes to one of the files, a directory has its name, or the disk cannot be written.
-    pub fn resolve_conflicts(&self, takes_project: bool) -> io::Result<()> {
-        let root = self.open_root()?;
+    pub fn resolve_conflicts(&self, takes_project: bool) -> io::Result<Vec<String>> {
+        let Some(root) = if_exists(self.open_root())? else { return Ok(Vec::new()) };
         if takes_project {
             let paths = root.list_kept_versions()?;
             // A refusal comes before the first change, because the files may only work together.
@@ -29,7 +31,12 @@ impl DirectoryCopy {
             paths.iter().try_for_each(|path| root.take_kept_version(path))?;
         }
         if_exists(fs::remove_dir_all(&root.locate(CONFLICTS_NAME)?.path))?;
-        root.0.sync_all()
+        root.0.sync_all()?;
+        root.change_edits(|edits| {
+            let undecided = Vec::from_iter(edits.list_undecided());
+            edits.choose(if takes_project { Side::Project } else { Side::Container });
+            undecided
+        })
     }
 }
 
@@ -53,7 +60,7 @@ impl DataRoot {
         Ok(paths)
     }
 
-    fn check_replaceable(&self, path: &str) -> io::Result<()> {
+    pub(super) fn check_replaceable(&self, path: &str) -> io::Result<()> {
         let obstacle = match if_exists(self.open(path)) {
             Ok(Some(file)) if file.metadata().is_dir() => {
                 "it is a directory now; rename or delete it first".to_owned()
@@ -69,7 +76,7 @@ impl DataRoot {
         Err(io::Error::other(format!("cannot replace {path}: {obstacle}")))
     }
 
-    fn take_kept_version(&self, path: &str) -> io::Result<()> {
+    pub(super) fn take_kept_version(&self, path: &str) -> io::Result<()> {
         let kept_path = join_paths(CONFLICTS_NAME, path);
         let kept = self.open(&kept_path)?;
         let present = if_exists(self.open(path))?;

@@ -17,6 +17,8 @@
 //! unchanged   written by a container    the file stays
 //! ```
 //!
+//! An apply looks for conflicts first (`check`), and the merge follows the side that the user has then chosen.
+//!
 //! An uploaded file may have no other copy, so no rollback could bring it back. Unless the project has the
 //! same content, it is treated like a written file.
 //!
@@ -26,6 +28,8 @@
 //! An SQLite database and its journals only work together. If a container has written one of these files, the
 //! others are *protected*, and stay as well. The new record is written last, so that an interrupted merge can
 //! be repeated.
+
+mod check;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -41,12 +45,11 @@ use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::project::{CHUNK_BYTES, CONFLICTS_NAME, JOURNAL_ENDS, digest_chunk, join_paths};
 use wharf_proto::v1::{ProjectEntry, ProjectListing, project_entry::Kind};
 
+use super::edits::{Edits, Side};
 use super::{
-    Content, DataRoot, DeliveredEntry, DirectoryCopy, RECORD_NAME, REMOVAL_CONFLICTS, Record, is_mount_point,
+    Content, DataRoot, DeliveredEntry, DirectoryCopy, INCOMING_NAME, RECORD_NAME, REMOVAL_CONFLICTS, Record,
+    create_file, is_mount_point,
 };
-
-/// File in `_data` that gets its final name when it is complete.
-const INCOMING_NAME: &str = ".incoming";
 
 /// User and group of a new file, until `assign_owner` gives it to the container's user.
 const ROOT_OWNER: (u32, u32) = (0, 0);
@@ -84,11 +87,25 @@ enum DiskEntry {
     Entry(FileHandle),
 }
 
+/// What a merge does with a file or link of the delivery.
+enum Outcome {
+    /// The project has no new content, and the disk stays as it is.
+    Unchanged,
+    Created,
+    /// No container has written this entry.
+    Replaced(FileHandle),
+    /// The disk has the project's new content already.
+    Equal,
+    /// With what a container has left at the path.
+    Conflict(DiskEntry),
+}
+
 struct Merge<'a> {
     root: DataRoot,
     delivery: &'a Delivery<'a>,
     /// Record before this merge.
     base: Record,
+    edits: Edits,
 }
 
 impl DirectoryCopy {
@@ -101,7 +118,7 @@ impl DirectoryCopy {
         // Check for writes first: after the merge, an unnoticed write could look like a file of the project.
         let is_unwritten = self.check_unwritten()?;
         let root = self.open_root()?;
-        let merge = Merge { base: root.read_record()?, root, delivery };
+        let merge = Merge { base: root.read_record()?, edits: root.read_edits()?, root, delivery };
         let mount_root = Self::locate_content(delivery.subpath);
         merge.root.create_parents(&mount_root)?;
         let Some(listing) = delivery.listing else {
@@ -152,7 +169,15 @@ impl DirectoryCopy {
             };
             record.insert(path.clone(), delivered);
         }
-        if record == merge.base { Ok(()) } else { merge.write_record(&record) }
+        if record == merge.base {
+            return Ok(());
+        }
+        merge.write_record(&record)?;
+        merge.root.change_edits(|edits| {
+            for (path, entry) in &entries {
+                edits.note_delivery(path, &describe(entry));
+            }
+        })
     }
 }
 
@@ -301,7 +326,7 @@ impl Merge<'_> {
         self.create_conflict_parents(&mark)?;
         // If the path was a directory before, the marks of its files are in the way.
         if_exists(fs::remove_dir_all(&self.root.locate(&mark)?.path))?;
-        self.replace(&mark, |incoming| create_file(incoming).map(drop))
+        self.root.replace(&mark, |incoming| create_file(incoming).map(drop))
     }
 
     fn unlink(&self, path: &str, file: &FileHandle) -> io::Result<()> {
@@ -317,29 +342,17 @@ impl Merge<'_> {
     /// Handles a path of the new delivery: installs it, or records a conflict if a container has written it
     /// or it is protected.
     fn update(&self, path: &str, entry: &ProjectEntry, is_protected: bool) -> io::Result<()> {
-        let old = self.base.get(path);
-        let content = describe(entry);
-        let found = self.find(path)?;
-        if content == Content::Directory {
-            return self.update_directory(path, entry, found);
+        if entry.kind() == Kind::Directory {
+            return self.update_directory(path, entry, self.find(path)?);
         }
-        let has_new_content = old.is_none_or(|old| old.content != content);
-        let has_new_metadata =
-            old.is_none_or(|old| (old.mode, old.modified) != (entry.mode, to_modified_time(entry)));
-        if !has_new_content && !has_new_metadata {
-            return Ok(());
-        }
-        let was_delivered =
-            old.is_some_and(|old| matches!(old.content, Content::File { .. } | Content::Link(_)));
-        match found {
-            // The file is new. If it was delivered before and is missing now, a container has deleted it,
-            // which counts as a write.
-            DiskEntry::Nothing if has_new_content && !is_protected && !was_delivered => {
+        match self.decide(path, entry, is_protected)? {
+            Outcome::Unchanged => Ok(()),
+            Outcome::Created => {
                 self.remove_conflict(path);
                 self.install(path, entry, ROOT_OWNER)
             }
-            // No container has written the entry, so it is replaced and keeps its owner.
-            DiskEntry::Entry(file) if !is_protected && self.is_replaceable(path, &file, &content)? => {
+            // The new entry keeps the owner.
+            Outcome::Replaced(file) => {
                 if file.metadata().is_dir() {
                     self.unlink(path, &file)?;
                 }
@@ -352,16 +365,53 @@ impl Merge<'_> {
                 }
                 self.install(path, entry, (file.metadata().uid(), file.metadata().gid()))
             }
-            // In the remaining cases, the disk stays as it is. A new mode or time alone is not worth a
-            // conflict.
-            _ if !has_new_content => Ok(()),
-            // The disk already has the project's new content.
-            DiskEntry::Entry(file) if has_content(&file, &content)? => {
+            Outcome::Equal => {
                 self.remove_conflict(path);
                 Ok(())
             }
-            _ => self.keep_conflict(path, entry),
+            Outcome::Conflict(_) => self.settle_conflict(path, entry),
         }
+    }
+
+    /// Compares a file or link of the new delivery with the record and the disk. Changes nothing.
+    fn decide(&self, path: &str, entry: &ProjectEntry, is_protected: bool) -> io::Result<Outcome> {
+        let old = self.base.get(path);
+        let content = describe(entry);
+        let has_new_content = old.is_none_or(|old| old.content != content);
+        let has_new_metadata =
+            old.is_none_or(|old| (old.mode, old.modified) != (entry.mode, to_modified_time(entry)));
+        if !has_new_content && !has_new_metadata {
+            return Ok(Outcome::Unchanged);
+        }
+        let was_delivered =
+            old.is_some_and(|old| matches!(old.content, Content::File { .. } | Content::Link(_)));
+        Ok(match self.find(path)? {
+            // If the file was delivered before and is missing now, a container has deleted it, which counts
+            // as a write.
+            DiskEntry::Nothing if has_new_content && !is_protected && !was_delivered => Outcome::Created,
+            DiskEntry::Entry(file) if !is_protected && self.is_replaceable(path, &file, &content)? => {
+                Outcome::Replaced(file)
+            }
+            // A new mode or time alone is not worth a conflict.
+            _ if !has_new_content => Outcome::Unchanged,
+            DiskEntry::Entry(file) if has_content(&file, &content)? => Outcome::Equal,
+            found => Outcome::Conflict(found),
+        })
+    }
+
+    /// Follows the user's choice about a conflict. Without one, or if a program is writing to the file, the
+    /// conflict stays for the user.
+    fn settle_conflict(&self, path: &str, entry: &ProjectEntry) -> io::Result<()> {
+        let choice = self.edits.find_choice(path, &describe(entry));
+        if choice != Some(Side::Container) {
+            self.keep_conflict(path, entry)?;
+            if choice.is_none() || self.root.check_replaceable(path).is_err() {
+                return Ok(());
+            }
+            self.root.take_kept_version(path)?;
+        }
+        self.remove_conflict(path);
+        Ok(())
     }
 
     /// Handles a directory of the new delivery: creates it, or applies a changed mode.
@@ -450,7 +500,7 @@ impl Merge<'_> {
 
     /// Replaces a path by a file or a link of the project.
     fn install(&self, path: &str, entry: &ProjectEntry, owner: (u32, u32)) -> io::Result<()> {
-        self.replace(path, |incoming| {
+        self.root.replace(path, |incoming| {
             if entry.kind() == Kind::Link {
                 symlink(&entry.link, incoming)?;
                 return set_owner(|user, group| lchown(incoming, user, group), owner);
@@ -497,20 +547,7 @@ impl Merge<'_> {
                 rustix::fs::fsync(&location.parent)?;
             }
         }
-        self.replace(RECORD_NAME, |incoming| {
-            let mut file = create_file(incoming)?;
-            file.write_all(&serde_json::to_vec(record)?)?;
-            file.sync_all()
-        })?;
-        self.root.0.sync_all()
-    }
-
-    /// Replaces a path atomically: `create` makes the entry under a temporary name, which is then renamed.
-    fn replace(&self, path: &str, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-        let incoming = self.root.locate(INCOMING_NAME)?;
-        if_exists(fs::remove_file(&incoming.path))?;
-        create(&incoming.path)?;
-        fs::rename(&incoming.path, &self.root.locate(path)?.path)
+        self.root.write_json(RECORD_NAME, record)
     }
 }
 
@@ -531,8 +568,4 @@ pub(super) fn is_open_for_writing(file: &FileHandle) -> bool {
             && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_RDLCK) < 0
     };
     is_refused && io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
-}
-
-fn create_file(path: &Path) -> io::Result<File> {
-    File::options().write(true).create_new(true).mode(0o600).open(path)
 }

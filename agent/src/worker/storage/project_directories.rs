@@ -357,6 +357,15 @@ impl Worker {
         self.project_directories.conflicts.subscribe()
     }
 
+    /// Runs `work` on a copy while no task merges files into it, and publishes the conflicts that it leaves.
+    /// Blocks.
+    pub(super) fn change_conflicts<T>(&self, volume: &str, work: impl FnOnce(&DirectoryCopy) -> T) -> T {
+        let _lock = self.project_directories.merged.lock();
+        let result = work(&DirectoryCopy::new(self.volumes_dir(), volume));
+        self.publish_conflicts(&self.assignments());
+        result
+    }
+
     /// Looks for the first writes to copies and for conflicts, and removes unwritten copies that no task
     /// needs. Blocks.
     pub(super) fn examine_directories(&self) {

@@ -9,6 +9,7 @@
 //! may the containers have to be paused or stopped.
 
 pub(in crate::worker) mod files;
+mod root;
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;
 use wharf_proto::v1::{
-    CopyRound, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply, VolumeStep,
+    CopyRound, FindConflicts, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply,
+    VolumeStep,
 };
 
 use super::named_volumes::is_volume_name;
@@ -203,9 +205,15 @@ impl Job {
                 self.worker.delete_removed_volumes();
             }
             Step::ResolveConflicts(choice) => {
-                let copy = DirectoryCopy::new(self.worker.volumes_dir(), &self.name);
-                self.use_files(move |_| copy.resolve_conflicts(choice.takes_project)).await?;
+                reply.conflicts =
+                    self.use_copy(move |copy| copy.resolve_conflicts(choice.takes_project)).await?;
             }
+            Step::FindConflicts(FindConflicts { subpath, listing }) => {
+                let listing = listing.unwrap_or_default();
+                listing.check()?;
+                reply.conflicts = self.use_copy(move |copy| copy.check_delivery(&subpath, &listing)).await?;
+            }
+            Step::FindFiles(_) => reply.has_files = self.use_files(|files| files.has_node_files()).await?,
             Step::LoadSnapshot(name) => self.use_files(move |files| files.load_snapshot(&name)).await?,
             Step::OpenRepository(request) => {
                 let cache = self.worker.components.node_config.data_dir.join(CACHE_DIR);
@@ -327,6 +335,15 @@ impl Job {
             })
             .await;
         ran.with_context(|| format!("task {name}"))
+    }
+
+    /// Works on the conflicts in the copy of a project's path, and reports those that remain.
+    async fn use_copy(
+        &self,
+        work: impl FnOnce(&DirectoryCopy) -> io::Result<Vec<String>> + Send + 'static,
+    ) -> Result<Vec<String>> {
+        let (worker, name) = (self.worker.clone(), self.name.clone());
+        self.use_files(move |_| worker.change_conflicts(&name, work)).await
     }
 
     fn find_repository(&self) -> Result<&Restic> {

@@ -20,6 +20,15 @@ pub(crate) fn describe_interaction(
         What::Attach(attach) => ("task.attach", if attach.input { "with input" } else { "" }.to_owned()),
         What::CopyOut(copy) => ("task.copy-out", path(&copy.path)),
         What::CopyIn(copy) => ("task.copy-in", path(&copy.path)),
+        What::CopyVolume(request) => {
+            let (action, copied) = match request.direction.as_ref()? {
+                wharf_proto::v1::copy_volume::Direction::CopyOut(copy) => ("volume.copy-out", &copy.path),
+                wharf_proto::v1::copy_volume::Direction::CopyIn(copy) => ("volume.copy-in", &copy.path),
+            };
+            return Some(
+                AuditEntry::for_volume(state, action, &interaction.target).with_detail(path(copied)),
+            );
+        }
         What::Connect(connection) => ("task.port-forward", format!("port {}", connection.port)),
         What::Export(_) => ("task.export", String::new()),
         What::Commit(commit) => ("task.commit", commit.name.clone()),

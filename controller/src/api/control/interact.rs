@@ -4,6 +4,7 @@
 //!
 //! * `target`: the task that a client names; `node_choice`: the node for an interaction without a task
 //! * `decision`, `images`: authorization
+//! * `volume`: the node and the rights for a copy of files that needs no task
 //! * `waking`: wakes a service that is scaled to zero, and keeps it awake
 //! * `relay`: passes frames between client and agent
 //! * `run`: creates a run, which is the service with the task of `wharf run`
@@ -18,6 +19,7 @@ mod one_off;
 mod relay;
 mod run;
 mod target;
+mod volume;
 mod waking;
 
 use std::{sync::Arc, time::Duration};
@@ -62,7 +64,7 @@ pub(super) async fn start_interaction(
     let caller = Caller::from_extensions(&request)?.clone();
     let call = Call::from_request(core, &request)?;
     let mut inbound = request.into_inner();
-    let interaction = receive_interaction(&mut inbound).await?;
+    let mut interaction = receive_interaction(&mut inbound).await?;
     if let Some(interaction::What::Run(run)) = interaction.what {
         return run::run(&call, caller, run, inbound).await;
     }
@@ -89,7 +91,7 @@ pub(super) async fn start_interaction(
     // Choose the target and authorize the client.
     let sessions = require_sessions(core)?;
     let state = core.published.state();
-    let target = choose_target(&state, &interaction)?;
+    let target = choose_target(&state, &mut interaction)?;
     let decision = decision::check_interaction(&state, call.rights(), &target, &interaction);
     match describe_interaction(&state, target.task, &interaction) {
         Some(entry) => call.record_decision(entry, decision).await?,
@@ -149,8 +151,11 @@ fn lacks_permission(state: &State, rights: &Rights, target: &InteractionTarget, 
 }
 
 /// Returns the task or the node that handles the interaction.
-fn choose_target(state: &State, interaction: &Interaction) -> Result<InteractionTarget, Status> {
-    use interaction::What::{Build, DescribeNode, Image};
+fn choose_target(state: &State, interaction: &mut Interaction) -> Result<InteractionTarget, Status> {
+    use interaction::What::{Build, CopyVolume, DescribeNode, Image};
+    if let Some(CopyVolume(request)) = &mut interaction.what {
+        return volume::find_target(state, &interaction.target, request);
+    }
     match &interaction.what {
         Some(Build(_) | Image(_) | DescribeNode(_)) => node_choice::choose_node(state, interaction),
         _ => target::find(state, &interaction.target),

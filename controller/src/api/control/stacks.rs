@@ -5,7 +5,8 @@ use tonic::Status;
 use super::{restart::check_not_a_container, stack_spec};
 use crate::{
     access::{Call, audit, write_request::write},
-    features::{plans::prepare_application, projects},
+    features::{plans::prepare_application, projects, volume_jobs::check_deliveries},
+    leader::dispatcher::require_sessions,
 };
 use wharf_cluster::{command::Command, model::ServiceName};
 use wharf_proto::v1::{
@@ -37,6 +38,14 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
         let checked = application.check_before_upload(&requester, &state, &command);
         checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
+    }
+    let deliveries = application.take_deliveries();
+    if !deliveries.is_empty() {
+        let command = Command::ApplyStack { spec: application.spec.clone(), expected_version };
+        let refuse = |status| call.record_failure(audit::describe_command(&state, &command), status);
+        // The nodes remember what they find, so only a user who may make this change gets to ask them.
+        application.check_before_upload(&requester, &state, &command).map_err(refuse)?;
+        check_deliveries(&*require_sessions(&call.core)?, &state, &deliveries).await.map_err(refuse)?;
     }
     for command in application.take_store_commands() {
         projects::store(call, command).await?;

@@ -11,7 +11,10 @@ use super::legacy_clients::{
 };
 use crate::{
     access::{Requester, refuse},
-    features::projects::{StagedProject, check_stack_files},
+    features::{
+        projects::{StagedProject, check_stack_files},
+        volume_jobs::Delivery,
+    },
 };
 use wharf_cluster::{
     access::SocketUpdate,
@@ -71,6 +74,11 @@ impl StackApplication {
         command: &Command,
     ) -> Result<(), Status> {
         requester.check(&self.project.simulate_upload(requester, state)?, command)
+    }
+
+    /// Returns the files that the nodes have to check for conflicts before the stack is applied.
+    pub(crate) fn take_deliveries(&mut self) -> Vec<Delivery> {
+        self.project.take_deliveries()
     }
 
     /// Returns the commands that store the listings of the project's files. They precede the stack.

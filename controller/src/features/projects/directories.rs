@@ -426,6 +426,7 @@ impl<'a> Staging<'a> {
             previous.map(|previous| previous.version),
         )?;
         self.staged.add_differences(&offer.service, &version.changes);
+        self.add_delivery(&mount, tree, previous.is_none_or(|previous| previous.version != version.id));
         // In two cases, the files that the new version lacks may be data, and must stay in the volume:
         // * The project has moved. A Git checkout, or a copy on another computer, does not contain the data.
         // * Files count as data now. A small database is uploaded like other files, but is left out once it

@@ -18,6 +18,7 @@ use super::{
     read_only_data::Comparison,
     staging::{OfferedBind, Staging, describe_source_files, format_first_paths, refuse_lost_files},
 };
+use crate::features::volume_jobs::Delivery;
 use wharf_cluster::{
     directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
     model::{Binding, DirectoryMount, MountKind},
@@ -151,6 +152,20 @@ impl<'a> Staging<'a> {
         }
     }
 
+    /// Has the nodes check the files of a mount for conflicts, if these are new. Unchanged files are checked
+    /// while a node reports conflicts, so that it forgets those of an edit that the user has taken back.
+    pub(super) fn add_delivery(&mut self, mount: &DirectoryMount, tree: &ProjectListing, is_new: bool) {
+        let state = self.contents.state;
+        let Some(volume) = state.volume(&mount.volume) else { return };
+        let mut nodes = volume.data.list_homes().filter_map(|id| state.node(id));
+        if is_new || nodes.any(|node| node.volumes.conflicts.contains_key(&volume.name)) {
+            self.staged.deliveries.entry(mount.source.clone()).or_insert_with(|| Delivery {
+                volume: mount.volume.clone(),
+                files: v1::FindConflicts { subpath: mount.subpath.clone(), listing: Some(tree.clone()) },
+            });
+        }
+    }
+
     /// Tells what happens to the data of a volume that gets files of the project for the first time.
     pub(super) fn describe_first_files(
         &mut self,
@@ -163,8 +178,8 @@ impl<'a> Staging<'a> {
             return;
         }
         let text = format!(
-            "{} is merged into volume {volume}. Files that were uploaded once or that containers have written stay, and \
-             wharf status lists those that differ from the project",
+            "{} is merged into volume {volume}. Files that were uploaded once or that containers have written stay. If \
+             the project has another version of one, the apply stops until you choose",
             describe_source_files(source, tree)
         );
         self.staged.add_note(offer, text);

@@ -28,6 +28,7 @@ use super::{
 use crate::{
     access::{Requester, refuse},
     core::propose::WriteError,
+    features::volume_jobs::Delivery,
 };
 use wharf_cluster::{
     command::{Command, Envelope},
@@ -83,6 +84,8 @@ pub struct StagedProject {
     pub(super) missing_directories: BTreeSet<String>,
     /// Read-only sources with data in a volume, whose offers lack a digest.
     pub(super) undigested_sources: BTreeSet<String>,
+    /// Files that may conflict with what containers have written, by source.
+    pub(super) deliveries: BTreeMap<String, Delivery>,
     /// Changed files, by the full name of their service.
     differences: BTreeMap<String, Vec<v1::Difference>>,
 }
@@ -145,6 +148,11 @@ impl StagedProject {
         if let Some(version) = &self.version {
             spec.project = version.to_string();
         }
+    }
+
+    /// Returns the files that the nodes have to check for conflicts before the stack is applied.
+    pub(crate) fn take_deliveries(&mut self) -> Vec<Delivery> {
+        std::mem::take(&mut self.deliveries).into_values().collect()
     }
 
     /// Returns the digests of the chunks that the client has to upload.

@@ -169,7 +169,9 @@ pub(crate) async fn start_job(
     let requested = request.names.clone();
     let first_message = authorize_job(call, &mut request).await?;
     let mut volumes = match request.what {
-        Some(What::ResolveConflicts(_)) => super::conflicts::find_copies(&call.published.state(), &request)?,
+        Some(What::ResolveConflicts(_)) => {
+            super::conflicts::find_copies(&call.published.state(), &sessions, &request)?
+        }
         _ => find_volumes(call, &sessions, &request)?,
     };
     for volume in &mut volumes {
@@ -444,6 +446,11 @@ fn find_volumes(
         found.is_switched = requested_node.is_some()
             && !found.is_csi
             && matches!(request.what, Some(What::RestoreSnapshot(_)));
+        // On the volume's own node, the files are the data that the request asks to replace.
+        found.keeps_files = found.is_elsewhere
+            && matches!(request.what, Some(What::RestoreBackup(_)))
+            && !request.replaces_files
+            && !request.includes_inner;
         if let Some(source) = source {
             found.policy =
                 state.volume(source).and_then(|source| source.spec.backup.clone()).or(found.policy);

@@ -147,7 +147,9 @@ impl Job {
         self.send(result.map(|()| VolumeJobProgress { complete: true, ..Default::default() }).map_err(
             |reason| {
                 let lacks_repository = find_step_failure(&reason) == StepFailure::NoRepository;
-                Cause { lacks_repository, ..Cause::default() }.attach(Status::aborted(format!("{reason:#}")))
+                let keeps_files = reason.is::<super::kept_files::KeptFiles>();
+                Cause { lacks_repository, keeps_files, ..Cause::default() }
+                    .attach(Status::aborted(format!("{reason:#}")))
             },
         ));
     }
@@ -174,6 +176,11 @@ impl Job {
     /// Tells the client which volumes the job has instead of those of its request.
     pub(super) fn send_volumes(&self, volumes: Vec<String>) {
         self.send(Ok(VolumeJobProgress { volumes, ..Default::default() }));
+    }
+
+    /// Tells the client that its choice takes effect with the next apply.
+    pub(super) fn send_awaits_apply(&self) {
+        self.send(Ok(VolumeJobProgress { awaits_apply: true, ..Default::default() }));
     }
 
     pub(super) async fn lock_resources(&self, resources: BTreeSet<Resource>) {

@@ -46,6 +46,8 @@ pub(crate) struct JobVolume {
     pub(crate) is_inner: bool,
     /// True if the volume goes on with a snapshot on `node`, wherever it is now (`wharf volume use`).
     pub(crate) is_switched: bool,
+    /// True if nobody has agreed that a restore replaces the files in a directory of `node`.
+    pub(crate) keeps_files: bool,
 }
 
 /// Returns whether nodes can copy a volume at the cluster's feature level.
@@ -126,6 +128,7 @@ impl JobVolume {
             is_elsewhere: false,
             is_inner: false,
             is_switched: false,
+            keeps_files: false,
         }
     }
 

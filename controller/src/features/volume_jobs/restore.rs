@@ -25,6 +25,7 @@ use super::{
     capture::OpenVolume,
     csi, inner_volumes,
     job::wait_for_state,
+    kept_files,
     locks::Resource,
     repositories::{self, Access},
     standbys,
@@ -221,7 +222,7 @@ async fn prepare<'a>(
             standbys::report_former_nodes(job, volume);
         }
     }
-    let agents = loaded?;
+    let mut agents = loaded?;
     check_node_paths(job, &agents)?;
     let mut in_drivers = Vec::new();
     if let Origin::Snapshot(name) = origin {
@@ -236,6 +237,7 @@ async fn prepare<'a>(
     // Check again, because loading can take a long time.
     check_new_nodes(job, volumes)?;
     check_node_paths(job, &agents)?;
+    kept_files::check(job, &mut agents).await?;
     // From here on, the job cannot be cancelled. Otherwise, tasks could start with some volumes restored and
     // others not.
     job.running.commit()?;
@@ -351,6 +353,7 @@ async fn load<'a>(job: &Job, volumes: &'a [JobVolume], origin: Origin<'_>) -> Re
                 agents.push(OpenVolume { volume, agent });
             }
             steps = plan_downloads(job, &lists, wanted)?;
+            kept_files::check(job, &mut agents).await?;
         }
     }
     for (OpenVolume { volume, agent }, LoadStep { note, step }) in agents.iter_mut().zip(steps) {
@@ -386,7 +389,9 @@ fn plan_downloads(job: &Job, lists: &[(&str, Vec<SavedCopy>)], wanted: &str) -> 
     let state = job.core.published.state();
     let clusters = list_cluster_names(&state);
     let mut steps = Vec::new();
-    for SavedCopy { volume, id, created, .. } in choose_backups(lists, wanted, &clusters)? {
+    let chosen = choose_backups(lists, wanted, &clusters)?;
+    job.send_copies(chosen.clone());
+    for SavedCopy { volume, id, created, .. } in chosen {
         let newest = lists.iter().filter(|(name, _)| *name == volume).find_map(|(_, backups)| backups.last());
         if wanted == LATEST
             && let Some(newest) = newest

@@ -1,4 +1,4 @@
-//! `wharf cp`: copies files between a running task and this machine.
+//! `wharf cp`: copies files between a running task or a volume, and this machine.
 //!
 //! The files are streamed as a tar archive, through a session with the task's node. Paths have the same
 //! meaning as in `docker cp`: `DIR/.` stands for the contents of a directory (`contents_only`), and a path
@@ -6,7 +6,7 @@
 
 use crate::{
     cli::Cp,
-    client::Client,
+    client::{Client, into_volumes, list_request},
     failure::{Failure, Result},
     interact::{Session, open_session, read_stdin},
     names,
@@ -26,8 +26,8 @@ use wharf_image::rootfs::file_copy::{
 use wharf_proto::{
     interact::FRAME_DATA_SIZE,
     v1::{
-        CopiedSource, CopyIn, CopyOut, EndOfInput, Interaction, client_frame, interaction::What,
-        server_frame::Frame,
+        CopiedSource, CopyIn, CopyOut, CopyVolume, EndOfInput, GetRequest, Interaction, Kind, client_frame,
+        copy_volume::Direction, interaction::What, server_frame::Frame,
     },
 };
 
@@ -38,7 +38,7 @@ enum Endpoint {
     Stream,
     /// Path on this machine.
     Local(PathBuf),
-    /// Name of a task, and a path in its container.
+    /// Name of a task or a volume, and a path in it.
     Task(String, Vec<u8>),
 }
 
@@ -88,8 +88,33 @@ pub(crate) async fn copy(client: &Client, args: Cp) -> Result<()> {
         (Endpoint::Task(..), Endpoint::Task(..)) => Err(Failure::usage(
             "cannot copy directly between tasks; use: wharf cp TASK:PATH - | wharf cp - OTHER:DIRECTORY",
         )),
-        _ => Err(Failure::usage("the source or the destination must be in a task: TASK:PATH")),
+        _ => Err(Failure::usage(
+            "the source or the destination must be in a task or a volume: TASK:PATH, VOLUME:PATH",
+        )),
     }
+}
+
+/// Opens the session of a copy with the task or the volume `name`. A service of this name comes first.
+async fn open_copy(client: &Client, name: &str, direction: Direction) -> Result<Session> {
+    let resolved = names::resolve_service_or_task(client, name).await;
+    let is_task = resolved.as_ref().is_ok_and(|target| target.contains('/'));
+    let interaction = if !is_task && is_volume(client, name).await {
+        let request = CopyVolume { direction: Some(direction), volume: None };
+        Interaction { target: name.to_owned(), what: Some(What::CopyVolume(request)) }
+    } else {
+        let what = match direction {
+            Direction::CopyOut(request) => What::CopyOut(request),
+            Direction::CopyIn(request) => What::CopyIn(request),
+        };
+        Interaction { target: resolved?, what: Some(what) }
+    };
+    open_session(client, interaction).await
+}
+
+async fn is_volume(client: &Client, name: &str) -> bool {
+    let request = GetRequest { names: vec![name.to_owned()], ..list_request(Kind::Volume) };
+    // After an error, the caller reports that no task has this name.
+    client.get(&request).await.is_ok_and(|found| !into_volumes(found).is_empty())
 }
 
 /// Opens a session that sends the files at a path in a task. Also returns whether the path is a directory.
@@ -99,10 +124,8 @@ async fn open_copy_out(
     path: &[u8],
     follow_link: bool,
 ) -> Result<(Session, bool)> {
-    let target = names::resolve_service_or_task(client, task).await?;
-    let what =
-        What::CopyOut(CopyOut { path: path.to_vec().into(), follow: follow_link, ..CopyOut::default() });
-    let mut session = open_session(client, Interaction { target, what: Some(what) }).await?;
+    let request = CopyOut { path: path.to_vec().into(), follow: follow_link, ..CopyOut::default() };
+    let mut session = open_copy(client, task, Direction::CopyOut(request)).await?;
     loop {
         match session.next_frame().await? {
             Some(Frame::Found(found)) => return Ok((session, found.folder)),
@@ -232,9 +255,8 @@ async fn open_copy_in(
     keep_owners: bool,
     source: Option<CopiedSource>,
 ) -> Result<Session> {
-    let target = names::resolve_service_or_task(client, task).await?;
-    let what = What::CopyIn(CopyIn { path: path.to_vec().into(), keep_owners, source, ..CopyIn::default() });
-    open_session(client, Interaction { target, what: Some(what) }).await
+    let request = CopyIn { path: path.to_vec().into(), keep_owners, source, ..CopyIn::default() };
+    open_copy(client, task, Direction::CopyIn(request)).await
 }
 
 /// Sends the chunks of an archive, and waits until the session ends. `packed` returns an error if the archive

@@ -203,11 +203,22 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let names = request.names.join(", ");
     let restart =
         if services.is_empty() { String::new() } else { format!(", and restart {}", services.join(", ")) };
-    confirm(&format!("Replace the data of {names}{within} by {origin}{age}{restart}?"), args.yes).await?;
+    // On another node, such a directory may have files that were never in the volume.
+    let specs = restored.iter().filter_map(|volume| volume.spec.as_ref());
+    let paths =
+        Vec::from_iter(specs.filter_map(|spec| spec.options.get("device")).map(|path| escape_value(path)));
+    let files =
+        if paths.is_empty() { String::new() } else { format!(", and all files in {},", paths.join(", ")) };
+    confirm(&format!("Replace the data of {names}{within}{files} by {origin}{age}{restart}?"), args.yes)
+        .await?;
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
     let node = args.node.unwrap_or_default();
-    let result = run_job(client, VolumeJobRequest { source, node, includes_inner: true, ..request }).await?;
+    let result = run_job(
+        client,
+        VolumeJobRequest { source, node, includes_inner: true, replaces_files: true, ..request },
+    )
+    .await?;
     // A controller that adds volumes names them.
     if result.volumes.is_none() {
         for name in inner.iter().copied().map(clean_output_line) {
@@ -339,8 +350,10 @@ pub(in crate::commands) struct JobResult {
     /// Names of all volumes of the job, if the controller has added project directories that lie within the
     /// named ones.
     volumes: Option<Vec<String>>,
-    /// Snapshots or backups that the job has listed or created.
+    /// Snapshots or backups that the job has listed, created or restored.
     pub(in crate::commands) copies: Vec<SavedCopy>,
+    /// True if the choice about a conflict takes effect with the next apply.
+    pub(super) awaits_apply: bool,
 }
 
 /// Runs a job and prints its notes.
@@ -366,6 +379,7 @@ pub(in crate::commands) async fn follow_job(
                     result.volumes = Some(message.volumes);
                 }
                 result.copies.extend(message.copies);
+                result.awaits_apply |= message.awaits_apply;
             }
             Ok(None) => return Err(Failure::failed(CONNECTION_LOST)),
             Err(status) if is_transient(&status) => {

@@ -127,7 +127,7 @@ impl JobFiles {
 
     /// Returns the directory of the volume's data. Fails if it is missing, because the copy of a missing
     /// directory would look like a good copy of an empty volume.
-    fn find_data(&self) -> io::Result<PathBuf> {
+    pub(super) fn find_data(&self) -> io::Result<PathBuf> {
         self.check_is_directory()?;
         let directory = self.data_dir();
         if directory.is_dir() {
@@ -143,6 +143,21 @@ impl JobFiles {
             self.worker.check_before_copy(&self.name, Path::new(&node_path.path))?;
         }
         self.find_data()
+    }
+
+    /// Creates the directory of a volume that no task has used yet.
+    pub(super) fn create_data(&self) -> io::Result<()> {
+        self.check_is_directory()?;
+        let data = self.data_dir();
+        if data.is_dir() {
+            return Ok(());
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(wharf_files::parent(&data))?;
+        if self.has_limit {
+            quota::create_directory(&data).map_err(io::Error::other)
+        } else {
+            DirBuilder::new().mode(0o755).create(&data)
+        }
     }
 
     /// Starts to scan a directory, and returns its size.

@@ -8,6 +8,7 @@ use super::{
     super::{service_or_task::ServiceOrTask, visibility},
     images::check_image_interaction,
     target::InteractionTarget,
+    volume,
 };
 use crate::access::{Call, refuse};
 use wharf_cluster::{
@@ -28,6 +29,7 @@ pub(super) fn check_visibility(
     interaction: &Interaction,
 ) -> Result<(), Status> {
     match (&interaction.what, ServiceOrTask::find(state, &interaction.target)) {
+        (Some(What::CopyVolume(_)), _) => volume::check_access(state, rights, &interaction.target),
         // These kinds name a node, and not a task. An unknown name is reported later, by `target::find`.
         (Some(What::Build(_) | What::Image(_) | What::DescribeNode(_)), _) | (_, Err(_)) => Ok(()),
         (_, Ok(found)) => found.check(state, rights, Action::Read),
@@ -51,6 +53,7 @@ pub(super) fn check_interaction(
         return match what {
             What::Build(_) | What::Image(_) => check_image_interaction(state, rights, what),
             What::DescribeNode(_) => rights.check_anywhere(Action::Read).map_err(refuse),
+            What::CopyVolume(_) => volume::check_access(state, rights, &interaction.target),
             _ => rights.check_anywhere(Action::Manage).map_err(refuse),
         };
     };
@@ -91,7 +94,7 @@ pub(super) fn check_interaction(
             check_new_limits(state, rights, service, resources.as_ref(), settings.as_ref())
         }
         // These kinds never have a task as their target. Should one arrive here, only admins are allowed.
-        What::Run(_) | What::Build(_) | What::Image(_) | What::DescribeNode(_) => {
+        What::Run(_) | What::Build(_) | What::Image(_) | What::DescribeNode(_) | What::CopyVolume(_) => {
             rights.check_anywhere(Action::Manage)
         }
     };

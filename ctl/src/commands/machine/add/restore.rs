@@ -38,7 +38,10 @@ use crate::{
     registries::Registries,
 };
 use source::Source;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use wharf_cluster::{
     model::{NodeState, can_copy_volume},
     state::ACTIVATE_COMMAND,
@@ -127,7 +130,8 @@ impl<'a> Restore<'a> {
         print_line(if self.args.original_is_gone {
             "then: take over the channels, schedules, DNS records and repositories of the original"
         } else {
-            "it stays silent, as in a drill; but its containers reach what their settings name, such as a mail server"
+            "it stays silent, as in a drill, and starts no writer of shared storage; but its containers reach what their \
+             settings name, such as a mail server"
         })
     }
 
@@ -286,13 +290,20 @@ fn needs_restore(volume: &Volume) -> bool {
 /// each volume is tried. One that fails does not keep the others from returning.
 async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
     let mut failures = Vec::new();
+    let mut times: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
     for volume in into_volumes(client.get(&list_request(Kind::Volume)).await?) {
         if !needs_restore(&volume) {
             continue;
         }
         let name = &volume.name;
         match restore_volume(client, name, node).await {
-            Ok(()) => print_sentence(&format!("restored volume {name} on {}", node.name))?,
+            Ok(time) => {
+                times.entry(volume.stack.clone()).or_default().extend(time);
+                print_sentence(&format!("restored volume {name} on {}", node.name))?;
+            }
+            Err(failure) if failure.cause.keeps_files => {
+                failures.push(format!("the services of volume {name} wait: {}", failure.message));
+            }
             Err(failure) if volume.homes.is_empty() => {
                 let cause = explain_failure(&volume, &failure);
                 eprintln!("leaving out {name}, which had no data: {cause}");
@@ -303,6 +314,18 @@ async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
                 CommandLine::wharf(["volume", "use", name, "--node", &node.name])
                     .format(Some(&client.context))
             ))),
+        }
+    }
+    for (stack, times) in times.iter().filter(|(stack, _)| !stack.is_empty()) {
+        if let Some((first, last)) = times.first().zip(times.last()).filter(|(first, last)| first != last) {
+            let command = CommandLine::wharf(["volume", "restore", "--stack", stack, "--backup", "latest"])
+                .format(Some(&client.context));
+            eprintln!(
+                "warning: the volumes of stack {stack} are from different times, {} to {}; if they have older \
+                 backups of one moment, and must fit together: {command}",
+                format_timestamp(*first),
+                format_timestamp(*last)
+            );
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("\nerror: "))) }
@@ -317,7 +340,8 @@ fn explain_failure<'a>(volume: &Volume, failure: &'a Failure) -> &'a str {
     }
 }
 
-async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> {
+/// Restores the newest backup of a volume, and returns its time. The node keeps a directory with files.
+async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<Option<u64>> {
     let request = VolumeJobRequest {
         names: vec![name.to_owned()],
         node: node.name.clone(),
@@ -325,8 +349,8 @@ async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<()> 
         ..VolumeJobRequest::default()
     };
     let call = |mut api: Api, request| async move { api.run_volume_job(request).await };
-    follow_job(client.write(request, call).await?).await?;
-    Ok(())
+    let result = follow_job(client.write(request, call).await?).await?;
+    Ok(result.copies.first().map(|backup| backup.created))
 }
 
 #[cfg(test)]

@@ -6,11 +6,14 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
+use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
+use rustix::io::Errno;
 use wharf_files::if_exists;
-use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
+use wharf_image::rootfs::file_copy::{FileHandle, measure_tree, visit_tree};
 use wharf_proto::project::CONTENT_NAME;
 
 use super::{JobFiles, check_free_space};
@@ -35,6 +38,30 @@ impl JobFiles {
             )));
         }
         Ok(())
+    }
+
+    /// Returns whether the directory of the node has anything but directories. A new disk has `lost+found`.
+    pub(in crate::worker) fn has_node_files(&self) -> io::Result<bool> {
+        let Some(node_path) = &self.node_path else { return Ok(false) };
+        if node_path.is_in_place && if_exists(fs::symlink_metadata(&node_path.path))?.is_none() {
+            return Ok(false);
+        }
+        Ok(has_files(FileHandle::open_local(&self.find_data()?, /* follow */ false)?))
+    }
+
+    /// Creates the directory of a project for a restore, because a new machine lacks the project. Any other
+    /// directory has to exist: it may be missing because its disk is not mounted.
+    pub(super) fn create_project_directory(&self) -> io::Result<()> {
+        let Some(node_path) = self.node_path.as_ref().filter(|found| found.is_in_place) else {
+            return Ok(());
+        };
+        let path = &node_path.path;
+        if if_exists(fs::symlink_metadata(path))?.is_some() {
+            return Ok(());
+        }
+        create_without_links(Path::new(path)).map_err(|error| {
+            io::Error::other(format!("cannot create {path}: {error}; create it on the node"))
+        })
     }
 
     /// Returns where the `_data` of a snapshot or backup has the volume's files. A directory of a project has
@@ -97,6 +124,31 @@ impl JobFiles {
     }
 }
 
+fn has_files(directory: FileHandle) -> bool {
+    // The error ends the walk at the first file. A part that cannot be read may have files, too.
+    let visited = visit_tree(directory, &mut |file, _| {
+        if file.metadata().is_dir() { Ok(()) } else { Err(io::Error::other("it has a file")) }
+    });
+    visited.is_err()
+}
+
+/// Creates a directory with its parents. Fails at a symbolic link, which a container may have put there.
+fn create_without_links(path: &Path) -> io::Result<()> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut parent: OwnedFd = openat(CWD, "/", flags, Mode::empty())?;
+    for part in path.components().filter(|part| *part != Component::RootDir) {
+        let name = part.as_os_str();
+        parent = match openat(&parent, name, flags, Mode::empty()) {
+            Err(Errno::NOENT) => {
+                mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;
+                openat(&parent, name, flags, Mode::empty())?
+            }
+            opened => opened?,
+        };
+    }
+    Ok(())
+}
+
 /// Fails if something is mounted within the directory `path`, or within its mount at `data`. That mount
 /// does not show earlier mounts within `path`. But their mount points cannot be deleted through it either, so
 /// a restore and its undo would both fail halfway.
@@ -120,6 +172,20 @@ mod tests {
     use nix::mount::{MntFlags, umount2};
 
     use super::*;
+
+    #[test]
+    fn a_new_directory_has_no_files_and_is_never_created_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let is_filled = || has_files(FileHandle::open_local(&root.join("shop"), false).unwrap());
+        create_without_links(&root.join("shop/data/lost+found")).unwrap();
+        assert!(!is_filled());
+        fs::write(root.join("shop/data/rows"), "").unwrap();
+        assert!(is_filled());
+        std::os::unix::fs::symlink(root.join("shop"), root.join("link")).unwrap();
+        assert!(create_without_links(&root.join("link/new")).is_err());
+        assert!(!root.join("shop/new").exists());
+    }
 
     #[test]
     fn a_mount_that_the_volume_does_not_show_prevents_a_restore() {
