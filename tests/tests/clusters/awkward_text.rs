@@ -210,6 +210,9 @@ fn failures_show_values_and_output_as_text() {
         read(line);
     }
 
+    let events = read("events -n 1000");
+    assert!(events.contains(r"東京\u{202e};touch"), "the constraint has changed:\n{events}");
+    assert!(applied.contains(r"東京\u{202e};touch"), "the constraint has changed:\n{applied}");
     assert!(read("describe odd/idle").contains(r"\u{1b}[31m"), "a value has lost its colour");
 
     let logs = cluster.run_ok(&["logs", "--all", "odd/failing"]);
@@ -217,5 +220,58 @@ fn failures_show_values_and_output_as_text() {
     wait_until("the start has failed", 60, || cluster.read_log("a1"), |log| log.contains(r"\nFORGED"));
     for member in ["a1", "c1", "registry"] {
         assert_harmless(member, &cluster.read_log(member));
+    }
+}
+
+#[test]
+fn pasted_advice_names_the_chosen_context() {
+    const OUTPUT: &str = "the wharf gate is shut; see: wharf restart odd/sick";
+    let (mut cluster, image) = start_cluster();
+    let context = cluster.path("drill.json");
+    cluster.run_ok(&["user", "add", "drill", "--role", "admin", "--context-file", &context]);
+    cluster.run_ok(&["context", "add", &context, "--name", "drill"]);
+    // In a narrow terminal, a command must still be one line.
+    let read = |cluster: &Cluster, line: &str| {
+        let args = Vec::from_iter(["--context", "drill"].into_iter().chain(line.split(' ')));
+        let output = cluster.client_command(&args).env("COLUMNS", "60").output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let assert_advised = |text: &str, words: &[&str]| {
+        let expected = [&["--context", "drill"], words].concat();
+        assert!(find_advice(text).any(|advice| paste("dash", advice) == expected), "{words:?}:\n{text}");
+    };
+
+    let services = json!({
+        "once": {"image": image, "init": true, "restart": "no", "command": ["sleep", "1h"]},
+        "job": {"image": image, "command": ["true"], "deploy": {"x-wharf-parameters": ["FILE"]}},
+        "sick": {
+            "image": image, "init": true, "command": ["sleep", "1h"],
+            "healthcheck": {"test": format!("echo '{OUTPUT}'; exit 1"), "interval": "1s", "retries": 1},
+        },
+    });
+    let applied =
+        read(&cluster, &format!("apply --yes --detach -f {}", write_stack(&cluster, &services, "")));
+    assert_advised(&applied, &["job", "start", "odd/job"]);
+    assert_advised(&read(&cluster, "job start odd/job"), &["job", "start", "odd/job", "FILE=VALUE"]);
+
+    let outside = json!({
+        "name": "outside",
+        "services": {"app": {"image": image}},
+        "networks": {"default": {"external": true, "name": "two  spaces"}},
+    });
+    let file = cluster.write_file("outside.yaml", &outside.to_string());
+    assert_advised(&read(&cluster, &format!("apply --yes -f {file}")), &["network", "create", "two  spaces"]);
+
+    let read_status = || run_checked(&cluster, &["--context", "drill", "status"]);
+    let status = wait_until("the output is quoted", 90, read_status, |text| text.contains("gate is shut"));
+    assert!(status.contains(OUTPUT), "the output of a program has changed:\n{status}");
+
+    cluster.wait_for_running("odd/once", 1, 60);
+    cluster.kill_agent(0);
+    let declare_down = || cluster.run(&["node", "down", "--yes", "a1"]).status.success();
+    wait_until("the node is declared down", 60, declare_down, |is_done| *is_done);
+    for line in ["get tasks --all odd/once", "describe odd/once.1"] {
+        let text = wait_until("the task waits", 60, || read(&cluster, line), |text| text.contains("anyway:"));
+        assert_advised(&text, &["restart", "odd/once.1"]);
     }
 }

@@ -211,7 +211,7 @@ fn list_advice(line: &str) -> impl Iterator<Item = Advice<'_>> {
         if !(introduction.is_empty() || introduction.ends_with([' ', '(', '`']))
             || !rest.starts_with(|c: char| c.is_ascii_lowercase() || c == '{')
             || MENTIONS.iter().any(|words| last_words.ends_with(&format!(" {words}")))
-            || introduction.rsplit(';').next().is_some_and(|clause| clause.contains(FOR_ADMIN))
+            || introduction.rsplit(';').next().is_some_and(|clause| clause.to_lowercase().contains(FOR_ADMIN))
             || WITHOUT_CONTEXT.iter().any(|part| arguments.contains(part))
         {
             return None;
