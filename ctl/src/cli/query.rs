@@ -67,7 +67,8 @@ Examples:
   wharf describe shop/web
   wharf describe task web.3
   wharf describe node a1
-  wharf describe network shop_back")]
+  wharf describe network shop_back
+  wharf describe volume shop_data")]
 pub struct Describe {
     /// Kind and name (or ID) of the object; without a kind, SHOP is a stack, SHOP/WEB a service and
     /// SHOP/WEB.1 a task

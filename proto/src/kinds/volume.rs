@@ -17,6 +17,7 @@ use wharf_cluster::model::{
 const MAX_NAMED_FORMER_COPIES: usize = 2;
 
 pub(super) const VOLUMES: Description = Description {
+    has_details: true,
     rm_refusal: Some("to remove volumes, use: wharf volume rm"),
     ..Description::new(Kind::Volume, "volume", "volumes", &["volume", "vol"])
 };
@@ -60,6 +61,21 @@ impl Described for Volume {
             .with_wide("OPTIONS", format_labels(&spec.options))
             .with_wide("LABELS", format_labels(&spec.labels))
             .with("AGE", Value::Age(self.created))
+    }
+
+    fn details(&self) -> Row {
+        let writer = self.last_writer.as_ref();
+        let writer =
+            writer.map(|writer| format!("{} at {}, with {}", writer.service, writer.target, writer.image));
+        Row::default()
+            .with("Volume", &self.name)
+            .with("Stack", &self.stack)
+            .with("Nodes", add_kept_copies(format_nodes(self), self))
+            .with("State", summarize_state(self))
+            .with("Used by", self.used_by.join(", "))
+            .with("Last writer", writer.unwrap_or_default())
+            .with("Backup", describe_backup(self))
+            .with("Created", Value::Time(self.created))
     }
 }
 

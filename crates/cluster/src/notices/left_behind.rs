@@ -36,7 +36,11 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>, rights: &Rights) -> V
                 || state.find_data_path(&data).is_some_and(|path| overlaps(&paths, Path::new(path)))
                 || (volume.is_none() && may_expand_to_its_path(state, writer))
         };
-        if is_data && goes_on && state.may_be_written(&data) && !is_mounted() {
+        let is_disposable = || {
+            let service = state.service_named(&writer.service);
+            service.is_some_and(|service| service.spec.template.container.is_disposable(&writer.target))
+        };
+        if is_data && goes_on && !is_disposable() && state.may_be_written(&data) && !is_mounted() {
             let owner = volume.map_or(&*writer.service.stack, |volume| find_volume_owner(volume)).to_owned();
             let text = describe(state, &data, record, writer, rights);
             let id = NoticeId { kind: NoticeKind::LeftBehind, data };

@@ -115,6 +115,26 @@ impl Disk {
         self.0.get(location).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether something was written at or below a location.
+    pub fn has_data(&self, outer: &Location) -> bool {
+        self.0
+            .keys()
+            .any(|location| location.storage == outer.storage && location.path.starts_with(&outer.path))
+    }
+
+    /// Takes the files of a storage away, and returns them.
+    pub fn take(&mut self, storage: &Storage) -> Disk {
+        let (taken, kept) =
+            mem::take(&mut self.0).into_iter().partition(|(location, _)| location.storage == *storage);
+        self.0 = kept;
+        Disk(taken)
+    }
+
+    /// Puts files back, which hide those at the same locations.
+    pub fn put_back(&mut self, files: Disk) {
+        self.0.extend(files.0);
+    }
+
     /// Returns the storages that were written.
     pub fn list_storages(&self) -> BTreeSet<Storage> {
         self.0.keys().map(|location| location.storage.clone()).collect()

@@ -3,6 +3,7 @@
 
 use crate::{
     disk::{Disk, MountPoint, Storage, list_mounts, locate},
+    findings::KnownPaths,
     ledger::{Start, Write},
     registry::{Image, Registry},
 };
@@ -14,7 +15,7 @@ use std::{
 use wharf_cluster::{
     command::{Command, DirectoryReport, ImageVolumeReport, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
-    model::{DesiredState, Exit, ImageVolumeScope, NodeState, Task, TaskState},
+    model::{DataFinding, DesiredState, Exit, ImageVolumeScope, NodeState, Task, TaskState},
     state::State,
 };
 
@@ -35,6 +36,7 @@ pub struct Container {
     /// `None` while it runs, and if a loss of power has ended it.
     exit_code: Option<i32>,
     reported_volumes: ImageVolumeReport,
+    reported_data: BTreeMap<String, DataFinding>,
 }
 
 impl Container {
@@ -79,6 +81,7 @@ impl Container {
             node_trouble,
             never_started: self.state.is_final() && self.started.is_none(),
             image_volumes: Some(Arc::new(self.reported_volumes.clone())),
+            data: self.reported_data.clone(),
             ..TaskReport::default()
         }
     }
@@ -95,12 +98,24 @@ pub struct Machine {
     off_since: Option<Timestamp>,
     /// Names of the volumes that exist here, also without data.
     volumes: BTreeSet<String>,
+    /// Files of the host paths, while their disk is not mounted.
+    pub unmounted: Option<Disk>,
+    known_paths: KnownPaths,
 }
 
 impl Machine {
     pub fn new(node: NodeId) -> Self {
         let (containers, disk, starts, volumes) = Default::default();
-        Machine { node, containers, disk, starts, off_since: None, volumes }
+        Machine {
+            node,
+            containers,
+            disk,
+            starts,
+            off_since: None,
+            volumes,
+            unmounted: None,
+            known_paths: KnownPaths::default(),
+        }
     }
 
     pub fn is_on(&self) -> bool {
@@ -152,6 +167,10 @@ impl Machine {
                 container.state = TaskState::Shutdown;
             }
         }
+        for task in &tasks {
+            let Some(container) = self.containers.get(&task.id) else { continue };
+            self.known_paths.learn(state, self.node, &self.disk, &list_data(state, task, &container.image));
+        }
         for task in tasks.iter().filter(|task| task.desired == DesiredState::Running) {
             events.extend(self.start(state, task, now));
         }
@@ -167,6 +186,9 @@ impl Machine {
     fn start(&mut self, state: &State, task: &Task, now: Timestamp) -> Option<String> {
         let container = self.containers.get(&task.id).filter(|found| found.state == TaskState::Ready)?;
         let data = list_data(state, task, &container.image);
+        if data.iter().any(|mount| self.known_paths.is_missing(&self.disk, mount)) {
+            return None;
+        }
         let mut sharing = String::new();
         let mut rivals = Vec::new();
         for (id, other) in self.containers.iter().filter(|(_, other)| other.is_running()) {
@@ -233,7 +255,13 @@ impl Machine {
         for task in self.list_tasks(state) {
             let Some(container) = self.containers.get_mut(&task.id) else { continue };
             let volumes = examine_image_volumes(state, task, &container.image, &written);
-            if container.state > task.status.state || volumes != container.reported_volumes {
+            let mounts = list_data(state, task, &container.image);
+            let data = self.known_paths.examine(&self.disk, &mounts, container.started.is_some());
+            if container.state > task.status.state
+                || volumes != container.reported_volumes
+                || data != container.reported_data
+            {
+                container.reported_data = data;
                 container.reported_volumes = volumes;
                 reports.push(container.create_report(task, self.node, now));
             }
@@ -311,6 +339,7 @@ fn prepare(state: &State, task: &Task, registry: &Registry) -> Container {
         stopping: None,
         exit_code: None,
         reported_volumes: ImageVolumeReport::default(),
+        reported_data: BTreeMap::new(),
     }
 }
 

@@ -14,6 +14,7 @@ mod cluster;
 mod controller;
 mod deploy;
 mod disk;
+mod findings;
 mod ledger;
 mod machine;
 mod registry;

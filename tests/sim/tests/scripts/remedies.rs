@@ -49,6 +49,7 @@ pub fn to_action(command: &CommandLine) -> Result<Action> {
         ["restart", rest @ ..] => (&["restart"][..], rest),
         ["node", "activate", rest @ ..] => (&["activate"][..], rest),
         ["node", "rm", rest @ ..] => (&["remove-node"][..], rest),
+        ["volume", "use", rest @ ..] => (&["use-path"][..], rest),
         ["volume", "rm", rest @ ..] => (&["remove-volume"][..], rest),
         _ => bail!("scripts cannot run {command}; add it in {}", file!()),
     };

@@ -117,6 +117,17 @@ pub enum Action {
     Return {
         node: String,
     },
+    Unmount {
+        node: String,
+    },
+    Mount {
+        node: String,
+    },
+    UsePath {
+        path: String,
+        #[arg(long)]
+        node: String,
+    },
     Wait {
         #[arg(value_parser = wharf_units::parse_duration)]
         duration: Duration,

@@ -108,7 +108,10 @@ impl Session {
             self.output += &format!("error: {}\n", refusal.message.trim_end());
         }
         let has_changed = self.cluster.control.view().index != commands
-            || matches!(step.action, Action::Write { .. } | Action::Lose { .. } | Action::Return { .. });
+            || matches!(
+                step.action,
+                Action::Write { .. } | Action::Lose { .. } | Action::Return { .. } | Action::Mount { .. }
+            );
         if has_changed && !step.detach && !matches!(step.action, Action::Wait { .. }) {
             self.output += &self.cluster.settle()?;
         }
@@ -185,6 +188,20 @@ impl Session {
                 let machine = cluster.find_machine(node)?;
                 ensure!(!machine.is_on(), "{node} is not lost");
                 machine.switch_on();
+            }
+            Action::Unmount { node } => {
+                let machine = cluster.find_machine(node)?;
+                ensure!(machine.unmounted.is_none(), "the disk of {node} is not mounted");
+                machine.unmounted = Some(machine.disk.take(&Storage::Host));
+            }
+            Action::Mount { node } => {
+                let machine = cluster.find_machine(node)?;
+                let files = machine.unmounted.take().context("the disk is mounted")?;
+                machine.disk.put_back(files);
+            }
+            Action::UsePath { path, node } => {
+                let node = cluster.control.state().find_node(node).context("there is no such node")?.id;
+                cluster.control.execute(Command::AcceptPath { path: path.clone(), node })?;
             }
             Action::Wait { duration } => *output += &cluster.wait(*duration)?,
             Action::Show { lists } => {
