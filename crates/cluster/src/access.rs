@@ -41,7 +41,9 @@ pub use crate::model::{
 
 pub use actions::Action;
 pub use authors::record_author;
-pub(crate) use authors::{check_late_entry, check_late_volume, credit_template, may_labels_control};
+pub(crate) use authors::{
+    check_late_entry, check_late_volume, credit_template, may_author_read, may_labels_control,
+};
 pub(crate) use commands::User;
 pub use commands::find_operation;
 pub(crate) use connections::is_public;

@@ -125,6 +125,7 @@ pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,
     ImageParts, ImagePolicy, ImageSetback, InstalledImage,
 };
+pub(crate) use image_volume::parse_slot_volume_path;
 pub use image_volume::{
     ImageMount, ImageVolumeScope, MAX_IMAGE_VOLUMES, find_image_volume_name, format_slot_volume_name,
 };

@@ -23,6 +23,7 @@ mod explain;
 mod fragmentation;
 mod group;
 mod neighbours;
+mod new_paths;
 mod node_queue;
 mod order;
 mod port_node;

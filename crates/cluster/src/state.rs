@@ -37,8 +37,10 @@ pub(crate) mod eligibility;
 mod files;
 mod former_previews;
 mod history;
+pub(crate) mod host_paths;
 mod invariants;
 pub(crate) mod legacy;
+mod legacy_paths;
 mod load;
 pub(crate) mod networks;
 mod node_trust;
@@ -189,6 +191,10 @@ pub struct State {
     volume_holders: OrdSet<(Arc<str>, NodeId)>,
     /// Pairs of a stack and data that one of its services has written.
     written_data: OrdSet<(Arc<str>, crate::model::DataId)>,
+    /// Pairs of a service, which need not exist, and one of its image volumes.
+    image_volume_names: OrdSet<(ServiceName, Arc<str>)>,
+    /// Directories in `directories`, by their normalized path.
+    path_directories: OrdSet<(Arc<str>, DirectoryKey)>,
     /// Directories in `directories`, by their node.
     node_directories: OrdSet<(NodeId, DirectoryKey)>,
     /// Ports that are published on every node now, with their services.

@@ -105,6 +105,11 @@ pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) 
     service.spec.author.as_ref().is_none_or(|author| check_task_entry(state, author, task).is_ok())
 }
 
+/// Returns whether the author of a new task (`candidate`) may know what another stack has.
+pub(crate) fn may_author_read(state: &State, candidate: Candidate<'_>, stack: &str) -> bool {
+    find_author(state, candidate).is_none_or(|(_, author)| author.to_rights().allows(Action::Read, stack))
+}
+
 /// Checks that a new task (`candidate`) may get the volume `name`, whose placeholders are filled in. Somebody
 /// else may have created this volume after the template was accepted.
 pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &str) -> Result<(), Refusal> {

@@ -27,7 +27,7 @@ use crate::{
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
-    state::{ACTIVATE_COMMAND, NodeLoad, State},
+    state::{ACTIVATE_COMMAND, NodeLoad, State, host_paths::PathKind},
 };
 use std::{
     borrow::Cow,
@@ -87,6 +87,13 @@ impl<'a> Locations<'a> {
     /// or a network has no free address or cannot be on the node.
     pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         self.check_volumes(candidate, node)?;
+        if let Some(unreported) = self.state.find_unreported_image_node(candidate) {
+            let name = &unreported.name;
+            return Err(Reason::Volume(format!(
+                "the data of its image's volumes may be on {name}, not connected since the cluster was restored (if the \
+                 node is lost: wharf node rm {name})"
+            )));
+        }
         self.state.check_directories(candidate, node)?;
         self.shared_paths.check(candidate, node)?;
         if let Some(copies) = &self.unwritten_copies {
@@ -98,6 +105,11 @@ impl<'a> Locations<'a> {
     pub(super) fn check_volumes(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         list_volumes(self.state, candidate, Some(node))
             .try_for_each(|name| self.check_volume(&name, candidate, node))
+    }
+
+    /// Returns what a stack knows about a host path, or `None` if no task has written there.
+    pub(crate) fn find_path_kind(&self, stack: &Arc<str>, source: &str) -> Option<PathKind> {
+        self.shared_paths.find_kind(stack, source)
     }
 
     /// Returns whether a service publishes this port on every node, so that no task can publish it on its own

@@ -1,14 +1,17 @@
-//! Keeps services of a stack on one node if they bind-mount the same absolute path.
+//! Places a task where the data of its absolute paths is, if its slot has no directory for them yet.
 //!
-//! If `app` writes to `/srv/media` and `web` mounts `/srv/media/public`, both mean the same files, so `web`
-//! has to run on the node of `app`. The state records each written path as a *directory* of a slot, with its
-//! node. A `DirectoryKey` names it: service, slot and path (`source`). Two paths *overlap* if they are equal,
-//! or one contains the other.
+//! The state records each written path as a *directory* of a slot, with its node. A `DirectoryKey` names it:
+//! service, slot and path (`source`). Two paths *overlap* if they are equal, or one contains the other. A task
+//! goes to the first of these that its placement rules allow:
 //!
-//! * `SharedPaths` is the placement filter.
-//! * `State::find_split_path` finds services that already run apart from their data.
+//! 1. the other services of its stack that write an overlapping path. If `app` writes to `/srv/media` and `web`
+//!    mounts `/srv/media/public`, both mean the same files
+//! 2. the data that the same slot has left under another name of service or stack
+//! 3. the other replicas of its service, or the data that they have left
+//! 4. the node on which the slot had other paths, which the user may have moved there
 //!
-//! Both exist from feature level 7 on.
+//! The first rule exists from feature level 7 on, and the others from level 9. `State::find_split_path` finds
+//! services that already run apart from their data.
 
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
@@ -17,7 +20,7 @@ use crate::{
     level::Level,
     model::{DirectoryEvidence, DirectoryKey, Node, Service, Slot, SlotDirectory, expand::has_placeholder},
     planted_bugs::{self, Bug},
-    state::State,
+    state::{State, host_paths::PathKind},
 };
 use std::{
     cell::RefCell,
@@ -39,31 +42,117 @@ pub(super) struct SharedPaths<'a> {
     state: &'a State,
     /// Stacks are added when a task needs them.
     stacks: RefCell<BTreeMap<Arc<str>, StackPaths>>,
+    /// Results of `State::classify_paths`, by stack.
+    kinds: RefCell<BTreeMap<Arc<str>, BTreeMap<Arc<str>, PathKind>>>,
+    /// Results of `State::list_left_directories`.
+    left: RefCell<BTreeMap<DirectoryKey, Vec<Arc<SlotDirectory>>>>,
 }
 
 impl<'a> SharedPaths<'a> {
     pub(super) fn new(state: &'a State) -> Self {
-        SharedPaths { state, stacks: RefCell::default() }
+        SharedPaths { state, stacks: RefCell::default(), kinds: RefCell::default(), left: RefCell::default() }
     }
 
-    /// Rejects `node` if another service of the stack has a directory that overlaps a path of `candidate`,
-    /// but only on other nodes. This applies to the paths that the task only reads, and to written paths for
-    /// which its slot has no directory yet.
+    /// Rejects `node` if the data of a path of `candidate` is on other nodes. This applies to the paths that the
+    /// task only reads, and to written paths for which its slot has no directory yet.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
-        for key in self.list_new_keys(candidate).into_iter().chain(self.list_read_keys(candidate)) {
-            let elsewhere = self
-                .use_paths(&key, |paths| find_directory_elsewhere(state, paths, &key, candidate, node.id));
+        let written = self.list_new_keys(candidate).into_iter().map(|key| (key, true));
+        for (key, is_writer) in
+            written.chain(self.list_read_keys(candidate).into_iter().map(|key| (key, false)))
+        {
+            let (is_with_others, elsewhere) = self.use_paths(&key, |paths| {
+                let list = || list_other_services(paths, &key.source, &key.service.service);
+                if list().any(|nodes| nodes.contains_key(&node.id)) {
+                    return (true, None);
+                }
+                let mut directories = list().flat_map(BTreeMap::values);
+                (false, directories.find(|other| could_join(state, candidate, other.node)).cloned())
+            });
             if let Some(directory) = elsewhere {
                 return Err(state.describe_directory(&directory, node));
+            }
+            if is_with_others || state.level() < Level::PATH_HOMES || self.is_free(&key) {
+                continue;
+            }
+            let homes = self.list_own_homes(&key, candidate, is_writer);
+            if let Some(home) = homes.first().filter(|_| homes.iter().all(|home| home.node != node.id)) {
+                // Those who see the reason need not know the other stack, and choose a node for their own slot.
+                let is_replica = home.key.service == key.service && home.key.source == key.source;
+                let key = if is_replica || !is_writer && home.key.service.stack == key.service.stack {
+                    home.key.clone()
+                } else {
+                    key
+                };
+                return Err(state.describe_directory(&SlotDirectory { key, ..(**home).clone() }, node));
             }
         }
         Ok(())
     }
 
+    /// Returns the directories to which the rules 2 to 4 of the module comment lead a task.
+    fn list_own_homes(
+        &self,
+        key: &DirectoryKey,
+        candidate: Candidate<'_>,
+        is_writer: bool,
+    ) -> Vec<Arc<SlotDirectory>> {
+        let state = self.state;
+        let keep_allowed = |mut directories: Vec<Arc<SlotDirectory>>| {
+            directories.retain(|found| is_allowed(state, candidate, found.node));
+            directories
+        };
+        let mut cache = self.left.borrow_mut();
+        let left = cache.entry(key.clone()).or_insert_with(|| state.list_left_directories(key, candidate));
+        let mut left = keep_allowed(left.clone());
+        if !is_writer {
+            // A reader could not choose another node, because it gets no directory.
+            left.retain(|found| found.key.service.stack == key.service.stack);
+            return left;
+        }
+        let replicas = self.use_paths(key, |paths| {
+            let own = paths.get(&key.source).and_then(|users| users.get(&key.service.service));
+            Vec::from_iter(own.into_iter().flat_map(BTreeMap::values).cloned())
+        });
+        // If the service has moved its data since it took it over, what is left is an old copy.
+        if replicas.iter().any(|own| left.iter().all(|found| found.node != own.node)) {
+            left.clear();
+        }
+        let of_slot = Vec::from_iter(left.iter().filter(|found| found.key.slot == key.slot).cloned());
+        // Replicas that an earlier version has spread have separate data, and so does a further one.
+        let is_shared = replicas.len() < 2 && state.shares_paths_among_replicas(candidate);
+        let shared = if replicas.is_empty() { left } else { keep_allowed(replicas) };
+        if !of_slot.is_empty() {
+            of_slot
+        } else if is_shared && !shared.is_empty() {
+            shared
+        } else {
+            keep_allowed(state.list_former_directories(key, &candidate.template.container))
+        }
+    }
+
+    /// Returns what the stack knows about a path, or `None` if no task has written there.
+    pub(super) fn find_kind(&self, stack: &Arc<str>, source: &str) -> Option<PathKind> {
+        let mut kinds = self.kinds.borrow_mut();
+        kinds.entry(stack.clone()).or_insert_with(|| self.state.classify_paths(stack)).get(source).copied()
+    }
+
+    /// Returns whether a node has found that a path ties no task to it.
+    fn is_free(&self, key: &DirectoryKey) -> bool {
+        self.state.level() >= Level::PATH_HOMES
+            && self.find_kind(&key.service.stack, &key.source) == Some(PathKind::Free)
+    }
+
+    /// Returns whether a directory draws the other tasks of its stack. Below feature level 9, each one does.
+    fn is_shared(&self, directory: &SlotDirectory) -> bool {
+        let DirectoryKey { service, source, .. } = &directory.key;
+        let is_local = || directory.evidence == DirectoryEvidence::Confirmed || !self.is_free(&directory.key);
+        self.state.level() < Level::PATH_HOMES || (self.state.is_writing_path(service, source) && is_local())
+    }
+
     /// Records that `candidate` is placed on `node`.
     pub(super) fn add_placement(&mut self, candidate: Candidate<'_>, node: NodeId) {
-        for key in self.list_new_keys(candidate) {
+        for key in self.list_new_keys(candidate).into_iter().filter(|key| !self.is_free(key)) {
             let node_name = self.state.node_name(node).into();
             let directory =
                 SlotDirectory { key: key.clone(), node, node_name, evidence: DirectoryEvidence::Placed };
@@ -110,30 +199,15 @@ impl<'a> SharedPaths<'a> {
         let paths = stacks.entry(key.service.stack.clone()).or_insert_with(|| {
             let mut paths = StackPaths::new();
             let keys = self.state.directories_of_stack(&key.service.stack);
-            for directory in keys.filter_map(|key| self.state.directory(key)) {
+            for directory in
+                keys.filter_map(|key| self.state.directory(key)).filter(|found| self.is_shared(found))
+            {
                 add_user(paths.entry(directory.key.source.clone()).or_default(), directory.clone());
             }
             paths
         });
         work(paths)
     }
-}
-
-/// Returns a directory of another service that overlaps the path of `key`, and whose node the candidate could
-/// go to instead. Returns `None` if `node` itself has an overlapping directory.
-fn find_directory_elsewhere(
-    state: &State,
-    paths: &StackPaths,
-    key: &DirectoryKey,
-    candidate: Candidate<'_>,
-    node: NodeId,
-) -> Option<Arc<SlotDirectory>> {
-    if list_other_services(paths, &key.source, &key.service.service).any(|nodes| nodes.contains_key(&node)) {
-        return None;
-    }
-    let mut directories =
-        list_other_services(paths, &key.source, &key.service.service).flat_map(BTreeMap::values);
-    directories.find(|other| could_join(state, candidate, other.node)).cloned()
 }
 
 /// Returns the directories that overlap `path`, for each service other than `own_service`.
@@ -168,7 +242,12 @@ fn add_user(users: &mut Users, directory: Arc<SlotDirectory>) {
 /// path.
 fn could_join(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
     state.service(candidate.service).is_some_and(|service| !state.has_affinities(service))
-        && state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
+        && is_allowed(state, candidate, node)
+}
+
+/// Returns whether the placement rules of a task allow `node`. They say nothing about one that has left.
+fn is_allowed(state: &State, candidate: Candidate<'_>, node: NodeId) -> bool {
+    state.node(node).is_none_or(|node| check_placement_rules(candidate, node).is_ok())
 }
 
 /// Task whose absolute path has data of another service on another node.

@@ -25,7 +25,7 @@ use crate::{
     },
     state::{Rejection, State},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 impl State {
     /// Returns whether a node's reports about the directories of its tasks would change the state.
@@ -88,13 +88,18 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
     let audit = move |state: &State| AuditEntry::for_service(state, "service.use-directories", service);
     Rules::for_users(Level::FIFTH, check, audit).with_effects(move |state| {
         let name = format!("{service}.{slot}");
-        let directories: Vec<_> = state.directories_of(service, slot).collect();
-        if directories.is_empty() {
+        let mut keys = Vec::from_iter(state.directories_of(service, slot).map(|found| found.key.clone()));
+        if state.level() >= Level::PATH_HOMES {
+            keys.extend(list_companions(state, service, slot, node.is_some()));
+        }
+        if keys.is_empty() {
             return Err(Rejection::not_found(format!("no node has a directory of {name}")));
         }
         let target = node.map(|node| find_node(state, node)).transpose()?;
-        let services = state.service_named(service).into_iter().chain(state.removing_services_named(service));
-        let tasks = services.flat_map(|service| state.slot_tasks(service.id, Slot::Replica(slot)));
+        let slots = BTreeSet::from_iter(keys.iter().map(|key| Slot::Replica(key.slot)));
+        let tasks = state
+            .list_namesakes(service)
+            .flat_map(|service| slots.iter().flat_map(move |slot| state.slot_tasks(service.id, *slot)));
         let elsewhere: Vec<&Arc<Task>> =
             tasks.filter(|task| !task.is_final() && task.node.is_some() && task.node != node).collect();
         let is_down = |task: &Task| {
@@ -117,13 +122,40 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
             .map(|task| Event::TaskDesired { id: task.id, desired: DesiredState::Shutdown })
             .collect();
         let evidence = DirectoryEvidence::Confirmed;
-        events.extend(directories.iter().map(|directory| {
-            let key = directory.key.clone();
-            match target {
-                Some(target) => Event::DirectoryAssigned { key, node: target.id, evidence },
-                None => Event::DirectoryReleased { key },
-            }
+        events.extend(keys.into_iter().map(|key| match target {
+            Some(target) => Event::DirectoryAssigned { key, node: target.id, evidence },
+            None => Event::DirectoryReleased { key },
         }));
         Ok(events)
     })
+}
+
+/// Returns the further directories that a user's choice for a slot concerns:
+///
+/// * those of stopped replicas that share the slot's files, so that they stay together. They are only
+///   released with the slot's if their node is lost
+/// * with `has_node`, the paths for which its waiting task has no directory, because it follows other data
+fn list_companions(state: &State, service: &ServiceName, slot: u32, has_node: bool) -> Vec<DirectoryKey> {
+    let is_lost = |node: NodeId| state.node(node).is_none_or(|node| node.status.state == NodeState::Down);
+    let list_tasks = |slot: u32| {
+        state.list_namesakes(service).flat_map(move |found| state.slot_tasks(found.id, Slot::Replica(slot)))
+    };
+    let mut keys = BTreeSet::new();
+    for key in state.directories_of_stack(&service.stack).filter(|key| key.service == *service) {
+        let Some(node) = state.directory(key).map(|directory| directory.node) else { continue };
+        let own = state.directory(&DirectoryKey { slot, ..key.clone() });
+        let is_shared = own.is_some_and(|own| own.node == node) && !expand::has_placeholder(&key.source);
+        let is_stopped = || list_tasks(key.slot).all(|task| task.is_final() || task.node.is_none());
+        if key.slot != slot && is_shared && (is_lost(node) || (has_node && is_stopped())) {
+            keys.insert(key.clone());
+        }
+    }
+    for task in list_tasks(slot).filter(|task| has_node && task.is_wanted() && task.node.is_none()) {
+        let Some(template) = state.template_of(task) else { continue };
+        let paths = state.data_directories(Candidate { template, service: task.service, slot: task.slot });
+        keys.extend(
+            paths.into_iter().filter(|key| key.service == *service && state.directory(key).is_none()),
+        );
+    }
+    keys.into_iter().collect()
 }

@@ -19,6 +19,7 @@ pub(super) mod image_updates;
 pub(super) mod kept_numbers;
 pub(super) mod legacy;
 mod legacy_reverts;
+mod renames;
 pub(super) mod run_queue;
 pub(super) mod runs;
 pub(super) mod scaling;

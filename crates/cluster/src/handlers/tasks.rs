@@ -21,6 +21,7 @@ mod first_use;
 mod image_volumes;
 pub(super) mod preemption;
 pub(super) mod task_moves;
+mod waiting_volumes;
 
 use super::rules::{Handler, Rules};
 use crate::{
@@ -141,6 +142,11 @@ pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
             let Some(template) = state.template_of(task) else { continue };
             let load = loads.entry(*node_id).or_insert_with(|| state.load(*node_id));
             let candidate = Candidate { template, service: task.service, slot: task.slot };
+            let taken = waiting_volumes::take(state, task, candidate);
+            if !taken.is_empty() {
+                events.extend(taken);
+                continue;
+            }
             let allocation = match compute_allocation(candidate, node, load, &locations) {
                 Ok(allocation) => allocation,
                 Err(_) if planted_bugs::is_active(Bug::PlacementUnchecked) => None,

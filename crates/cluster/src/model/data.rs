@@ -356,6 +356,19 @@ impl DataRecord {
         self.is_awaited = false;
     }
 
+    /// Makes `node` a home of a path. What the node has said about its files stays.
+    pub(crate) fn tie_path(&mut self, node: NodeId, node_name: &Arc<str>, is_reserved: bool) {
+        let name = node_name.clone();
+        self.change_copy(node, |copy| {
+            copy.tie = if is_reserved { Tie::Reserved(name) } else { Tie::Used(name) }
+        });
+    }
+
+    /// Counts data as written whose writes no node could report.
+    pub(crate) fn assume_written(&mut self) {
+        self.is_written = true;
+    }
+
     /// Records whether a home is only reserved. Other nodes are ignored.
     pub(crate) fn set_reserved(&mut self, node: NodeId, is_reserved: bool) {
         self.change_copy(node, |copy| {

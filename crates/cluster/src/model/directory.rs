@@ -37,6 +37,11 @@ pub struct DirectoryKey {
 }
 
 impl DirectoryKey {
+    /// Returns the path in the form in which its record has it.
+    pub(crate) fn normalize_source(&self) -> Arc<str> {
+        super::DataId::parse(&self.source).as_str().into()
+    }
+
     /// Returns the name of the slot, such as `shop/db.1`.
     #[must_use]
     pub fn slot_name(&self) -> String {

@@ -5,7 +5,7 @@
 //! tasks mount that volume.
 
 use super::{ContainerSpec, Service, ServiceName, Slot, Task, is_default};
-use crate::ids::TaskId;
+use crate::ids::{ServiceId, TaskId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -46,6 +46,10 @@ pub struct ImageMount {
     /// rollback finds the data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub absent_from: Option<String>,
+    /// Services that had the volume before a rename. Their tasks use it until they have ended. (Since feature
+    /// level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub former_services: BTreeSet<ServiceId>,
 }
 
 impl ImageMount {
@@ -146,6 +150,22 @@ pub fn format_slot_volume_name(stack: &str, service: &str, path: &str, slot: &st
         }
     }
     format!("{name}-{slot}")
+}
+
+/// Returns the path that [`format_slot_volume_name`] has turned into this part of a name.
+pub(crate) fn parse_slot_volume_path(text: &str) -> Option<String> {
+    let mut path = vec![b'/'];
+    let mut rest = text;
+    while let Some(first) = rest.bytes().next() {
+        let (byte, length) = match first {
+            b'.' => (u8::from_str_radix(rest.get(1..3)?, 16).ok()?, 3),
+            b'_' => (b'/', 1),
+            byte => (byte, 1),
+        };
+        path.push(byte);
+        rest = rest.get(length..)?;
+    }
+    String::from_utf8(path).ok()
 }
 
 /// Returns the name of an image volume. It is that of an anonymous volume at the same path, so that a Compose

@@ -10,13 +10,14 @@
 use super::{
     claims::Claims,
     fragmentation::{Demand, DeviceFit},
+    new_paths::NewPaths,
     port_node::MemberCache,
 };
 use crate::{
     feasibility::{Candidate, Locations, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
     model::{Node, Reservation, Task, TaskTemplate},
-    state::{NodeLoad, State},
+    state::{NodeLoad, State, host_paths::PathKind},
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -34,6 +35,8 @@ pub(super) struct ClusterView<'a> {
     demand: Arc<Demand>,
     /// Services that belong on the node of each stack's local ports.
     pub(super) port_members: MemberCache,
+    /// Host paths about which other tasks wait for a report.
+    pub(super) new_paths: NewPaths,
 }
 
 /// Node with its load.
@@ -101,7 +104,13 @@ impl<'a> ClusterView<'a> {
             demand: Arc::new(Demand::new(state)),
             claims: Claims::default(),
             port_members: MemberCache::default(),
+            new_paths: NewPaths::new(),
         }
+    }
+
+    /// Returns what a stack knows about a host path, or `None` if no task has written there.
+    pub(super) fn find_path_kind(&self, stack: &Arc<str>, source: &str) -> Option<PathKind> {
+        self.locations.find_path_kind(stack, source)
     }
 
     pub(super) fn entries(&self) -> &[NodeEntry<'a>] {

@@ -15,7 +15,7 @@
 use super::{
     Decisions, MAX_PLACEMENTS, UnplacedGroup, claims,
     cluster_view::{ChangesWhileWaiting, ClusterView},
-    explain, neighbours,
+    explain, neighbours, new_paths,
     node_queue::NodeQueue,
     port_node::{self, Hold},
     preemption, sleepers,
@@ -91,7 +91,7 @@ impl<'a> Group<'a> {
 
     /// Places the tasks, as the module comment describes, and adds the results to `decisions`.
     pub(super) fn place_tasks(&self, view: &mut ClusterView<'_>, decisions: &mut Decisions) -> GroupResult {
-        if let Some(reason) = self.find_wait() {
+        if let Some(reason) = self.find_wait().or_else(|| new_paths::find_wait(self, view)) {
             let waiting: Vec<&Task> = self.tasks().collect();
             // Earlier feature levels cannot store that tasks only wait.
             let is_wait = self.state.level() >= Level::DEPENDENCY_WAITS;
@@ -195,8 +195,9 @@ impl<'a> Group<'a> {
             };
             decisions.placed.push((task.id, node));
             // A service that must be far from this one has no node yet, and gets its turn now. The remaining
-            // tasks follow when the scheduler runs again, which it does after each placement.
-            if must_take_turns {
+            // tasks follow when the scheduler runs again, which it does after each placement. They
+            // also let the first task with a host path go ahead.
+            if new_paths::add_task(self, view) || must_take_turns {
                 break;
             }
         }
@@ -253,6 +254,7 @@ impl<'a> Group<'a> {
         self.template.container.is_bound_by_slot()
             || self.service.has_image_volumes(&self.template.container)
             || self.state.has_directories(&self.service.name)
+            || self.template.container.data_directories().next().is_some()
             || self.state.list_unwritten_mounts(&self.template.container, Slot::Replica(1)).next().is_some()
             || view.has_namespace_users(self.service.id)
     }

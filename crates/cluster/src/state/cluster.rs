@@ -34,7 +34,12 @@ impl Domain for Cluster {
             Event::TokenRotated { role, token } => {
                 state.tokens.insert(*role, token.clone());
             }
-            Event::LevelRaised { level } => state.level = *level,
+            Event::LevelRaised { level } => {
+                let previous = std::mem::replace(&mut state.level, *level);
+                if previous < crate::level::Level::PATH_HOMES && *level >= crate::level::Level::PATH_HOMES {
+                    state.record_existing_paths();
+                }
+            }
             Event::TimeSetBack { from, to } => *state = time_reset::move_times(state, *from, *to),
             Event::ControllerRecorded { controller } => {
                 advance_next_id(state, controller.id.0);

@@ -1,4 +1,5 @@
-//! Ties slots to the nodes that have their host paths (`SlotDirectory`).
+//! Records which copy of a host path each slot uses (`SlotDirectory`). The homes in the path's `DataRecord`
+//! follow from that.
 //!
 //! A task that writes to a bind mount leaves its data on its node. So the state records the path for the
 //! task's slot, and later tasks of the slot must run on the same node. Only replicated services have such
@@ -81,6 +82,7 @@ impl State {
     /// key.
     pub(super) fn restore_directory(&mut self, directory: Arc<SlotDirectory>) {
         self.node_directories.insert((directory.node, directory.key.clone()));
+        self.path_directories.insert((directory.key.normalize_source(), directory.key.clone()));
         self.directories.insert(directory.key.clone(), directory);
     }
 
@@ -167,12 +169,15 @@ pub(crate) struct Directories;
 
 impl Domain for Directories {
     fn apply(&self, state: &mut State, event: &Event) {
+        let (Event::DirectoryAssigned { key, .. } | Event::DirectoryReleased { key }) = event else { return };
+        let previous = state.directory(key).map(|directory| directory.node);
         match event {
-            Event::DirectoryAssigned { key, node, evidence } => {
-                assign(state, key, *node, *evidence);
-            }
-            Event::DirectoryReleased { key } => release(state, key),
-            _ => {}
+            Event::DirectoryAssigned { node, evidence, .. } => assign(state, key, *node, *evidence),
+            _ => release(state, key),
+        }
+        let present = state.directory(key).map(|directory| directory.node);
+        for node in previous.into_iter().chain(present) {
+            state.update_path_home(key, node);
         }
     }
 
@@ -195,5 +200,6 @@ fn assign(state: &mut State, key: &DirectoryKey, id: NodeId, evidence: Directory
 fn release(state: &mut State, key: &DirectoryKey) {
     if let Some(directory) = state.directories.remove(key) {
         state.node_directories.remove(&(directory.node, directory.key.clone()));
+        state.path_directories.remove(&(key.normalize_source(), key.clone()));
     }
 }

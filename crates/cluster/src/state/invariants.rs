@@ -80,6 +80,8 @@ impl State {
             device_needs,
             volume_holders,
             written_data,
+            image_volume_names,
+            path_directories,
             node_directories,
             published_ports,
             dependents,

@@ -252,6 +252,8 @@ impl State {
             device_needs: _,
             volume_holders: _,
             written_data: _,
+            image_volume_names: _,
+            path_directories: _,
             node_directories: _,
             published_ports: _,
             dependents: _,

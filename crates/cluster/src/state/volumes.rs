@@ -113,8 +113,9 @@ impl State {
     pub fn tasks_using_volume<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Arc<Task>> {
         let image_mount = self.volume(volume).and_then(|volume| volume.image_mount.as_deref());
         let services = self.services().filter(move |service| {
-            image_mount.is_some_and(|mount| mount.service == service.name)
-                || service.templates.values().any(|template| self.may_use_volume(&template.spec, volume))
+            image_mount.is_some_and(|mount| {
+                mount.service == service.name || mount.former_services.contains(&service.id)
+            }) || service.templates.values().any(|template| self.may_use_volume(&template.spec, volume))
         });
         let tasks = services.flat_map(|service| self.tasks_of(service.id));
         tasks.filter(move |task| self.is_mounting(task, volume))

@@ -3,7 +3,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
-use super::anonymous_volumes;
+use super::{anonymous_volumes, renames};
 use crate::{
     access::{Action, User, check_adopted_volumes, check_existing_ids},
     audit::list_secrets,
@@ -63,10 +63,11 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
 }
 
 /// Returns `spec` with what the cluster decides: the versions of secrets and configs, the numbers of replicas
-/// that autoscaling has chosen, and the numbers of published ports that the user has left open.
+/// that autoscaling has chosen, the names of anonymous volumes, and the numbers of published ports that the user has left open.
 fn complete_spec(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection> {
     let mut spec = files::set_file_versions(state, spec)?;
     crate::handlers::keep_scaled_numbers(state, &mut spec);
+    state.name_anonymous_volumes(&mut spec);
     let full_name = |short_name: &str| ServiceName::new(&spec.name, short_name);
     let containers = spec
         .services
@@ -94,6 +95,7 @@ pub(crate) fn derive_contents(state: &State, spec: &StackSpec, update: Update) -
     for service in find_declared_services(state, &spec.name) {
         events.extend(anonymous_volumes::keep(state, service, spec.services.get(&*service.name.service)));
     }
+    events.extend(renames::move_volumes(state, spec));
     Ok(events)
 }
 

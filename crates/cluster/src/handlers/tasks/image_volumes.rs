@@ -122,6 +122,7 @@ impl<'a> Reporter<'a> {
                 path: path.clone(),
                 first_task: self.task.id,
                 absent_from: None,
+                former_services: BTreeSet::new(),
             };
             let stack = Some(self.service.name.stack.clone());
             let spec = self.state.create_volume_spec(stack.as_deref(), &name);

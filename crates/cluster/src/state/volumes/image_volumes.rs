@@ -3,8 +3,12 @@
 
 use crate::{
     ids::{ServiceId, TaskId},
-    model::{DataId, ImageMount, ImageVolumeScope, Mode, Service, ServiceName, Volume},
-    state::{State, domain::change},
+    level::Level,
+    model::{
+        DataId, ImageMount, ImageVolumeScope, Mode, Node, NodeState, Service, ServiceName, Volume,
+        find_image_volume_name, parse_slot_volume_path,
+    },
+    state::{Candidate, State, domain::change},
 };
 use std::sync::Arc;
 
@@ -57,7 +61,61 @@ impl State {
             (!service.removing && declared.any(|(used, _)| **used == *name))
                 || mounted.any(|(used, _)| **used == *name)
         };
-        self.list_namesakes(&mount.service).any(is_user).then_some(&mount.service)
+        self.list_image_volume_holders(mount).find(|service| is_user(service)).map(|service| &service.name)
+    }
+
+    /// Returns the services whose tasks may use an image volume: those with the name in `mount`, and those that
+    /// had it before a rename and are still stopping.
+    pub fn list_image_volume_holders<'a>(
+        &'a self,
+        mount: &'a ImageMount,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.list_namesakes(&mount.service)
+            .chain(mount.former_services.iter().filter_map(|id| self.service(*id)))
+    }
+
+    /// Reads the name of a volume as that of an image volume, and returns its service, its path, and the text
+    /// for its slot. Of several stacks or services that fit, the one with the longest name counts.
+    #[must_use]
+    pub fn parse_image_volume_name<'a>(&self, name: &'a str) -> Option<(&Arc<Service>, String, &'a str)> {
+        let (start, slot) = name.rsplit_once('-')?;
+        let (stack, rest) = list_splits(start).find(|(stack, _)| self.stack(stack).is_some())?;
+        let (service, path) = list_splits(rest).find_map(|(service, path)| {
+            Some((self.service_named(&ServiceName::new(stack, service))?, path))
+        })?;
+        let path = parse_slot_volume_path(path)?;
+        let is_usual = find_image_volume_name(&service.name, &path, slot).is_some_and(|usual| usual == name);
+        is_usual.then_some((service, path, slot))
+    }
+
+    /// Returns the volumes whose names begin with `prefix`.
+    pub(crate) fn list_volumes_with_prefix<'a>(
+        &'a self,
+        prefix: &str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+        let prefix: Arc<str> = prefix.into();
+        let volumes = self.volumes.range(prefix.clone()..).map(|(_, volume)| volume);
+        volumes.take_while(move |volume| volume.name.starts_with(&*prefix))
+    }
+
+    /// Returns the node whose report a new task of a slot has to wait for. A restored state may lack an image
+    /// volume that the slot's last task has got there since the backup.
+    pub(crate) fn find_unreported_image_node(&self, candidate: Candidate<'_>) -> Option<&Arc<Node>> {
+        if self.level() < Level::IMAGE_VOLUME_HEIRS || self.cluster()?.restores.is_empty() {
+            return None;
+        }
+        let service = self.service(candidate.service)?;
+        let last =
+            self.slot_tasks(service.id, candidate.slot).filter(|task| task.status.has_started()).last()?;
+        let node = self.node(last.node?).filter(|node| node.volumes.awaits_report)?;
+        let container = &candidate.template.container;
+        // A backup from before feature level 8 does not tell which images declare paths. A connected node
+        // reports within moments, so every slot can wait for it.
+        let may_have_data = node.status.state == NodeState::Ready
+            || (last.status.has_image_volumes && container.disposable_paths.is_empty());
+        let is_unknown = self.find_image_volume_scope(service) == ImageVolumeScope::Cluster
+            && service.list_image_volumes(container, candidate.slot).next().is_none();
+        (may_have_data && is_unknown).then_some(node)
     }
 
     /// Replaces the image mount of a volume.
@@ -67,7 +125,8 @@ impl State {
             return;
         }
         if let Some(previous) = previous {
-            self.change_namesakes(&previous.service, |service| {
+            self.image_volume_names.remove(&(previous.service.clone(), name.clone()));
+            self.change_holders(&previous, |service| {
                 let Some(volumes) = service.image_volumes.get_mut(&previous.slot) else { return };
                 volumes.remove(name);
                 if volumes.is_empty() {
@@ -77,14 +136,14 @@ impl State {
         }
         change(&mut self.volumes, name, |volume| volume.image_mount = mount.cloned());
         if let Some(mount) = mount {
-            self.change_namesakes(&mount.service, |service| add_to_index(service, name, mount));
+            self.index_image_mount(name, mount);
         }
     }
 
     /// Adds a volume from a snapshot. The services precede the volumes there.
     pub(in crate::state) fn restore_volume(&mut self, volume: Arc<Volume>) {
         if let Some(mount) = &volume.image_mount {
-            self.change_namesakes(&mount.service, |service| add_to_index(service, &volume.name, mount));
+            self.index_image_mount(&volume.name, mount);
         }
         let name = volume.name.clone();
         self.volumes.insert(name.clone(), volume);
@@ -100,23 +159,31 @@ impl State {
     }
 
     /// Returns the image volumes of all slots of a service, which need not exist, each with its name.
-    pub(in crate::state) fn list_image_mounts_of<'a>(
+    pub(crate) fn list_image_mounts_of<'a>(
         &'a self,
         service: &'a ServiceName,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<ImageMount>)> {
-        let prefix: Arc<str> = format!("{}_{}_", service.stack, service.service).into();
-        let named =
-            self.volumes.range(prefix.clone()..).take_while(move |(name, _)| name.starts_with(&*prefix));
-        let mounts = named.filter_map(|(name, volume)| Some((name, volume.image_mount.as_ref()?)));
-        mounts.filter(move |(_, mount)| mount.service == *service)
+        let first: (ServiceName, Arc<str>) = (service.clone(), Arc::default());
+        let own = self.image_volume_names.range(first..).take_while(move |(owner, _)| owner == service);
+        own.filter_map(|(_, name)| Some((name, self.volume(name)?.image_mount.as_ref()?)))
     }
 
-    fn change_namesakes(&mut self, name: &ServiceName, edit: impl Fn(&mut Service)) {
-        let ids: Vec<ServiceId> = self.list_namesakes(name).map(|service| service.id).collect();
+    fn index_image_mount(&mut self, name: &Arc<str>, mount: &Arc<ImageMount>) {
+        self.image_volume_names.insert((mount.service.clone(), name.clone()));
+        self.change_holders(mount, |service| add_to_index(service, name, mount));
+    }
+
+    fn change_holders(&mut self, mount: &ImageMount, edit: impl Fn(&mut Service)) {
+        let ids: Vec<ServiceId> = self.list_image_volume_holders(mount).map(|service| service.id).collect();
         for id in ids {
             change(&mut self.services, &id, &edit);
         }
     }
+}
+
+/// Returns the texts before and after each `_`, the last one first.
+fn list_splits(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.rmatch_indices('_').map(|(at, _)| (&text[..at], &text[at + 1..]))
 }
 
 fn add_to_index(service: &mut Service, name: &Arc<str>, mount: &Arc<ImageMount>) {

@@ -59,7 +59,7 @@ impl<'a> VolumeUsers<'a> {
         let state = self.state;
         let mut services = self.find_candidates(volume);
         if let Some(mount) = state.volume(volume).and_then(|volume| volume.image_mount.as_deref()) {
-            services.extend(state.list_namesakes(&mount.service).map(|service| service.id));
+            services.extend(state.list_image_volume_holders(mount).map(|service| service.id));
         }
         let tasks = services.into_iter().flat_map(|id| state.tasks_of(id));
         tasks.filter(|task| state.is_mounting(task, volume)).collect()

@@ -1,0 +1,49 @@
+//! Places only one task with a host path that no node has looked at yet.
+//!
+//! Tasks that share a directory belong on one node, and those that share a file or a network file system are
+//! better spread. Only a node can tell these apart. It does so when it has prepared the first task, so the
+//! others wait for that.
+
+use super::{cluster_view::ClusterView, group::Group};
+use crate::{level::Level, model::expand::has_placeholder, state::host_paths::PathKind};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Stacks and paths that have got their first task in this call of the scheduler.
+pub(super) type NewPaths = BTreeSet<(Arc<str>, String)>;
+
+/// Returns whether the paths of other tasks can decide where the tasks of a group run.
+fn follows_paths(group: &Group<'_>) -> bool {
+    group.state.level() >= Level::PATH_HOMES
+        && !group.service.is_run()
+        && !group.service.spec.mode.is_global()
+}
+
+/// Returns why the tasks of a group wait for the report about one of their paths.
+pub(super) fn find_wait(group: &Group<'_>, view: &ClusterView<'_>) -> Option<String> {
+    if !follows_paths(group) {
+        return None;
+    }
+    let (stack, container) = (&group.service.name.stack, &group.template.container);
+    let is_awaited = |source: &&str| match view.find_path_kind(stack, source) {
+        None => view.new_paths.contains(&(stack.clone(), (*source).to_owned())),
+        Some(kind) => kind == PathKind::Awaited,
+    };
+    let sources = container.data_directories().chain(container.list_read_directories());
+    let source = sources.filter(|source| !has_placeholder(source)).find(is_awaited)?;
+    Some(format!(
+        "waiting for the node of another task to tell whether {source} is a directory on its own disk"
+    ))
+}
+
+/// Records that a task of the group was placed. Returns true if it is the first one with one of its paths.
+pub(super) fn add_task(group: &Group<'_>, view: &mut ClusterView<'_>) -> bool {
+    let stack = &group.service.name.stack;
+    let mut is_first = false;
+    for source in group.template.container.data_directories().filter(|source| !has_placeholder(source)) {
+        if follows_paths(group) && view.find_path_kind(stack, source).is_none() {
+            view.new_paths.insert((stack.clone(), source.to_owned()));
+            is_first = true;
+        }
+    }
+    is_first
+}
