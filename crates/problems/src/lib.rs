@@ -39,6 +39,7 @@ mod legacy;
 mod machines;
 mod missing_data;
 mod notices;
+mod older_clients;
 mod past;
 mod problem;
 mod programs;

@@ -55,13 +55,14 @@ pub(crate) fn create_problem(
     reason: &str,
     remedies: Vec<Remedy>,
 ) -> Problem {
+    // Cutting first could leave half of an escape sequence.
+    let reason = clean_output(reason).chars().take(MAX_REASON_CHARS).collect();
     Problem {
         id: kind.create_id(name),
         kind: kind.name().to_owned(),
         severity: severity.name().to_owned(),
         title,
-        // Cutting first could leave half of an escape sequence.
-        reason: clean_output(reason).chars().take(MAX_REASON_CHARS).collect(),
+        reason: crate::older_clients::advise_upgrade(reason, &remedies),
         remedies,
         ..Problem::default()
     }
