@@ -150,7 +150,7 @@ impl<'a> Locations<'a> {
         if volume.data.has_vanished_on(node.id) {
             let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
             return Err(Reason::Volume(format!(
-                "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {command})",
+                "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {command}{upgrade})",
                 node.name,
                 command = self.state.format_empty_start(volume, node.id)
             )));
@@ -349,7 +349,7 @@ impl<'a> Locations<'a> {
         Err(Reason::Volume(format!(
             "volume {name} is not in the backup from which the cluster was restored, and may be on a machine that \
              has joined later (join it again; if all machines are back: {ACTIVATE_COMMAND}; to start with an \
-             empty volume: wharf volume use {name} --node NODE)"
+             empty volume: wharf volume use {name} --node NODE; upgrade the client if it lacks an option)"
         )))
     }
 

@@ -325,6 +325,8 @@ impl Level {
     pub const EARLIER_VOLUMES: Level = Level::NINTH;
     /// The spec of a service names the base image of its build.
     pub const BUILD_BASES: Level = Level::NINTH;
+    /// A refusal that names a newer option says that the client may lack it. The state stores refusals.
+    pub const CLIENT_UPGRADE_ADVICE: Level = Level::NINTH;
     /// A service records that an automatic image update was stopped for the sake of its data.
     pub const GUARDED_IMAGE_UPDATES: Level = Level::NINTH;
 }

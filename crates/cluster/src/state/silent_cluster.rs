@@ -27,7 +27,7 @@ impl State {
         }
         Err(Rejection::Precondition(format!(
             "this cluster was restored from a backup, so it does not {action} while its original may still run; \
-             if the original is gone, run: {ACTIVATE_COMMAND}"
+             if the original is gone, run: {ACTIVATE_COMMAND} (upgrade the client if it lacks that option)"
         )))
     }
 

@@ -116,9 +116,11 @@ pub(crate) fn check_movable<'a>(
         ));
     }
     if to.volumes.has_data_of(name) {
+        let is_advised = state.level() >= Level::CLIENT_UPGRADE_ADVICE;
+        let upgrade = if is_advised { " (upgrade the client if it lacks that option)" } else { "" };
         return reject(format!(
             "already has other data on {}; to delete that: wharf volume rm {name} --node {}; to use it instead: wharf \
-             volume use {name} --node {} --force",
+             volume use {name} --node {} --force{upgrade}",
             to.name, to.name, to.name
         ));
     }

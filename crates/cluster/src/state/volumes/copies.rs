@@ -248,7 +248,8 @@ impl State {
         {
             return Err(Obstacle(format!(
                 "volume {name} is on no node, but {} has a copy of it (to start from that: {command}; to start with \
-                 an empty volume: wharf volume use {name} --node OTHER --force)",
+                 an empty volume: wharf volume use {name} --node OTHER --force; upgrade the client if it \
+                 lacks that option)",
                 copy.node.name,
                 command = copy.format_command(name)
             )));
@@ -284,7 +285,7 @@ impl State {
         let name = &volume.name;
         Err(Obstacle(format!(
             "volume {name} would fail over and lose its last writes, although {} is ready; to lose nothing: \
-             wharf volume move {name} --to {}; to fail over nevertheless, add --force",
+             wharf volume move {name} --to {}; to fail over nevertheless, add --force (upgrade the client if it lacks that option)",
             self.node_name(order.writer),
             quote_word(&self.node_name(node))
         )))
@@ -346,7 +347,7 @@ impl State {
         };
         Err(Obstacle(format!(
             "volume {name} would {start}, although there is better data on {better}{advice}; to go on \
-             nevertheless, add --force"
+             nevertheless, add --force (upgrade the client if it lacks that option)"
         )))
     }
 
@@ -368,7 +369,7 @@ impl State {
             let Some(standby) = standby.filter(|_| resumes) else { return Ok(()) };
             return Err(Obstacle(format!(
                 "volume {name} goes on by itself when {} has compared its data with the copy on {}; to skip \
-                 that, add --force",
+                 that, add --force (upgrade the client if it lacks that option)",
                 chosen.node.name,
                 standby.describe(now)
             )));
@@ -384,7 +385,7 @@ impl State {
         let Some(rival) = rival else { return Ok(()) };
         Err(Obstacle(format!(
             "volume {name} would start with the other data on {}, which may be older than the data on {}; both \
-             are kept; to go on, add --force",
+             are kept; to go on, add --force (upgrade the client if it lacks that option)",
             chosen.describe(now),
             rival.describe(now)
         )))
