@@ -32,6 +32,11 @@ pub(crate) fn lacks_networks_by_old_text(message: &str) -> bool {
         .any(|start| message.starts_with(start))
 }
 
+/// Returns whether a released agent says that it could not pull the image of a task.
+pub(crate) fn failed_pull_by_old_text(message: &str) -> bool {
+    message.starts_with("cannot pull image ")
+}
+
 /// Recognizes a wait for a dependency below feature level 6, where only the text of the reason shows it.
 pub(crate) fn is_wait_by_old_text(reason: &str) -> bool {
     reason.starts_with("waiting for ")

@@ -52,6 +52,12 @@ impl v1::Task {
         self.lacks_networks || legacy::lacks_networks_by_old_text(&self.message)
     }
 
+    /// Returns whether the task has failed because its node could not pull an image.
+    #[must_use]
+    pub fn has_failed_pull(&self) -> bool {
+        self.failed_pull || legacy::failed_pull_by_old_text(&self.message)
+    }
+
     /// Returns whether the controllers want the task to end.
     #[must_use]
     pub fn must_stop(&self) -> bool {

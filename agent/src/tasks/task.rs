@@ -386,6 +386,7 @@ impl Status {
             unhealthy: self.unhealthy,
             failed_first_check: self.hindrances.failed_first_check,
             lacks_networks: self.hindrances.lacks_networks,
+            failed_pull: self.hindrances.failed_pull,
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
             image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),

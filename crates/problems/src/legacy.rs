@@ -56,12 +56,6 @@ pub fn lacks_earlier_version(rollout: &Rollout) -> bool {
     rollout.message.ends_with(NO_EARLIER_VERSION)
 }
 
-/// Returns whether the message of a task names an image of the registry `host`. Only the messages about a
-/// pull do that.
-pub(crate) fn names_image_of(message: &str, host: &str) -> bool {
-    message.split(' ').any(|word| word.split_once('/').is_some_and(|(first, _)| first == host))
-}
-
 /// Returns whether the kernel has refused the last connection of a proxy to a task.
 pub(crate) fn is_refused(outcomes: &RouteOutcomes) -> bool {
     outcomes.cause.contains("Connection refused")

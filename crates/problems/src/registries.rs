@@ -3,18 +3,23 @@
 //! The registry has a primary replica, which serves clients, and can have standbys, which copy it. A standby
 //! is in sync if it has every acknowledged write.
 
-use wharf_cluster::{model::SSH_LABEL, state::State};
-use wharf_proto::{remedies::RemedyKind, v1::Problem};
+use wharf_cluster::{
+    model::{SSH_LABEL, TaskState, image_registry},
+    state::State,
+};
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Task},
+};
 
 use crate::{
     Kind, Severity, Subject, TypedProblem, Work, find_subject,
-    legacy::names_image_of,
     problem::{advise, advise_on_machine, create_problem},
 };
 
 /// Smallest number of controllers that can decide a failover after the loss of a machine.
 const FAILOVER_CONTROLLERS: usize = 3;
-/// Kinds whose reason quotes the message of a task.
+/// Kinds that a failed pull can cause.
 const KINDS_OF_TASKS: [Kind; 5] =
     [Kind::ServiceFailing, Kind::SlowStart, Kind::UpdateStopped, Kind::JobFailed, Kind::ContainerFailing];
 
@@ -117,12 +122,20 @@ pub fn examine_registry_standbys(state: &State, host: &str) -> Option<Problem> {
     Some(create_problem(Kind::RegistryUnreplicated, host, Severity::Warning, title, &reason, remedies))
 }
 
+/// Returns the registry from which the last failed one of `tasks` could not pull its image.
+pub(crate) fn find_failed_registry(tasks: &[Task]) -> Option<&str> {
+    let failed =
+        tasks.iter().filter(|task| matches!(task.state(), Some(TaskState::Failed | TaskState::Rejected)));
+    let last = failed.max_by_key(|task| task.since)?;
+    last.has_failed_pull().then(|| image_registry(&last.image))
+}
+
 /// Returns whether `outage` is the problem of a registry from which the task of `problem` cannot pull.
 pub(crate) fn is_failed_pull(problem: &Problem, outage: &Problem) -> bool {
     let Some(Subject::Registry(host)) = find_subject(outage) else { return false };
     outage.kind() == Some(Kind::RegistryUnreachable)
         && problem.kind().is_some_and(|kind| KINDS_OF_TASKS.contains(&kind))
-        && names_image_of(&problem.reason, host)
+        && problem.failed_registry == host
 }
 
 /// If a task cannot pull because of the registry outage `cause`, puts the remedies of the outage first. The

@@ -41,6 +41,7 @@ use crate::{
         advise, create_problem, find_logged_task, offer, offer_all_logs, offer_apply, offer_log,
         offer_restart, offer_rollback,
     },
+    registries::find_failed_registry,
 };
 
 /// Time for which a task may start or wait before that is a problem. It is also the shortest time for which a
@@ -83,6 +84,8 @@ pub fn find_service_problem(service: &Service, tasks: &[Task], now: Timestamp) -
     } else {
         find_problem(service, tasks, now)?
     };
+    let failed_registry = find_failed_registry(tasks).unwrap_or_default().to_owned();
+    let problem = Problem { failed_registry, ..problem };
     Some(add_service(service, advise_build(service, explain_memory(service, tasks, problem))))
 }
 

@@ -51,6 +51,7 @@ impl v1::TaskReport {
             hindrances: Hindrances {
                 failed_first_check: self.failed_first_check,
                 lacks_networks: self.lacks_networks,
+                failed_pull: self.failed_pull,
             },
             data: parse_data_findings(self.data)?,
             never_started: self.never_started,
@@ -82,6 +83,7 @@ impl From<&TaskReport> for v1::TaskReport {
             unhealthy: report.unhealthy,
             failed_first_check: report.hindrances.failed_first_check,
             lacks_networks: report.hindrances.lacks_networks,
+            failed_pull: report.hindrances.failed_pull,
             image_volumes: report.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
             data: encode_data_findings(&report.data),
         }

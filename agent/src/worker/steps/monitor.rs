@@ -81,6 +81,7 @@ impl RunningContainer {
             hindrances: Hindrances {
                 failed_first_check: !self.first_failure.is_empty(),
                 lacks_networks: !networks.problem.is_empty(),
+                failed_pull: false,
             },
             check_failure: self.check_failure.clone(),
             ..Status::new(state, join_messages(&problem, &self.restarts))

@@ -209,6 +209,8 @@ impl Runner {
     pub(super) async fn report_failure(&mut self, failure: PreparationFailure) {
         let state = if failure.is_permanent { TaskState::Rejected } else { TaskState::Failed };
         let mut status = Status::new(state, format_error(&failure.error));
+        status.hindrances.failed_pull =
+            failure.error.chain().any(|error| matches!(error.downcast_ref(), Some(ImageError::Pull { .. })));
         self.worker.add_node_trouble(&mut status, FailureCause::of(&failure.error)).await;
         self.report(status);
     }

@@ -215,6 +215,7 @@ pub fn convert_task(state: &State, task: &model::Task) -> v1::Task {
         unhealthy_start: status.has_unhealthy_start(),
         failed_first_check: status.hindrances.failed_first_check,
         lacks_networks: status.hindrances.lacks_networks,
+        failed_pull: status.hindrances.failed_pull,
         hold_until: task.hold_until.map(|at| at.0),
         devices: task.allocation.iter().flat_map(|allocation| allocation.devices.iter().cloned()).collect(),
         device_shares: task

@@ -271,7 +271,7 @@ pub struct TaskStatus {
     pub hindrances: Hindrances,
 }
 
-/// Troubles of a task that goes on. Its message describes them.
+/// Troubles of a task that its state does not show. Its message describes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Hindrances {
@@ -281,6 +281,9 @@ pub struct Hindrances {
     /// True if the node cannot connect the task to all of its networks.
     #[serde(skip_serializing_if = "is_default")]
     pub lacks_networks: bool,
+    /// True if the task has failed because its node could not pull an image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failed_pull: bool,
 }
 
 impl TaskStatus {

@@ -1,17 +1,33 @@
 //! An unreachable registry, and the tasks that cannot pull from it.
 
 use wharf_cluster::ids::Timestamp;
-use wharf_problems::{ProblemTracker, describe_unreachable_registry};
-use wharf_proto::v1::{Problem, Remedy};
+use wharf_problems::{ProblemTracker, describe_unreachable_registry, find_service_problem};
+use wharf_proto::v1::{Problem, Service, Task};
 
-fn create_failure(service: &str, message: &str) -> Problem {
-    Problem {
-        id: format!("service-failing:{service}"),
-        kind: "service-failing".to_owned(),
-        reason: format!("{service}.1 on a1: {message}"),
-        remedies: vec![Remedy { command: "wharf apply".to_owned(), ..Remedy::default() }],
-        ..Problem::default()
-    }
+/// Returns the problem of a service whose only task has failed for good.
+fn create_failure(service: &str, task: Task) -> Problem {
+    let task = Task { id: "t1".to_owned(), state: "rejected".to_owned(), ..task };
+    let service = Service {
+        name: service.to_owned(),
+        desired: 1,
+        given_up: vec![task.id.clone()],
+        ..Service::default()
+    };
+    find_service_problem(&service, &[task], Timestamp(1000)).unwrap_or_default()
+}
+
+fn fail_pull(image: &str) -> Task {
+    Task { image: image.to_owned(), failed_pull: true, ..Task::default() }
+}
+
+#[test]
+fn a_pull_has_failed_if_the_agent_says_so_and_not_if_a_program_names_the_image() {
+    let find = |message: &str| {
+        let task = Task { failed_pull: false, message: message.to_owned(), ..fail_pull("r.lan:5000/web:1") };
+        create_failure("shop/web", task).failed_registry
+    };
+    assert_eq!(find("exit code 1: r.lan:5000/web:1 has no settings"), "");
+    assert_eq!(find("cannot pull image r.lan:5000/web:1: a released agent has only this text"), "r.lan:5000");
 }
 
 #[test]
@@ -19,8 +35,8 @@ fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from
     let mut tracker = ProblemTracker::default();
     let problems = vec![
         describe_unreachable_registry("r.lan:5000", "connection refused", None),
-        create_failure("shop/own", "cannot pull image r.lan:5000/web:1: it is unreachable"),
-        create_failure("shop/other", "cannot pull image other.lan:5000/web:1: it is unreachable"),
+        create_failure("shop/own", fail_pull("r.lan:5000/web:1")),
+        create_failure("shop/other", fail_pull("other.lan:5000/web:1")),
     ];
     tracker.record((), problems);
     for now in [1000, 30_000] {
@@ -31,6 +47,7 @@ fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from
     }
     let listed = tracker.compile(Timestamp(31_000)).problems;
     let [registry, own, other] = &listed[..] else { panic!("{listed:?}") };
-    assert_eq!((&own.cause, &own.remedies), (&registry.id, &registry.remedies));
-    assert_eq!((&*other.cause, &*other.remedies[0].command), ("", "wharf apply"));
+    assert!(own.cause == registry.id && own.remedies.starts_with(&registry.remedies), "{own:?}");
+    let offers_apply = |problem: &Problem| crate::list_commands(problem).contains(&"wharf apply");
+    assert!(other.cause.is_empty() && offers_apply(other) && !offers_apply(own), "{listed:?}");
 }
