@@ -38,7 +38,9 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>, rights: &Rights) -> V
         };
         let is_disposable = || {
             let service = state.service_named(&writer.service);
-            service.is_some_and(|service| service.spec.template.container.is_disposable(&writer.target))
+            volume.is_some_and(|volume| volume.image_mount.is_some())
+                && service
+                    .is_some_and(|service| service.spec.template.container.is_disposable(&writer.target))
         };
         if is_data && goes_on && !is_disposable() && state.may_be_written(&data) && !is_mounted() {
             let owner = volume.map_or(&*writer.service.stack, |volume| find_volume_owner(volume)).to_owned();
