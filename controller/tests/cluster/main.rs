@@ -21,6 +21,7 @@ mod logs;
 mod lying_agent;
 mod mass_loss;
 mod membership;
+mod plans;
 mod processes;
 mod reads;
 mod registries;

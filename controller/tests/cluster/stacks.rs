@@ -244,7 +244,7 @@ async fn only_a_request_with_an_intent_is_amended_but_each_gets_the_warnings() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_has_the_differences_of_its_volumes_without_passwords() {
-    use wharf_proto::v1::{GetRequest, Kind, VolumeSpec, object::Object};
+    use wharf_proto::v1::{Kind, VolumeSpec, object::Object};
     let cluster = Cluster::start(1).await;
     cluster.wait_for_newest_level().await;
     let mut client = cluster.client(0).await;
@@ -259,8 +259,7 @@ async fn a_release_has_the_differences_of_its_volumes_without_passwords() {
         (false, ["labels.key: changed", "labels.key: changed"]),
     ] {
         let request = GetRequest { all: true, show_values, ..crate::harness::request_kind(Kind::Stack) };
-        let objects =
-            client.get(request).await.unwrap().into_inner().message().await.unwrap().unwrap().objects;
+        let objects = client.get(request).await.unwrap().into_inner().objects;
         let Some(Object::Stack(stack)) = &objects[0].object else { panic!("{objects:?}") };
         let volumes = stack.releases.iter().flat_map(|release| &release.volumes);
         assert_eq!(Vec::from_iter(volumes.flat_map(|volume| volume.differences.clone())), expected);

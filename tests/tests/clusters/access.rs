@@ -83,6 +83,7 @@ fn each_user_has_exactly_the_rights_of_the_roles() {
     cluster.wait_for_running("shop/docker", 1, 60);
 
     check_visibility(&cluster);
+    grpc::ask_about_data(&cluster);
     grpc::send_signal_as_viewer(&cluster);
     docker.run_ok(&split("exec grpc true"));
     check_sockets(&cluster, &docker, &image);

@@ -6,6 +6,7 @@ mod past;
 mod registries;
 mod routes;
 mod services;
+mod standbys;
 
 use wharf_proto::v1::Problem;
 

@@ -446,6 +446,51 @@ pub fn compare_calls(cluster: &Cluster, image: &str) -> Vec<String> {
     cluster.client_host().spawn(compare).join().unwrap()
 }
 
+/// Asks about the data of `shop` as users who may not deploy there. No answer tells whether that data exists.
+pub fn ask_about_data(cluster: &Cluster) {
+    use v1::plan_removal_request::Target;
+    let address = cluster.controller_addresses().remove(0);
+    let load =
+        |caller: &str| ClientContext::load(Path::new(&cluster.path(&format!("{caller}.json")))).unwrap();
+    let contexts = ["none", "other", "view", "operate"].map(load);
+    let plan = |target: Target| ("ControlApi.PlanRemoval", encode!(PlanRemovalRequest { target: target }));
+    let remove = move |names: &[&str], node: &str| {
+        let names = names.iter().map(ToString::to_string).collect();
+        plan(Target::Volumes(v1::VolumeRemoval { names, node: node.to_owned() }))
+    };
+    let resolve = |name: &str| {
+        let what = volume_job_request::What::ResolveConflicts(v1::ResolveConflicts { takes_project: true });
+        ("ControlApi.RunVolumeJob", encode!(VolumeJobRequest { names: [name.to_owned()], what: Some(what) }))
+    };
+    let requests = [
+        plan(Target::Node(v1::NodeRemoval { node: "a1".to_owned(), ..Default::default() })),
+        plan(Target::Stack("shop".to_owned())),
+        plan(Target::Stack("shop3".to_owned())),
+        remove(&["shop_grpc"], ""),
+        remove(&["shop_grpc"], "a1"),
+        remove(&["shop_missing"], ""),
+        remove(&["shop2_own", "shop_grpc"], ""),
+        resolve("shop_grpc"),
+        resolve("shop_missing"),
+    ];
+    let ask = async move {
+        for context in contexts {
+            let credentials = CredentialsCell::new(context.credentials().unwrap());
+            let channel = wharf_identity::connect(&address, &credentials).await.unwrap();
+            for (number, (name, request)) in requests.iter().enumerate() {
+                let status = call(channel.clone(), (*name).to_owned(), request.clone()).await;
+                assert_eq!(
+                    status.code(),
+                    Code::PermissionDenied,
+                    "{}, request {number}: {status}",
+                    context.name
+                );
+            }
+        }
+    };
+    cluster.client_host().spawn(ask).join().unwrap();
+}
+
 /// Attaches to the container `run/grpc` as a user with the role view, sends SIGKILL, and detaches.
 pub fn send_signal_as_viewer(cluster: &Cluster) {
     use v1::client_frame::Frame;
