@@ -103,6 +103,9 @@ impl View for v1::Service {
                     .ids
                     .extend(jobs.filter(|service| service.spec.run.is_none()).map(|service| service.id.0));
             }
+            Event::ReleaseAccepted { stack, .. } => {
+                affected.ids.extend(state.services_of(stack).map(|service| service.id.0));
+            }
             // Global services depend on the nodes.
             Event::NodeRegistered { .. }
             | Event::NodeRemoved { .. }
@@ -533,7 +536,7 @@ fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rol
             _ => String::new(),
         },
         failed_service: rollout.find_failed_service().unwrap_or_default().to_owned(),
-        accepted: rollout.is_accepted,
+        accepted: rollout.is_automatic && !state.awaits_acceptance(service),
     }
 }
 

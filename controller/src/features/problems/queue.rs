@@ -170,6 +170,9 @@ impl Queue {
                     self.add(Part::Volume(name.as_str().into()));
                 }
             }
+            Event::ReleaseAccepted { stack, .. } => {
+                state.services_of(stack).for_each(|service| self.add_service(state, service.id));
+            }
             Event::ReleaseEnded { stack, .. } => self.add(Part::Stack(stack.clone())),
             Event::StackRemoved { stack } => self.add_volumes_with_backups(state, stack),
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {

@@ -71,13 +71,12 @@ pub struct Release {
     pub earlier_project: String,
 }
 
-/// Answer of users to a rollback that has removed a failed new service. Other services record it in their
-/// rollouts.
+/// Answer of users to an automatic rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Acceptance {
     /// Nobody has reacted yet.
     Awaited,
-    /// A user has applied the stack without the service.
+    /// A user has applied the stack as it is after the rollback, or a source reports the failure itself.
     Given,
 }
 

@@ -119,7 +119,7 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "is_default")]
     pub cause: Option<RollbackCause>,
     /// True if a user has accepted an automatic rollback, by applying the stack with the version to which the
-    /// service has returned. (Since feature level 7.)
+    /// service has returned. (Only for rollbacks of feature levels 7 and 8; see `State::awaits_acceptance`.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_accepted: bool,
 }

@@ -3,6 +3,7 @@
 use super::{
     ReconcileQueue, State,
     domain::{Domain, change, get_mut},
+    legacy,
 };
 use crate::{
     command::ProgressReport,
@@ -10,8 +11,8 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{
-        Acceptance, Progress, Release, ReleaseOutcome, Service, ServiceChange, ServiceName, ServiceSpec,
-        Stack, Task,
+        Acceptance, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceChange, ServiceName,
+        ServiceSpec, Stack, Task,
     },
 };
 use std::sync::Arc;
@@ -23,6 +24,28 @@ const KEPT_RELEASES: usize = 10;
 const MAX_RELEASES: usize = 30;
 
 impl State {
+    /// Returns the listed release with which the cluster has begun the present rollback of a service.
+    pub(crate) fn find_rollback_release(&self, service: &Service) -> Option<&Release> {
+        let mut changes = self.stack(&service.name.stack)?.list_changes(&service.name.service);
+        let started = service.rollout.as_ref()?.started;
+        let found = changes
+            .find(|(release, _)| release.origin == ReleaseOrigin::Rollback && release.created == started);
+        found.map(|(release, _)| release)
+    }
+
+    /// Returns whether the cluster has rolled a service back, and no user has reacted to that yet.
+    #[must_use]
+    pub fn awaits_acceptance(&self, service: &Service) -> bool {
+        let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_automatic) else {
+            return false;
+        };
+        let stored = self.find_rollback_release(service).and_then(|release| release.acceptance);
+        stored.map_or_else(
+            || legacy::acceptance::is_awaited(self, service, rollout),
+            |answer| answer == Acceptance::Awaited,
+        )
+    }
+
     /// Returns the spec that a release gave a service; `None` if it has removed the service.
     #[must_use]
     pub fn find_released_spec(&self, stack: &Stack, number: u64, name: &str) -> Option<ServiceSpec> {

@@ -115,6 +115,27 @@ fn a_paused_update_keeps_its_baseline_while_other_services_change() {
 }
 
 #[test]
+fn only_the_release_records_that_the_rollback_of_an_update_is_accepted() {
+    for level in [Level::EIGHTH, Level::NEWEST] {
+        let mut world = create_world(level);
+        let create = |image| {
+            vec![(
+                "web",
+                modify(replicated(image, 1), |spec| spec.update.failure_action = FailureAction::Rollback),
+            )]
+        };
+        apply(&mut world, create("web:1"));
+        apply(&mut world, create("failing:1"));
+        world.propose(Command::RaiseLevel { to: Level::NEWEST }).unwrap();
+        assert!(world.state.awaits_acceptance(world.service("shop/web")));
+        apply(&mut world, create("web:1"));
+        let service = world.service("shop/web");
+        assert!(!world.state.awaits_acceptance(service));
+        assert_eq!(service.rollout.as_ref().unwrap().is_accepted, level == Level::EIGHTH);
+    }
+}
+
+#[test]
 fn the_acceptance_of_a_rollback_is_stored_also_for_one_of_level_8() {
     for level in [Level::EIGHTH, Level::NEWEST] {
         let mut world = create_world(level);

@@ -186,8 +186,7 @@ impl Scenario {
         if lacks_tasks {
             return Some((Check::NotConverged, format!("has {} working tasks", slots.len())));
         }
-        let is_rolled_back =
-            service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted);
+        let is_rolled_back = state.awaits_acceptance(service);
         let is_stuck = service.is_paused() || lacks_node(service) || has_given_up(state, service);
         (is_stuck || is_rolled_back)
             .then(|| (Check::ProblemMissed, "is not what its user has applied".to_owned()))

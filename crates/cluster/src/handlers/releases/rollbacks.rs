@@ -116,9 +116,10 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
     events.extend(skips);
     events.extend(projects::apply_stack(state, &spec)?);
 
-    let awaits_acceptance = rollback.failure.is_some() && state.level() >= Level::RELEASE_ACCEPTANCE;
+    let answer = if undoes_commit(stack, rollback) { Acceptance::Given } else { Acceptance::Awaited };
+    let has_acceptance = rollback.failure.is_some() && state.level() >= Level::RELEASE_ACCEPTANCE;
     let release = Release {
-        acceptance: awaits_acceptance.then_some(Acceptance::Awaited),
+        acceptance: has_acceptance.then_some(answer),
         origin: if rollback.failure.is_some() { ReleaseOrigin::Rollback } else { ReleaseOrigin::Undo },
         undoes: rollback.undoes.clone(),
         kept: rollback.kept.clone(),
@@ -169,6 +170,11 @@ fn check_files(state: &State, spec: &StackSpec) -> Result<(), Rejection> {
     }
 }
 
+/// A source reports its failed commit itself, so nobody has to accept such a rollback.
+fn undoes_commit(stack: &Stack, rollback: &Rollback) -> bool {
+    rollback.undoes.iter().filter_map(|number| stack.release(*number)).any(|release| release.commit.is_some())
+}
+
 /// Returns the events that tell in each rollout why the cluster has started it. `events` change the services.
 /// If the failed service keeps its tasks, its update pauses.
 fn explain_rollouts(
@@ -179,11 +185,7 @@ fn explain_rollouts(
     events: &[Event],
 ) -> Vec<Event> {
     let after = state.with_events(events);
-    // A source reports its failed commit itself, so nobody has to accept the rollback.
-    let is_accepted = rollback
-        .undoes
-        .iter()
-        .any(|number| stack.release(*number).is_some_and(|release| release.commit.is_some()));
+    let is_accepted = state.level() < Level::RELEASE_ACCEPTANCE && undoes_commit(stack, rollback);
     let mut explanations = Vec::new();
     for event in events {
         let Event::ServiceUpdated { id, rollout: Some(_), .. } = event else { continue };

@@ -25,15 +25,28 @@ pub(crate) fn accept_rollbacks(state: &State, spec: &StackSpec, events: &[Event]
     if state.level() < Level::ACCEPTED_ROLLBACKS {
         return Vec::new();
     }
-    let accepted = state.services_of(&spec.name).filter(|service| {
-        service.rollout.as_ref().is_some_and(|rollout| rollout.is_automatic && !rollout.is_accepted)
+    let services = state.services_of(&spec.name).filter(|service| {
+        state.awaits_acceptance(service)
             && spec.services.contains_key(&*service.name.service)
             && !has_new_rollout(service)
     });
     // A service that the rollback has removed has no rollout, so the mark is on the release.
     let removal = state.stack(&spec.name).and_then(|stack| stack.find_rolled_back_creation());
     let removal = removal.filter(|(_, _, name)| !spec.services.contains_key(*name));
-    let mut accepted = Vec::from_iter(accepted.map(|service| Event::RollbackAccepted { id: service.id }));
+    let mut accepted = Vec::new();
+    let mut releases = BTreeSet::new();
+    for service in services {
+        match state.find_rollback_release(service).filter(|release| release.acceptance.is_some()) {
+            Some(release) => releases.extend([release.number]),
+            // This rollback is from before feature level 9.
+            None => accepted.push(Event::RollbackAccepted { id: service.id }),
+        }
+    }
+    accepted.extend(
+        releases
+            .into_iter()
+            .map(|number| Event::ReleaseAccepted { stack: spec.name.as_str().into(), number }),
+    );
     if let Some((rollback, _, name)) = removal {
         let (stack, number) = (Arc::<str>::from(spec.name.as_str()), rollback.number);
         if state.level() >= Level::RELEASE_ACCEPTANCE {
