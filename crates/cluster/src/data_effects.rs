@@ -9,7 +9,7 @@
 //! * `writers`: who writes the data, and with which image
 //! * `copies`: backups, standbys and deletions
 //! * `elsewhere`: data under another stack's name, or on another node
-//! * `text`: the weight and the words of an effect
+//! * `text`: the words for an effect
 
 mod contents;
 mod copies;

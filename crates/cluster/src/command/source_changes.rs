@@ -24,7 +24,12 @@ pub enum SourceChange {
     /// Stores the keys of SSH servers that the source has met for the first time, as lines of `known_hosts`.
     TrustHosts { name: String, keys: Vec<String> },
     /// Deploys the commit that the stack should run again, even if it has failed or changes nothing.
-    Request { stack: String },
+    Request {
+        stack: String,
+        /// See [`Deployment::accepts_loss`](crate::model::Deployment::accepts_loss).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        accepts_loss: bool,
+    },
     /// Approves the plan of the deployment with this number.
     Approve { stack: String, number: u64 },
     /// Takes a step of the deployment with this number.

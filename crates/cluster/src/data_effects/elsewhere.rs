@@ -5,8 +5,8 @@ use super::{
     uses::{Comparison, find_program, normalize_path},
 };
 use crate::{
+    ids::NodeId,
     model::{DataId, DataWriter, ServiceName, Slot, StackSpec, Volume},
-    preview::PlannedTask,
     state::State,
 };
 use std::collections::BTreeSet;
@@ -55,30 +55,30 @@ fn starts_empty_instead(
 
 /// Adds the effects that only the nodes of the new tasks show: the same absolute path is other data on
 /// another node. A service then does not write beside the users of that data either.
-pub fn add_node_effects(
+pub fn add_node_effects<'a>(
     state: &State,
     spec: &StackSpec,
-    placements: &[PlannedTask],
+    placements: impl Iterator<Item = (&'a ServiceName, Slot, NodeId)>,
     effects: &mut Vec<DataEffect>,
 ) {
     let (mut separated, mut joined) = (BTreeSet::new(), BTreeSet::new());
     let mut added = BTreeSet::new();
-    for task in placements.iter().filter(|task| matches!(task.slot, Slot::Replica(_))) {
-        let Some(service) = spec.services.get(&*task.service.service) else { continue };
+    for (name, slot, node) in placements {
+        let Some(service) = spec.services.get(&*name.service) else { continue };
         let container = &service.template.container;
-        if container.data_directories().next().is_none() {
+        // A global service uses the directory of each node.
+        if service.mode.is_global() || container.data_directories().next().is_none() {
             continue;
         }
-        for mount in state.list_data_mounts(&task.service, container, task.slot) {
+        for mount in state.list_data_mounts(name, container, slot) {
             let is_path = mount.is_writable && matches!(mount.data, DataId::Path(_));
             let Some(record) = state.find_data(&mount.data).filter(|_| is_path) else { continue };
-            if record.is_used() && !record.is_on(task.node) && state.may_be_written(&mount.data) {
-                let kind =
-                    EffectKind::OtherNode { target: mount.target, node: task.node_name.as_str().into() };
-                added.insert(DataEffect::new(&task.service, &mount.data, kind));
-                separated.insert((task.service.clone(), mount.data));
+            if record.is_used() && !record.is_on(node) && state.may_be_written(&mount.data) {
+                let kind = EffectKind::OtherNode { target: mount.target, node: state.node_name(node).into() };
+                added.insert(DataEffect::new(name, &mount.data, kind));
+                separated.insert((name.clone(), mount.data));
             } else {
-                joined.insert((task.service.clone(), mount.data));
+                joined.insert((name.clone(), mount.data));
             }
         }
     }

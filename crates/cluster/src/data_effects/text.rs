@@ -1,9 +1,8 @@
-//! The weight and the words of an effect on data.
+//! The words for an effect on data.
 
 use super::{DataEffect, EffectKind};
 use crate::{
     model::{DataId, DataRecord},
-    preview::Severity,
     state::State,
 };
 use wharf_units::text::escape_value;
@@ -45,27 +44,6 @@ impl EffectKind {
 }
 
 impl DataEffect {
-    /// Returns the weight of the effect in a plan. `state` is that before the change.
-    #[must_use]
-    pub fn weigh(&self, state: &State) -> Severity {
-        match &self.kind {
-            EffectKind::OtherStack { is_in_use: true, .. } => Severity::Note,
-            EffectKind::AnotherImage { after, .. } => {
-                // The plan shows an ordinary update as a difference, and most applications with uploads get
-                // one each day. It shows no image of a service that is created, nor that an image returns.
-                let is_update = state.service_named(&self.service).is_some_and(|service| {
-                    let mut templates = service.templates.values();
-                    !templates.any(|template| *template.spec.container.image == **after)
-                });
-                if is_update { Severity::Note } else { Severity::Warning }
-            }
-            EffectKind::MoreTasks { .. } | EffectKind::UnreadImage { .. } | EffectKind::LeftOnNodes => {
-                Severity::Warning
-            }
-            _ => Severity::Danger,
-        }
-    }
-
     /// Returns the effect in words that follow the name of its service. `state` is that before the change.
     #[must_use]
     pub fn describe(&self, state: &State) -> String {

@@ -182,7 +182,7 @@ impl<'a> Comparison<'a> {
     fn list_uses(&self, state: &State, service: &Service, slots: &BTreeSet<Slot>) -> Vec<Use> {
         let container = &service.spec.template.container;
         let mut own_slots = BTreeSet::from([Slot::Replica(1)]);
-        if container.mounts.iter().any(differs_by_slot) || !service.image_volumes.is_empty() {
+        if has_data_by_slot(service) {
             own_slots.extend(slots.iter().chain(service.image_volumes.keys()));
             own_slots.retain(|slot| has_slot(service, *slot));
         } else if container.mounts.is_empty() {
@@ -258,7 +258,15 @@ pub(super) fn normalize_path(path: &str) -> Arc<str> {
     format!("/{}", parts.join("/")).into()
 }
 
+fn has_data_by_slot(service: &Service) -> bool {
+    service.spec.template.container.mounts.iter().any(differs_by_slot) || !service.image_volumes.is_empty()
+}
+
+/// Returns the slots of a service's tasks, unless all slots mount the same data.
 fn list_task_slots(state: &State, service: &Service) -> BTreeSet<Slot> {
+    if !has_data_by_slot(service) {
+        return BTreeSet::new();
+    }
     state.tasks_of(service.id).map(|task| task.slot).collect()
 }
 

@@ -108,9 +108,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Begins the deployment of a commit. It supersedes the deployments that have not changed the stack yet.
-    /// `is_requested` is true if a user has asked for the deployment, and false if a poll has found the
-    /// commit.
-    fn begin(&mut self, name: &str, revision: &Revision, is_requested: bool) {
+    fn begin(&mut self, name: &str, revision: &Revision, trigger: Trigger) {
         // A revision has only the commit's id. An earlier deployment of the commit may know its author and
         // subject.
         let history = &self.edit_stack(name).deployments;
@@ -122,10 +120,22 @@ impl<'a> Draft<'a> {
         let number = self.take_number();
         let reference = revision.reference.clone();
         let created = self.state.now();
+        let (is_requested, accepts_loss) = match trigger {
+            Trigger::Poll => (false, false),
+            Trigger::Request { accepts_loss } => (true, accepts_loss),
+        };
         self.store(
             name,
             number,
-            Deployment { number, reference, commit, is_requested, created, ..Deployment::default() },
+            Deployment {
+                number,
+                reference,
+                commit,
+                is_requested,
+                accepts_loss,
+                created,
+                ..Deployment::default()
+            },
         );
         self.edit_stack(name).wanted = Some(revision.clone());
         // If a branch has returned, its preview uses the old volumes again, so they must not be deleted.
@@ -178,7 +188,7 @@ pub(crate) fn change(change: &SourceChange) -> Handler<'_> {
         SourceChange::Remove { name } => remove(name),
         SourceChange::RecordLook { name, version, look: poll } => record_poll(name, *version, poll),
         SourceChange::TrustHosts { name, keys } => trust_hosts(name, keys),
-        SourceChange::Request { stack } => deployments::request(stack),
+        SourceChange::Request { stack, accepts_loss } => deployments::request(stack, *accepts_loss),
         SourceChange::Approve { stack, number } => deployments::approve(stack, *number),
         SourceChange::Advance { stack, number, step } => deployments::advance(stack, *number, step),
         SourceChange::CleanUp { name, stack } => clean_up(name, stack),
@@ -326,7 +336,7 @@ fn record_poll<'a>(name: &'a str, version: u64, poll: &'a PollResult) -> Handler
             let is_main_stack = stack == name;
             // A preview must not take over a stack that somebody else has created.
             if !is_already_wanted && (is_main_stack || state.is_free_for_preview(stored, stack)) {
-                draft.begin(stack, revision, /* is_requested */ false);
+                draft.begin(stack, revision, Trigger::Poll);
             }
         }
         let mut events = remove_obsolete_previews(&mut draft, stored, wanted)?;
@@ -401,4 +411,13 @@ fn redact_command(command: &mut Command) {
         },
         _ => {}
     }
+}
+
+/// Cause of a deployment.
+#[derive(Clone, Copy)]
+enum Trigger {
+    /// A poll has found the commit.
+    Poll,
+    /// A user has asked for it.
+    Request { accepts_loss: bool },
 }

@@ -358,3 +358,9 @@ impl Level {
     /// The removal of a stack can say that its data goes too.
     pub const STACK_DATA_REMOVAL: Level = Level::NINTH;
 }
+
+/// Features of level 9 for losses that files do not show.
+impl Level {
+    /// A user can accept such a loss for a deployment from Git.
+    pub const DEPLOYMENT_LOSSES: Level = Level::NINTH;
+}

@@ -287,6 +287,9 @@ pub struct Deployment {
     pub builds: BTreeMap<String, String>,
     /// True if a user has asked for it. It then also undoes changes by hand.
     pub is_requested: bool,
+    /// True if that user accepts a loss that the commit's files do not show. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub accepts_loss: bool,
     /// Creation time.
     pub created: Timestamp,
     /// Time at which the stack was changed.

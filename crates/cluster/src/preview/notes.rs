@@ -9,10 +9,7 @@ use super::{Note, NoteKind, Severity, splits, standbys};
 use crate::{
     canary,
     image_updates::list_preceding_jobs,
-    model::{
-        ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task,
-        format_slot_volume_name,
-    },
+    model::{ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task},
     routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
@@ -36,12 +33,10 @@ pub(super) fn create_notes(
     let mut add = |severity, kind, texts: Vec<String>| {
         notes.extend(texts.into_iter().map(|text| Note::new(severity, kind, &service.name, text)));
     };
-    add(Severity::Danger, NoteKind::Data, Vec::from_iter(explain_left_volume(before, service)));
     add(Severity::Warning, NoteKind::Network, routing::warn_about_update(before, after, service));
     let explained = if service.spec.has_runs() {
         explain_runs(before, after, service)
     } else {
-        add(Severity::Danger, NoteKind::Data, Vec::from_iter(explain_scaled_writer(before, service)));
         explain_tasks(before, after, service, has_placements)
     };
     for (kind, text) in explained {
@@ -155,18 +150,6 @@ fn explain_remaining_tasks(before: &State, after: &State, service: &Service) -> 
     }
 }
 
-/// Returns a warning if new autoscaling settings allow several tasks of a service that writes data.
-fn explain_scaled_writer(before: &State, service: &Service) -> Option<String> {
-    let is_newly_scaled = before
-        .service(service.id)
-        .is_none_or(|previous_service| previous_service.spec.scale != service.spec.scale);
-    let can_multiply = service.spec.active_scale().is_some_and(|policy| policy.max > 1);
-    if !(is_newly_scaled && can_multiply && service.writes_data(service.template_version)) {
-        return None;
-    }
-    Some("it writes data, and its load starts further tasks and stops any of them: for a database, set max to 1".to_owned())
-}
-
 /// Returns a note in one of two cases:
 ///
 /// * The service is a job that does not run, because the change is a rollback.
@@ -266,42 +249,6 @@ pub fn describe_image_volume(path: &str) -> String {
         "its image declares a volume at {path}, so the task stays on its node once it has written there; to back \
          that data up, mount a named volume with x-wharf-backup there before the first write"
     )
-}
-
-/// Returns a warning if a slot leaves its data behind, because a mount hides a `VOLUME` of its image, or a
-/// mount without a source goes.
-fn explain_left_volume(before: &State, service: &Service) -> Option<String> {
-    let previous = before.service(service.id).filter(|previous| before.follows_compose(previous))?;
-    let (old, new) = (&previous.spec.template.container, &service.spec.template.container);
-    let (old_paths, new_paths) = (previous.list_anonymous_paths(), service.list_anonymous_paths());
-    let format_name = |path: &str, slot: Slot| {
-        format_slot_volume_name(&service.name.stack, &service.name.service, path, &slot.to_string())
-    };
-    for (name, mount) in previous.list_all_image_volumes(old) {
-        let path = &mount.path;
-        let is_hidden = if new_paths.contains(path) {
-            **name != *format_name(path, mount.slot)
-        } else {
-            new.has_mount_at(path) && !new.mounts.iter().any(|other| other.volume_name() == Some(&**name))
-        };
-        if is_hidden {
-            return Some(format!(
-                "its data in {path} stays behind in volume {name}; to keep it, mount that volume, or nothing, there"
-            ));
-        }
-    }
-    for path in old_paths.iter().filter(|path| !service.removing && !new.has_mount_at(path)) {
-        for task in before.tasks_of(service.id).filter(|task| task.status.has_started()) {
-            let name = format_name(path, task.slot);
-            let mut kept = service.image_volumes.get(&task.slot).into_iter().flatten();
-            if before.volume(&name).is_some() && !kept.any(|(kept, _)| **kept == *name) {
-                return Some(format!(
-                    "its data in {path} stays behind in volume {name}; to keep it, add {path} to its volumes"
-                ));
-            }
-        }
-    }
-    None
 }
 
 /// Returns whether a service gets an image whose `VOLUME` would bind it to a node. Controllers learn of

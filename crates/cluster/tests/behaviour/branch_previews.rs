@@ -74,7 +74,7 @@ fn deploy(world: &mut World, mut spec: StackSpec) -> Result<(), String> {
     }
     let command = Box::new(Command::ApplyStack { spec, expected_version: None });
     check_command(&world.state, &rights, &command).map_err(|refusal| refusal.0)?;
-    world.request(SourceChange::Request { stack: PREVIEW.to_owned() }.into()).unwrap();
+    world.request(SourceChange::Request { stack: PREVIEW.to_owned(), accepts_loss: false }.into()).unwrap();
     let last = read_source(world).stacks[PREVIEW].deployments.last().unwrap().clone();
     let prepared = Preparation { commit: last.commit.clone(), ..Preparation::default() };
     let step = Box::new(DeploymentStep::Apply { prepared, command });

@@ -116,7 +116,9 @@ fn with_anonymous_volume(replicas: u32) -> ServiceSpec {
 fn list_warnings(world: &World, spec: ServiceSpec) -> String {
     let services = [("db".to_owned(), spec)].into();
     let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
-    format!("{:?}", preview(&world.state, &spec).expect("the spec is valid").notes)
+    let command = Command::ApplyStack { spec, expected_version: None };
+    let effects = predict_data_effects(&world.state, &command, "shop", &DeclaredVolumes::new());
+    effects.expect("the spec is valid").iter().map(|effect| effect.describe(&world.state)).collect()
 }
 
 #[test]

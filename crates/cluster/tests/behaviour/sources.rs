@@ -164,7 +164,7 @@ fn a_failed_commit_is_rolled_back_as_a_whole_and_skipped() {
         history.any(|record| &*record.action == action && record.message.starts_with("commit 3333333 by Ann"))
     };
     assert!(is_record("deploying") && is_record("rolled-back"));
-    world.request(SourceChange::Request { stack: "shop".to_owned() }.into()).unwrap();
+    world.request(SourceChange::Request { stack: "shop".to_owned(), accepts_loss: false }.into()).unwrap();
     assert_eq!(read_last(&world).state, DeploymentState::Preparing);
 }
 

@@ -71,16 +71,17 @@ fn create_audit_entry(state: &State, action: &str, name: &str) -> AuditEntry {
 }
 
 /// Deploys the commit that the last poll has found again, even if it has failed before or changes nothing.
-pub(super) fn request(name: &str) -> Handler<'_> {
+pub(super) fn request(name: &str, accepts_loss: bool) -> Handler<'_> {
     let check = move |user: User| user.rights.check(Action::Deploy, name);
     let audit = move |state: &State| create_audit_entry(state, "source.deploy", name);
-    Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
+    let level = if accepts_loss { Level::DEPLOYMENT_LOSSES } else { Level::SIXTH };
+    Rules::for_users(level, check, audit).with_effects(move |state| {
         let (source, stack) = find_stack(state, name)?;
         let (Some(wanted), None) = (&stack.wanted, &source.error) else {
             return Err(refuse_unknown_commit(source));
         };
         let mut draft = Draft::new(state, source);
-        draft.begin(name, wanted, /* is_requested */ true);
+        draft.begin(name, wanted, super::Trigger::Request { accepts_loss });
         Ok(draft.finish())
     })
 }
