@@ -15,6 +15,20 @@ pub fn has_changes(plan: &PlanStackResponse) -> bool {
         || plan.changes.iter().any(|change| change.action != "unchanged")
 }
 
+/// Returns the losses of a plan that its files do not show, as one line.
+#[must_use]
+pub fn describe_unshown_losses(plan: &PlanStackResponse) -> String {
+    const MAX_NAMED_EFFECTS: usize = 3;
+    let effects = Vec::from_iter(plan.data_effects.iter().filter(|effect| !effect.is_shown_by_file));
+    let mut parts = Vec::from_iter(plan.omission.iter().map(|omission| omission.text.clone()));
+    let named = effects.iter().take(MAX_NAMED_EFFECTS);
+    parts.extend(named.map(|effect| format!("{}: {}", effect.service, effect.text)));
+    if effects.len() > MAX_NAMED_EFFECTS {
+        parts.push(format!("The plan names {} more", effects.len() - MAX_NAMED_EFFECTS));
+    }
+    parts.join(". ")
+}
+
 impl Service {
     /// Returns whether the tasks of the current template have no node only because they wait for another
     /// service. This remains true for a moment after the wait has ended.

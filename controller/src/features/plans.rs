@@ -9,19 +9,24 @@
 //!
 //! * `requests`: turns a request into the spec that is proposed; `legacy_clients`: the part for old clients
 //! * `change`: the kinds of changes
+//! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
+//! * `unmentioned`: services of inactive profiles, files that are left out, and other projects of one name
 //! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`: those that need
 //!   the image
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
 mod change;
+mod effects;
 mod image_versions;
 mod image_volumes;
 pub(crate) mod legacy_clients;
 mod notes;
 mod requests;
+mod unmentioned;
 
 pub use change::Change;
+pub use effects::{check_losses, check_plan, describe_scaling};
 pub use image_volumes::ImageReader;
 pub(crate) use image_volumes::NodeImages;
 pub use requests::{StackApplication, prepare_application};
@@ -38,6 +43,7 @@ use crate::{
 use requests::{RequestedStack, SpecRequest};
 use wharf_cluster::{
     access::{Action, check_build_permits},
+    data_effects::add_node_effects,
     diff::Disclosure,
     intent::{choose_kept_images, list_data_images},
     model::StackSpec,
@@ -50,7 +56,9 @@ use wharf_proto::{
     legacy_restart_policies::keep_restart_policies,
     plans::convert_preview,
     remarks::NoteKind,
-    v1::{Cause, PlanIntent, PlanStackRequest, PlanStackResponse, PlannedNote, SpecAmendments},
+    v1::{
+        Cause, PlanIntent, PlanStackRequest, PlanStackResponse, PlannedNote, PlannedOmission, SpecAmendments,
+    },
 };
 
 /// Returns the plan for the whole `spec` of a stack, or for `changes` of some services. If the request has
@@ -64,12 +72,18 @@ pub async fn plan_stack(
     state: &State,
     mut request: PlanStackRequest,
 ) -> Result<PlanStackResponse, Status> {
+    let inactive_services = requests::list_inactive_services(request.spec.as_ref());
     // This rewrites the relative bind mounts in `request.spec`, so it precedes the conversion of that spec.
     let project = StagedProject::take(requester, state, request.spec.as_mut())?;
     // From here on, `state` is a copy in which the project's files are already stored.
     let state = &project.simulate_upload(requester, state)?;
     let has_whole_spec = request.spec.is_some();
-    let asked = SpecRequest { spec: request.spec, changes: request.changes, expected_version: None };
+    let asked = SpecRequest {
+        spec: request.spec,
+        changes: request.changes,
+        expected_version: None,
+        inactive_services,
+    };
     let FinalStack { spec, amendments, notes } =
         choose_final_stack(requester, state, &project, asked, request.intent.as_ref())?;
     // Users learn of a missing permit before their builds take their time.
@@ -83,7 +97,8 @@ pub async fn plan_stack(
     .map_err(refuse)?;
     let disclosure = choose_disclosure(requester, &spec.name, request.show_values)?;
     let change = Change::Stack(Box::new(spec.clone()));
-    let mut plan = create_plan(requester, images, state, change).await?;
+    let omission = unmentioned::find_omission(state, &spec, &project.last_apply);
+    let mut plan = create_plan(requester, images, state, change, omission).await?;
     project.add_to_plan(state, &mut plan);
     plan.notes.extend(notes);
     if let Some(intent) = &request.intent {
@@ -118,7 +133,7 @@ pub async fn plan_change(
     show_values: bool,
 ) -> Result<PlanStackResponse, Status> {
     let disclosure = choose_disclosure(requester, change.get_stack(), show_values)?;
-    let mut plan = create_plan(requester, images, state, change).await?;
+    let mut plan = create_plan(requester, images, state, change, /* omission */ None).await?;
     plan.disclose(disclosure);
     Ok(plan)
 }
@@ -130,6 +145,7 @@ async fn create_plan(
     images: &dyn ImageReader,
     state: &State,
     change: Change,
+    omission: Option<PlannedOmission>,
 ) -> Result<PlanStackResponse, Status> {
     let spec = change.to_spec();
     let command = change.create_command(spec.clone());
@@ -137,6 +153,8 @@ async fn create_plan(
     requester.check(state, &command)?;
     check_stack_files(requester, state, &spec)?;
     let moved_tags = image_versions::list_moved_tags(state, &spec);
+    let stack = spec.name.clone();
+    let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
     let simulated = run_preview(move || -> Result<_, Status> {
@@ -154,13 +172,16 @@ async fn create_plan(
         if !matches!(change, Change::Rollback(_)) {
             plan.notes.extend(notes::describe_rolled_back_builds(state, &spec));
         }
-        Ok((plan, image_volumes::list_new_images(state, &spec, &preview.new_images)))
+        let placements = preview.placements.iter().map(|task| (&task.service, task.slot, task.node));
+        add_node_effects(state, &spec, placements, &mut data_effects);
+        Ok((plan, data_effects, image_volumes::list_new_images(state, &spec, &preview.new_images)))
     });
-    let (mut plan, new_images) = simulated
+    let (mut plan, data_effects, new_images) = simulated
         .await
         .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))??;
     plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
+    effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
     Ok(plan)
 }
 
@@ -209,7 +230,7 @@ fn choose_final_stack(
     }
     let followed = built.followed_images.into_iter();
     let notes = followed.map(|(service, text)| PlannedNote::note(NoteKind::Image, service, text));
-    let notes = notes.chain(kept.iter().map(PlannedNote::from)).collect();
+    let notes = notes.chain(kept.iter().map(PlannedNote::from)).chain(built.inactive_notes).collect();
     Ok(FinalStack { spec: built.spec, amendments, notes })
 }
 

@@ -7,6 +7,7 @@
 //! * `staging`: prepares the project of a request for a plan, or for applying it
 //! * `contents`: encrypts and decrypts the chunks and listings of a stack
 //! * `versions`: compares files with their previous version
+//! * `last_apply`: finds the files of the last apply that a request leaves out
 //! * `limits`: limits the files that nodes keep in memory
 //! * `directories`: turns writable relative paths into volumes
 //! * `node_paths`: finds the mounts that remain paths of a node; `source_contents`: finds the files for a
@@ -21,6 +22,7 @@ mod contents;
 mod directories;
 mod existing_data;
 mod in_place;
+mod last_apply;
 mod legacy_mounts;
 mod limits;
 mod mount_kinds;
@@ -32,6 +34,7 @@ mod uploads;
 mod versions;
 
 pub use contents::Contents;
+pub(crate) use last_apply::{LastApply, Origin};
 pub(crate) use limits::check_stack_files;
 pub use staging::StagedProject;
 

@@ -96,6 +96,7 @@ async fn write(
             // The stack must not exist yet, so executing the request twice would fail.
             expected_version: Some(0),
             changes: None,
+            accepts_loss: false,
         };
         // Repeats the same request on alternating controllers until it is acknowledged.
         loop {

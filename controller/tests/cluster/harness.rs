@@ -370,6 +370,7 @@ pub async fn apply(client: &mut Client, spec: v1::StackSpec) -> Result<v1::Write
         spec: Some(spec),
         expected_version: None,
         changes: None,
+        accepts_loss: false,
     };
     Ok(client.apply_stack(request).await?.into_inner())
 }

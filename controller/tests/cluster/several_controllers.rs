@@ -31,6 +31,7 @@ async fn any_controller_accepts_a_write_and_a_retry_is_executed_once() {
         spec: Some(create_web_stack(1)),
         expected_version: Some(0),
         changes: None,
+        accepts_loss: false,
     };
     let first = follower.apply_stack(request.clone()).await.unwrap().into_inner();
     // Executing the request again would be a conflict, because the stack has a version now.

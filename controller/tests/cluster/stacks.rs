@@ -64,6 +64,7 @@ async fn errors_have_the_expected_status_codes() {
         spec: Some(create_web_stack(2)),
         expected_version: Some(version + 7),
         changes: None,
+        accepts_loss: false,
     };
     assert_eq!(client.apply_stack(stale).await.unwrap_err().code(), Code::Aborted);
     let missing = v1::RemoveStackRequest { request_id: new_request_id(), stack: "none".to_owned() };
@@ -145,6 +146,7 @@ async fn changes_of_one_service_keep_the_others_and_require_the_expected_version
         spec: None,
         expected_version: Some(version),
         changes: changes(name),
+        accepts_loss: false,
     };
     let refused = client.apply_stack(request("web", version + 1)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Aborted);

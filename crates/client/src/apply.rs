@@ -174,7 +174,21 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`]. The kind is [`ErrorKind::Conflict`] if the stack has another version.
-    pub async fn apply_stack(&self, mut spec: StackSpec, planned_version: u64) -> Result<()> {
+    pub async fn apply_stack(&self, spec: StackSpec, planned_version: u64) -> Result<()> {
+        self.apply_stack_with(spec, planned_version, /* accepts_loss */ false).await
+    }
+
+    /// Works as [`Client::apply_stack`]. With `accepts_loss`, it also applies a plan with a loss that the files
+    /// do not show (`has_unshown_loss`).
+    ///
+    /// # Errors
+    /// As [`Client::apply_stack`].
+    pub async fn apply_stack_with(
+        &self,
+        mut spec: StackSpec,
+        planned_version: u64,
+        accepts_loss: bool,
+    ) -> Result<()> {
         let chunks =
             spec.project.as_mut().map(|project| std::mem::take(&mut project.chunks)).unwrap_or_default();
         let expected_version = Some(planned_version);
@@ -186,6 +200,7 @@ impl Client {
                 spec: Some(spec.clone()),
                 expected_version,
                 changes: None,
+                accepts_loss,
             };
             let response =
                 self.write(request, |mut api, request| async move { api.apply_stack(request).await }).await?;

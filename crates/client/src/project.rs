@@ -3,10 +3,12 @@
 //! * [`Loader`] reads a project from this machine, or from a [`FileTree`] that no path or link can escape
 //! * `collect` gathers the files for the cluster; `scan` lists the files of one mount, and `write_heuristics`
 //!   guesses whether a service writes to it
+//! * `checkout` finds the Git repository, by which the cluster tells projects of one name apart
 //! * `data` separates the data in a large directory, such as a database, from the files of the project
 //! * `upload` sends such data to a node, because it is too large or too fragile to be stored with the project
 //! * [`StoredProject`] is a project as the cluster returns it; `transfer` has the calls
 
+mod checkout;
 mod collect;
 mod data;
 mod data_digest;

@@ -19,6 +19,7 @@ mod uses;
 mod writers;
 
 pub use elsewhere::add_node_effects;
+pub use uses::find_program;
 
 use crate::{
     command::{Command, Envelope},

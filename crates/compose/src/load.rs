@@ -98,6 +98,8 @@ pub struct Loaded {
     pub completing_services: Vec<String>,
     /// True if any service, also one of an inactive profile, has Swarm's keys in `deploy`.
     pub has_swarm_keys: bool,
+    /// Names of the services that `project` lacks, because none of their profiles is active.
+    pub inactive_services: Vec<String>,
     /// Absolute sources of the bind mounts that the files name by a relative path. The value is true if any
     /// mount of the source is explicitly writable (`:rw`).
     pub relative_mounts: BTreeMap<String, bool>,
@@ -116,13 +118,18 @@ pub fn load(input: &LoadInput, files: &dyn FileSource) -> Result<Loaded, Diagnos
     let relative_mounts = std::mem::take(&mut session.report.relative_mounts);
     let diagnostics = session.report.finish();
     match project {
-        Some(ParsedProject { project, completing_services, has_swarm_keys }) if !failed => Ok(Loaded {
-            project,
-            completing_services,
-            has_swarm_keys,
-            relative_mounts,
-            warnings: diagnostics.0,
-        }),
+        Some(ParsedProject { project, completing_services, has_swarm_keys, inactive_services })
+            if !failed =>
+        {
+            Ok(Loaded {
+                project,
+                completing_services,
+                has_swarm_keys,
+                inactive_services,
+                relative_mounts,
+                warnings: diagnostics.0,
+            })
+        }
         _ => Err(diagnostics),
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct ParsedProject {
     pub(crate) completing_services: Vec<String>,
     /// See [`Loaded::has_swarm_keys`](crate::Loaded::has_swarm_keys).
     pub(crate) has_swarm_keys: bool,
+    /// See [`Loaded::inactive_services`](crate::Loaded::inactive_services).
+    pub(crate) inactive_services: Vec<String>,
 }
 
 /// Parses the merged tree. Errors are reported, and invalid values are omitted.
@@ -141,7 +143,8 @@ pub(crate) fn parse_project(
     let project =
         Project { name, services, networks, volumes, secrets, configs, encrypted, variables_with_braces };
     labels::report_warnings(&project, &definitions, &mut session.report);
-    ParsedProject { project, completing_services, has_swarm_keys }
+    let inactive_services = disabled_services.into_iter().map(str::to_owned).collect();
+    ParsedProject { project, completing_services, has_swarm_keys, inactive_services }
 }
 
 /// Removes services with a `provider`, and returns their names. Docker Compose starts no container for such a

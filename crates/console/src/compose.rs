@@ -11,6 +11,7 @@
 //! shown         hash of the file and variables when the editor was opened
 //! fingerprint   hash of the spec for which the plan was made
 //! version       version of the stack for which the plan was made
+//! accept-loss   set if the user accepts a loss of the plan that the file does not show
 //! ```
 
 mod draft;
@@ -67,8 +68,15 @@ pub(crate) async fn apply(visitor: &Visitor, form: &Fields, registry: Option<&st
     };
     // The cluster answers `Aborted` if the stack no longer has the version that the user has seen.
     let changed_part = if hash_spec(&planned.spec) == form.get("fingerprint") {
-        let applied =
-            visitor.client().apply_stack(planned.spec.clone(), parse_number(form, "version")?).await;
+        let accepts_loss = !form.get("accept-loss").is_empty();
+        if planned.plan.has_unshown_loss && !accepts_loss {
+            let notice = render_notice(Err(
+                "Nothing was applied. Correct the file, or accept the loss below the plan.",
+            ));
+            return Ok(Reply::Show(html! { (show_plan(&draft.findings, &planned)) (notice) }));
+        }
+        let version = parse_number(form, "version")?;
+        let applied = visitor.client().apply_stack_with(planned.spec.clone(), version, accepts_loss).await;
         match applied.map_err(Status::from) {
             Ok(()) => return Ok(Reply::Open(link("stack", "name", &draft.spec.name))),
             Err(status) if status.code() == Code::Aborted => "The stack",

@@ -115,6 +115,9 @@ pub enum StackCommand {
         /// Show the values of environment variables and other settings that may be secret
         #[arg(long)]
         show_values: bool,
+        /// Accept a loss of data, backups or services that the files do not show; --yes does not
+        #[arg(long)]
+        accept_loss: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -176,7 +179,7 @@ impl Shortcut {
                 StackCommand::Services { stack } => {
                     Command::Get(Get { stack: Some(stack), ..Get::all(&SERVICES, Format::Table) })
                 }
-                StackCommand::Deploy { compose_files, show_values, yes, detach, stack } => {
+                StackCommand::Deploy { compose_files, show_values, accept_loss, yes, detach, stack } => {
                     let files = ComposeFileArgs {
                         compose_files,
                         project_name: Some(stack),
@@ -184,6 +187,7 @@ impl Shortcut {
                     };
                     let resolve_image = None;
                     Command::Apply(Apply {
+                        accept_loss,
                         files,
                         plan: false,
                         build: false,

@@ -86,6 +86,9 @@ Example:
         /// Name of the source, or of one of its previews
         #[arg(value_name = "SOURCE")]
         name: String,
+        /// Accept a loss of data, backups or services that the commit's files do not show
+        #[arg(long)]
+        accept_loss: bool,
         /// Do not wait for the deployment
         #[arg(short, long)]
         detach: bool,

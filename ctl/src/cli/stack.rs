@@ -40,6 +40,9 @@ pub struct Apply {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
+    /// Accept a loss of data, backups or services that the files do not show; --yes does not
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Exit immediately instead of waiting until all tasks run
     #[arg(short, long)]
     pub detach: bool,
@@ -193,6 +196,9 @@ pub struct Update {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
+    /// Accept a loss of data that the change does not show, such as a moved VOLUME; --yes does not
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Exit immediately instead of waiting until the tasks are replaced
     #[arg(short, long)]
     pub detach: bool,

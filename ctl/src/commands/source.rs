@@ -109,9 +109,13 @@ pub(crate) async fn run(client: &Client, command: SourceCommand, wait_timeout: D
             // than the version before this change.
             StartedDeployment { stack: name, min_number: source.version + 1, detach }
         }
-        SourceCommand::Deploy { name, detach } => {
-            let request =
-                SourceRequest { request_id: request_id(), name: name.clone(), ..Default::default() };
+        SourceCommand::Deploy { name, accept_loss, detach } => {
+            let request = SourceRequest {
+                request_id: request_id(),
+                name: name.clone(),
+                accepts_loss: accept_loss,
+                ..Default::default()
+            };
             call_source_api(client, async |mut api| api.deploy_source(request.clone()).await).await?;
             StartedDeployment { stack: name, min_number: ANY_NUMBER, detach }
         }

@@ -131,6 +131,7 @@ impl Client {
             spec: Some(spec),
             expected_version,
             changes: None,
+            accepts_loss: false,
         };
         // Some clients give up after one attempt, which leaves operations with an unknown result. The others
         // retry.

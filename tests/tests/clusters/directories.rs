@@ -192,7 +192,10 @@ fn check_upload(cluster: &Cluster, old: &Project<'_>) {
     assert_eq!(query(cluster, "old/db.1", "TABLE orders"), "tea\nrice\n");
     old.write("compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./pgdata", "./other"));
     let plan = cluster.run_ok(&["plan", "-f", &old.file()]);
-    assert_contains(&plan, &["does not get the data of ./pgdata, which stays in volume old_dir.pgdata"]);
+    assert_contains(
+        &plan,
+        &["stays behind in volume old_dir.pgdata", "to keep the data, mount ./pgdata there"],
+    );
 
     // The same directory has another relative path now.
     old.write("deploy/compose.yaml", &DATABASE.replace("name: shop", "name: old").replace("./", "../"));

@@ -6,8 +6,8 @@ use crate::{
     access::Call,
     features::plans::{self, Change, NodeImages},
 };
-use wharf_cluster::state::State;
-use wharf_proto::v1::{PlanStackRequest, PlanStackResponse};
+use wharf_cluster::{command::Command, state::State};
+use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
 
 /// Returns what applying the requested spec would change, without changing anything.
 pub(super) async fn plan_stack(call: &Call, request: PlanStackRequest) -> Result<PlanStackResponse, Status> {
@@ -23,4 +23,14 @@ pub(super) async fn plan_change(
     show_values: bool,
 ) -> Result<PlanStackResponse, Status> {
     plans::plan_change(&call.to_requester(), &NodeImages::for_call(call), state, change, show_values).await
+}
+
+/// Fails if a command has a loss that its files do not show.
+pub(super) async fn check_losses(
+    call: &Call,
+    state: &State,
+    command: &Command,
+    omission: Option<PlannedOmission>,
+) -> Result<(), Status> {
+    plans::check_losses(&call.to_requester(), &NodeImages::for_call(call), state, command, omission).await
 }

@@ -12,7 +12,7 @@ use crate::{
     access::{Call, audit},
     core::propose::{WriteError, parse_request_id},
     features::plans::{
-        Change,
+        Change, check_plan,
         legacy_clients::{keep_allowed_sources, keep_container_settings},
     },
 };
@@ -74,6 +74,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
         let change = Change::Service { name: service.clone(), spec, expected_version };
         let planned = plan_change(call, &state, change, /* show_values */ false).await;
         let plan = planned
+            .and_then(|plan| check_plan(&plan).map(|()| plan))
             .map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         Some(select_service(plan, &service.to_string()))
     };

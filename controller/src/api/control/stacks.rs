@@ -2,10 +2,14 @@
 
 use tonic::Status;
 
-use super::{restart::check_not_a_container, stack_spec};
+use super::{plan::check_losses, restart::check_not_a_container, stack_spec};
 use crate::{
     access::{Call, audit, write_request::write},
-    features::{plans::prepare_application, projects, volume_jobs::check_deliveries},
+    features::{
+        plans::{describe_scaling, prepare_application},
+        projects,
+        volume_jobs::check_deliveries,
+    },
     leader::dispatcher::require_sessions,
 };
 use wharf_cluster::{command::Command, model::ServiceName};
@@ -29,6 +33,7 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
     let state = call.published.state();
     let requester = call.to_requester();
     let (request_id, expected_version) = (request.request_id.clone(), request.expected_version);
+    let accepts_loss = request.accepts_loss;
     let mut application = prepare_application(&requester, &state, request)?;
     let mut containers = application.spec.services.values().map(|service| &service.template.container);
     containers.try_for_each(|container| stack_spec::check_local_volumes(&state, container))?;
@@ -50,8 +55,14 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
     for command in application.take_store_commands() {
         projects::store(call, command).await?;
     }
-    application.check_files(&requester, &call.published.state())?;
-    write(call, &request_id, Command::ApplyStack { spec: application.spec, expected_version }).await
+    let state = call.published.state();
+    application.check_files(&requester, &state)?;
+    let command = Command::ApplyStack { spec: application.spec, expected_version };
+    if !accepts_loss {
+        let checked = check_losses(call, &state, &command, application.omission).await;
+        checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
+    }
+    write(call, &request_id, command).await
 }
 
 pub(super) async fn remove_stack(call: &Call, request: RemoveStackRequest) -> Result<WriteResponse, Status> {
@@ -78,7 +89,9 @@ pub(super) async fn scale_services(
         .iter()
         .map(|(name, number)| Ok((parse_service_name(name)?, *number)))
         .collect::<Result<_, Status>>()?;
-    write(call, &request.request_id, Command::ScaleServices { replicas }).await
+    let (before, command) = (call.published.state(), Command::ScaleServices { replicas });
+    let response = write(call, &request.request_id, command.clone()).await?;
+    Ok(WriteResponse { notes: describe_scaling(&call.to_requester(), &before, &command), ..response })
 }
 
 pub(super) async fn restart_service(

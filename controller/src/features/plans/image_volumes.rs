@@ -138,7 +138,10 @@ fn list_pinned(images: &[NewImage]) -> BTreeSet<String> {
 }
 
 /// Returns the declared paths of the images that can be read in time.
-async fn read_all(reader: &dyn ImageReader, images: BTreeSet<String>) -> BTreeMap<String, Vec<String>> {
+pub(super) async fn read_all(
+    reader: &dyn ImageReader,
+    images: BTreeSet<String>,
+) -> BTreeMap<String, Vec<String>> {
     let mut reads = Vec::new();
     for image in images {
         reads.push(read_one(reader, image).boxed());

@@ -9,6 +9,7 @@ use tonic::Status;
 use super::legacy_clients::{
     keep_allowed_sources, keep_container_name, keep_container_settings, keep_unknown_mounts,
 };
+use super::unmentioned::{find_omission, keep_inactive_services};
 use crate::{
     access::{Requester, refuse},
     features::{
@@ -30,6 +31,8 @@ use wharf_proto::{missing_error, v1};
 pub struct StackApplication {
     /// Spec for `Command::ApplyStack`.
     pub spec: StackSpec,
+    /// Sign that the request is not all that the stack was made of.
+    pub omission: Option<v1::PlannedOmission>,
     project: StagedProject,
 }
 
@@ -43,17 +46,25 @@ pub fn prepare_application(
     request: v1::ApplyStackRequest,
 ) -> Result<StackApplication, Status> {
     let v1::ApplyStackRequest { mut spec, changes, expected_version, .. } = request;
+    let inactive_services = list_inactive_services(spec.as_ref());
     let project = StagedProject::take(requester, state, spec.as_mut())?;
     project.check_uploads()?;
-    let RequestedStack { spec, .. } =
-        SpecRequest { spec, changes, expected_version }.build(requester, state, &project)?;
+    let RequestedStack { spec, .. } = SpecRequest { spec, changes, expected_version, inactive_services }
+        .build(requester, state, &project)?;
     // A stack that was created before the name was reserved can still be changed.
     if spec.name == RUN_STACK && state.stack(RUN_STACK).is_none() {
         return Err(Status::invalid_argument(format!(
             "name: {RUN_STACK:?} is reserved for the tasks of `wharf run`: choose another name (-p NAME)"
         )));
     }
-    Ok(StackApplication { spec, project })
+    let omission = find_omission(state, &spec, &project.last_apply);
+    Ok(StackApplication { spec, omission, project })
+}
+
+/// Returns the services of a requested spec whose profiles are not active.
+pub(super) fn list_inactive_services(spec: Option<&v1::StackSpec>) -> Vec<String> {
+    let project = spec.and_then(|spec| spec.project.as_ref());
+    project.map(|project| project.inactive_services.clone()).unwrap_or_default()
 }
 
 impl StackApplication {
@@ -102,6 +113,8 @@ pub(super) struct SpecRequest {
     pub(super) changes: Option<v1::StackSpec>,
     /// Version of the stack for which the `changes` were made, if the client names one.
     pub(super) expected_version: Option<u64>,
+    /// Services that `spec` lacks only because their profiles are not active.
+    pub(super) inactive_services: Vec<String>,
 }
 
 /// Result of [`SpecRequest::build`].
@@ -109,18 +122,22 @@ pub(super) struct RequestedStack {
     pub(super) spec: StackSpec,
     /// Notes about the services that keep the image of an automatic update.
     pub(super) followed_images: Vec<(ServiceName, String)>,
+    /// Notes about the services of inactive profiles.
+    pub(super) inactive_notes: Vec<v1::PlannedNote>,
 }
 
 impl SpecRequest {
     /// Returns the validated spec in the form that the state stores.
     pub(super) fn build(
-        self,
+        mut self,
         requester: &Requester<'_>,
         state: &State,
         project: &StagedProject,
     ) -> Result<RequestedStack, Status> {
         let has_full_spec = self.spec.is_some();
+        let inactive_services = std::mem::take(&mut self.inactive_services);
         let mut spec = convert_request(requester, state, self)?;
+        let inactive_notes = keep_inactive_services(state, &mut spec, &inactive_services);
         // The state has image names with their registry, so `spec` needs the same form for the next step.
         state.qualify_images(&mut spec);
         // A whole Compose file may still name an image that an automatic update has replaced, and must not
@@ -129,7 +146,7 @@ impl SpecRequest {
         keep_base_images(state, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);
-        Ok(RequestedStack { spec, followed_images })
+        Ok(RequestedStack { spec, followed_images, inactive_notes })
     }
 }
 
@@ -138,7 +155,7 @@ fn convert_request(
     state: &State,
     request: SpecRequest,
 ) -> Result<StackSpec, Status> {
-    let SpecRequest { spec, changes, expected_version } = request;
+    let SpecRequest { spec, changes, expected_version, .. } = request;
     // Authorize first, because later errors could reveal what the stack contains.
     if let Some(named) = spec.as_ref().or(changes.as_ref()) {
         requester.rights.check_creation(&named.name).map_err(refuse)?;

@@ -35,7 +35,7 @@ use wharf_cluster::{
     directories::{Arrangement, PathUse, arrange, find_inner_path, format_volume_name},
     keywords::Keyword,
     level::Level,
-    model::{Binding, DirectoryMount, DirectorySpec, Mount, MountKind, Order},
+    model::{Binding, DirectoryMount, DirectorySpec, MountKind, Order},
 };
 use wharf_proto::project::has_file_names;
 use wharf_proto::v1::{
@@ -113,7 +113,7 @@ impl<'a> Staging<'a> {
         for bind in &binds {
             self.add_inner_directories(spec, bind, &mut directories)?;
         }
-        self.check_left_data(spec, past, &binds, &directories.arrangement, previous_layout)?;
+        self.check_moved_file(spec, &binds, &directories.arrangement, previous_layout)?;
         Ok(!has_guesses)
     }
 
@@ -296,13 +296,7 @@ impl<'a> Staging<'a> {
         };
         if previous_directory.is_none_or(|previous| previous.source != offer.source) {
             self.describe_new_directory(offer, &content, &mount, binding);
-            if let Some(old) = previous_mount.and_then(Mount::data_directory) {
-                self.staged.add_note(
-                    offer,
-                    format!("the data in {old} stays on its node; to keep using it, mount {old}"),
-                );
-            } else if binding == Some(Binding::PerNode) && self.contents.state.volume(&mount.volume).is_none()
-            {
+            if binding == Some(Binding::PerNode) && self.contents.state.volume(&mount.volume).is_none() {
                 // The state has no records of the paths of a global service that was removed.
                 let text = format!(
                     "data that a node has in {} is not used; to use it, set x-wharf-from: node",

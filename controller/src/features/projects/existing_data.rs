@@ -6,7 +6,7 @@
 //! from a repository or from the cluster, so that no client has its data.
 //!
 //! * `check_data` plans the one-time upload of data, or explains why the volume does not get it.
-//! * `check_left_data` detects that a changed path would leave the data behind in an old volume.
+//! * `check_moved_file` detects that a moved Compose file would leave the data behind in an old volume.
 
 use std::path::{Path, PathBuf};
 
@@ -14,14 +14,14 @@ use tonic::Status;
 
 use super::{
     directories::locate_project,
-    mount_kinds::{PreviousMounts, remove_dots},
+    mount_kinds::remove_dots,
     read_only_data::Comparison,
     staging::{OfferedBind, Staging, describe_source_files, format_first_paths, refuse_lost_files},
 };
 use crate::features::volume_jobs::Delivery;
 use wharf_cluster::{
     directories::{Arrangement, find_inner_path, has_data, list_outer_paths},
-    model::{Binding, DirectoryMount, MountKind},
+    model::{Binding, DirectoryMount},
 };
 use wharf_proto::v1::{self, OfferedMount, PlannedUpload, ProjectLayout, ProjectListing};
 
@@ -185,17 +185,13 @@ impl<'a> Staging<'a> {
         self.staged.add_note(offer, text);
     }
 
-    /// Compares each mount with the volumes that have data, but that the new spec no longer mounts.
-    ///
-    /// * It fails if the mount would get a new, empty volume for the same directory of the client. That
-    ///   happens when only the Compose file has moved, so that `./data` has become `../data`.
-    /// * It warns if the mount replaces such a volume, or if it is new and its source has the same last name.
+    /// Fails if a mount would get a new, empty volume for the same directory of the client. That happens when
+    /// only the Compose file has moved, so that `./data` has become `../data`. The state does not show it.
     ///
     /// `previous_layout` tells where the project was when it was last applied.
-    pub(super) fn check_left_data(
-        &mut self,
+    pub(super) fn check_moved_file(
+        &self,
         spec: &v1::StackSpec,
-        past: &PreviousMounts<'_>,
         binds: &[OfferedBind<'a>],
         arrangement: &Arrangement,
         previous_layout: Option<&ProjectLayout>,
@@ -229,17 +225,6 @@ impl<'a> Staging<'a> {
                          has moved; keep a Compose file in the previous directory, which can name the new file in `include`; to \
                          start without this data, remove the stack and the volume; nothing was changed"
                     )));
-                }
-                let previous_kind = past.find_mount(offer).map(|previous| &previous.kind);
-                let is_replaced = matches!(previous_kind, Some(MountKind::Directory(previous)) if previous.volume == *volume);
-                let has_same_name = Path::new(source).file_name() == Path::new(old_source).file_name();
-                if is_replaced || (is_new_volume && has_same_name) {
-                    self.staged.warn_about_data(
-                        service,
-                        format!(
-                            "{source} does not get the data of {old_source}, which stays in volume {volume}"
-                        ),
-                    );
                 }
             }
         }

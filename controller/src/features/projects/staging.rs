@@ -22,6 +22,7 @@ use tonic::Status;
 
 use super::{
     contents::Contents,
+    last_apply::LastApply,
     mount_kinds::{Decision, Initial, PreviousMounts},
     versions::{NewContents, Versions, remove_details},
 };
@@ -88,6 +89,8 @@ pub struct StagedProject {
     pub(super) deliveries: BTreeMap<String, Delivery>,
     /// Changed files, by the full name of their service.
     differences: BTreeMap<String, Vec<v1::Difference>>,
+    /// Differences from the project of the stack's last apply.
+    pub(crate) last_apply: LastApply,
 }
 
 impl StagedProject {
@@ -405,6 +408,10 @@ impl<'a> Staging<'a> {
         });
         let binds: Vec<OfferedBind<'a>> = binds.collect();
         let has_directories = self.add_mounts(spec, &past, binds)?;
+        if let Some(version) = contents.state.project_version(contents.stack) {
+            self.staged.last_apply =
+                LastApply::compare(&*self.versions.read_stored(version)?, &client_listing);
+        }
         if let Some(layout) = &mut client_listing.layout {
             layout.has_directories = has_directories;
             layout.uploaded_digests = self.collect_digests()?;

@@ -139,7 +139,9 @@ impl SourceApi for SourceService {
         if let Some(source) = source {
             poll_now(&call, &source, POLL_WAIT).await;
         }
-        write(&call, &request.request_id, SourceChange::Request { stack: request.name }.into())
+        // Below this level, deployments accept every loss.
+        let accepts_loss = request.accepts_loss && call.published.state().level() >= Level::DEPLOYMENT_LOSSES;
+        write(&call, &request.request_id, SourceChange::Request { stack: request.name, accepts_loss }.into())
             .await
             .map(Response::new)
     }

@@ -53,7 +53,7 @@ use wharf_cluster::{
 use wharf_problems::{REPEATS_FAILURE, REPEATS_TRIAL};
 use wharf_proto::{
     legacy_restart_policies::keep_restart_policies,
-    plans::has_changes,
+    plans::{describe_unshown_losses, has_changes},
     remarks::NoteKind,
     v1::{self, PlanStackResponse},
 };
@@ -174,6 +174,17 @@ impl Attempt<'_> {
         // An approval is for the values too. The plan is stored encrypted.
         let planned = client.plan_stack(&stack.spec, &intent, /* show_values */ true).await;
         let PlannedStack { spec, mut plan } = planned.map_err(|error| self.classify_failed_plan(error))?;
+        // Below this level, nobody could accept the loss, so the plan only warns of it.
+        let accepts_loss =
+            deployment.accepts_loss || core.published.state().level() < Level::DEPLOYMENT_LOSSES;
+        if plan.has_unshown_loss && !accepts_loss {
+            return Err(AttemptError::invalid(
+                format!(
+                    "the commit has a loss that its files do not show; to accept it: wharf source deploy {name} --accept-loss"
+                ),
+                describe_unshown_losses(&plan),
+            ));
+        }
         plan.notes.extend(image_warnings);
         prepared.changes = limit_lines(describe_plan(&plan).iter().chain(&prepared.changes));
         if core.published.state().level() >= Level::DEPLOYMENT_WARNINGS {
@@ -197,7 +208,9 @@ impl Attempt<'_> {
             SourceChange::Advance { stack: stack_name.clone(), number, step }.into()
         };
         let delegation = Delegation { enclose: Some(Box::new(enclose)), ..self.create_delegation(commit) };
-        Ok(create_client(core, &source.author, delegation).apply_stack(spec, plan.version).await?)
+        Ok(create_client(core, &source.author, delegation)
+            .apply_stack_with(spec, plan.version, accepts_loss)
+            .await?)
     }
 
     /// Classifies the error of a plan. The refusal of a preview is transient while a commit of the main stack
@@ -271,6 +284,10 @@ impl Attempt<'_> {
         if let Some(project) = &mut compared_spec.project {
             project.listing = None;
             project.chunks = BTreeMap::new();
+            // Stored fingerprints lack these names, which only matter for services that exist.
+            project
+                .inactive_services
+                .retain(|name| state.service_named(&ServiceName::new(self.name, name)).is_some());
         }
         // Stored fingerprints lack this label. A new `container_name` still counts, as an alias in networks.
         for service in compared_spec.services.values_mut() {

@@ -17,6 +17,7 @@
 //! contents are sent separately, in chunks that are named by their digests.
 
 use super::{
+    checkout::{Checkout, find_checkout},
     data::list_data,
     scan::{self, Chunks, UploadBlocker},
     tree::{self, FileTree, GIT_DIRECTORY, ResolvedEntry, TreeEntry},
@@ -179,6 +180,8 @@ impl Collection<'_> {
         let paths = self.entries.keys().chain(self.trees.keys()).chain(self.partial_trees.keys());
         let top = paths.fold(self.directory.as_path(), |top, path| find_common_ancestor(top, path));
         let to_relative = |path: &Path| path.strip_prefix(top).unwrap_or(path).to_string_lossy().into_owned();
+        let checkout = if origin.is_local { find_checkout(&origin.root.join(&self.directory)) } else { None };
+        let Checkout { repository, directory: repository_directory } = checkout.unwrap_or_default();
         let layout = ProjectLayout {
             // Collecting the components removes the trailing slash that an empty `top` leaves.
             root: origin.root.join(top).components().collect::<PathBuf>().to_string_lossy().into_owned(),
@@ -187,6 +190,8 @@ impl Collection<'_> {
             env_files: env_files.iter().map(|path| to_relative(path)).collect(),
             profiles: origin.input.profiles.clone(),
             variables,
+            repository,
+            repository_directory,
             // The controllers set these fields.
             has_directories: false,
             uploaded_digests: BTreeMap::new(),
@@ -212,6 +217,7 @@ impl Collection<'_> {
             partial_trees,
             chunks: self.chunks,
             is_relocated: !origin.is_local,
+            inactive_services: Vec::new(),
         }
     }
 

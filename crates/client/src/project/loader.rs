@@ -99,6 +99,7 @@ impl<'a> Loader<'a> {
     /// If the cluster would reject the stack, or a file cannot be read.
     pub fn convert(&self, input: &LoadInput, mut loaded: Loaded) -> Result<Stack> {
         let relative_mounts = std::mem::take(&mut loaded.relative_mounts);
+        let inactive_services = std::mem::take(&mut loaded.inactive_services);
         // So far, only the Compose parser has read files. The next line also reads the files of secrets and
         // configs.
         let texts = self.used.borrow().clone();
@@ -116,7 +117,9 @@ impl<'a> Loader<'a> {
             texts: &texts,
             relative_mounts: &relative_mounts,
         };
-        stack.spec.project = Some(collect::collect_project(&origin, &stack.project, variables)?);
+        let mut project = collect::collect_project(&origin, &stack.project, variables)?;
+        project.inactive_services = inactive_services;
+        stack.spec.project = Some(project);
         Ok(stack)
     }
 

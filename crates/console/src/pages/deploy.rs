@@ -256,6 +256,9 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
             (render_changes(plan))
             input type="hidden" name="version" value=(plan.version);
             input type="hidden" name="fingerprint" value=(fingerprint);
+            @if plan.has_unshown_loss {
+                p { label { input type="checkbox" name="accept-loss"; " Accept the loss that the first warnings name. The file does not show it." } }
+            }
             @if has_changes(plan) {
                 div .actions {
                     button .primary formaction="apply" data-confirm=[question] { "Apply this plan" }

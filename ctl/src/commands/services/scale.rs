@@ -9,6 +9,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 use wharf_proto::v1::ScaleServicesRequest;
+use wharf_units::text::clean_message_line;
 
 /// Sets the number of replicas of services, and waits until the tasks run.
 ///
@@ -26,7 +27,10 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     // The wait below ignores the rollouts and failures from before the change.
     let before = follow::record_state_of_services(client, &scaled).await?;
     let request = ScaleServicesRequest { request_id: request_id(), replicas };
-    client.write(request, async |mut api, request| api.scale_services(request).await).await?;
+    let response = client.write(request, async |mut api, request| api.scale_services(request).await).await?;
+    for note in &response.notes {
+        eprintln!("warning: {}", clean_message_line(&format!("{}: {}", note.service, note.text)));
+    }
     if args.detach {
         return Ok(());
     }

@@ -55,6 +55,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     if args.plan || !wharf_proto::plans::has_changes(&planned) {
         return Ok(());
     }
+    plan::check_losses(&planned, args.accept_loss)?;
     confirm("Apply these changes?", args.yes).await?;
     let before = follow::record_state(client, &[stack]).await?;
     let request = ApplyStackRequest {
@@ -63,6 +64,7 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
         spec: None,
         expected_version: Some(version),
         changes: Some(changed),
+        accepts_loss: args.accept_loss,
     };
     client.write(request, async |mut api, request| api.apply_stack(request).await).await?;
     if args.detach {

@@ -65,12 +65,13 @@ pub(crate) async fn apply<'a>(
     pin::reject_missing(&missing, &project)?;
     let intent = plan::add_choices(intent, args.resolve_image, args.build);
     let PlannedStack { mut spec, plan: mut planned } =
-        plan::request_plan(client, &spec, &intent, args.show_values).await?;
+        directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
     planned.notes.extend(notes);
     plan::print_plan(&spec.name, &planned)?;
     if args.plan {
         return Ok(());
     }
+    plan::check_losses(&planned, args.accept_loss)?;
     if has_changes(&planned) {
         confirm("Apply these changes?", args.yes).await?;
     }
@@ -82,7 +83,7 @@ pub(crate) async fn apply<'a>(
     // Record the state before the change, so that the wait ignores earlier failures.
     let before = follow::record_state(client, &[&stack]).await?;
     let restarting = standby_restarts::list_affected_tasks(client, &stack, &planned).await?;
-    client.apply_stack(spec, planned.version).await?;
+    client.apply_stack_with(spec, planned.version, args.accept_loss).await?;
     if args.detach {
         return print_line(&format!(
             "Stack {stack} is being updated; to follow it: {}",

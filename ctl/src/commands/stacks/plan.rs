@@ -4,16 +4,15 @@ use super::{directories, image_names, pin, project};
 use crate::{
     cli::{Format, Plan, ResolveImage},
     client::Client,
-    failure::Result,
+    failure::{Failure, Result},
     output::{self, Style},
     registries::Registries,
-    suggestions,
 };
 use std::io::{Write as _, stdout};
 use wharf_client::{apply::Stack, plan::PlannedStack};
 use wharf_proto::{
     plan_text::format_plan,
-    v1::{PlanIntent, PlanStackResponse, StackSpec},
+    v1::{PlanIntent, PlanStackResponse},
 };
 
 /// Shows the changes that `wharf apply` would make. Calls `open_client` only if the Compose files are valid,
@@ -44,7 +43,8 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
     let intent = add_choices(intent, args.resolve_image, /* has_built */ false);
-    let PlannedStack { mut plan, .. } = request_plan(client, &spec, &intent, args.show_values).await?;
+    let PlannedStack { mut plan, .. } =
+        directories::plan_in_place(client, &spec, &intent, args.show_values).await?;
     plan.notes.extend(notes);
     match args.output {
         Format::Table | Format::Wide => print_plan(&spec.name, &plan),
@@ -70,27 +70,18 @@ pub(super) fn add_choices(
     }
 }
 
-/// Returns the plan and the final spec of a stack, and warns about new volumes whose names look misspelled.
+/// Fails before any question or upload if the controller would refuse a plan for its losses.
 ///
 /// # Errors
-/// If the request fails.
-pub(super) async fn request_plan(
-    client: &Client,
-    spec: &StackSpec,
-    intent: &PlanIntent,
-    show_values: bool,
-) -> Result<PlannedStack> {
-    let planned = directories::plan_in_place(client, spec, intent, show_values).await?;
-    let new_volumes =
-        planned.plan.objects.iter().filter(|object| object.kind == "volume" && object.action == "create");
-    // Only check the volumes that the user has named. The controllers generate the names of volumes for
-    // relative paths.
-    let new_volumes: Vec<&str> = new_volumes
-        .map(|volume| volume.name.as_str())
-        .filter(|name| spec.volumes.contains_key(*name))
-        .collect();
-    suggestions::warn_about_new_volumes(client, &new_volumes).await;
-    Ok(planned)
+/// If the plan has a loss that its files do not show, and the user has not accepted it.
+pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Result<()> {
+    if plan.has_unshown_loss && !accepts_loss {
+        return Err(Failure::failed(
+            "nothing was changed, because of the loss that the first warnings name; follow their advice, or accept \
+             the loss with --accept-loss",
+        ));
+    }
+    Ok(())
 }
 
 /// Prints a plan as text.

@@ -18,9 +18,18 @@ pub mod control {
     mod plan {
         use crate::access::Call;
         use tonic::Status;
-        use wharf_cluster::state::State;
+        use wharf_cluster::{command::Command, state::State};
         use wharf_controller::features::plans::{self, Change};
-        use wharf_proto::v1::PlanStackResponse;
+        use wharf_proto::v1::{PlanStackResponse, PlannedOmission};
+
+        pub async fn check_losses(
+            call: &Call,
+            state: &State,
+            command: &Command,
+            omission: Option<PlannedOmission>,
+        ) -> Result<(), Status> {
+            plans::check_losses(&call.to_requester(), &call.registry, state, command, omission).await
+        }
 
         pub async fn plan_change(
             call: &Call,

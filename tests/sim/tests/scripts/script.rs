@@ -151,6 +151,8 @@ pub struct Deployment {
     pub resolve_image: Option<String>,
     #[arg(long)]
     pub show_values: bool,
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Leaves the plan out of the output.
     #[arg(long)]
     pub quiet: bool,

@@ -134,7 +134,7 @@ impl Session {
             Action::Apply(options) => {
                 let PlannedStack { spec, plan } = deploy::plan(client, directory, options, output).await?;
                 self.notes.clone_from(&plan.notes);
-                client.apply_stack(spec, plan.version).await?;
+                client.apply_stack_with(spec, plan.version, options.accept_loss).await?;
             }
             Action::Undo { name, to } => self.notes = deploy::undo(client, name, *to, output).await?,
             Action::Scale { replicas } => {

@@ -1,0 +1,186 @@
+//! Puts the effects of a change on data at the beginning of its plan, and refuses a loss that the files do
+//! not show. The controller refuses, so that the clients of earlier versions are guarded too.
+
+use std::collections::BTreeSet;
+
+use tonic::Status;
+
+use super::{ImageReader, image_volumes::read_all};
+use crate::{access::Requester, leader::offload::run_decision};
+use wharf_cluster::{
+    access::{Action, Rights},
+    command::Command,
+    data_effects::{
+        DataEffect, DeclaredVolumes, EffectKind, apply_command, list_data_effects, list_images_to_read,
+    },
+    keywords::Keyword,
+    model::{DataId, find_volume_owner},
+    state::State,
+};
+use wharf_proto::{
+    plans::describe_unshown_losses,
+    remarks::{NoteKind, Severity},
+    v1::{PlanStackResponse, PlannedDataEffect, PlannedNote, PlannedOmission},
+};
+
+/// Returns the effects of a command on the data of a stack. A command that the state rejects has none.
+pub(super) async fn find_effects(
+    images: &dyn ImageReader,
+    state: &State,
+    command: &Command,
+    stack: &str,
+) -> Result<Vec<DataEffect>, Status> {
+    let fail = || Status::internal("the check of the data failed; see the logs of the controllers");
+    let (before, command, stack) = (state.clone(), command.clone(), stack.to_owned());
+    let predicted = run_decision(state, move || {
+        let after = apply_command(&before, &command).ok()?;
+        let mut names = list_images_to_read(&before, &after, &stack);
+        // Without a digest, the registry has not answered, or is not to be asked.
+        names.retain(|name| name.contains('@'));
+        Some((before, after, stack, names))
+    });
+    let Some((before, after, stack, names)) = predicted.await.ok_or_else(fail)? else {
+        return Ok(Vec::new());
+    };
+    let declared = read_all(images, names).await;
+    run_decision(state, move || list_data_effects(&before, &after, &stack, &declared)).await.ok_or_else(fail)
+}
+
+/// Fails if a command has a loss that its files do not show. `omission` is that of its request.
+///
+/// # Errors
+/// With the losses, and the way to accept them.
+pub async fn check_losses(
+    requester: &Requester<'_>,
+    images: &dyn ImageReader,
+    state: &State,
+    command: &Command,
+    omission: Option<PlannedOmission>,
+) -> Result<(), Status> {
+    let Command::ApplyStack { spec, .. } = command else { return Ok(()) };
+    // The write refuses such a caller, who must not learn what the stack contains.
+    if requester.check(state, command).is_err() {
+        return Ok(());
+    }
+    let effects = find_effects(images, state, command, &spec.name).await?;
+    let mut plan = PlanStackResponse::default();
+    add_to_plan(state, requester.rights, &spec.name, effects, omission, &mut plan);
+    check_plan(&plan)
+}
+
+/// Fails if a plan has a loss that its files do not show.
+///
+/// # Errors
+/// With the losses, and the way to accept them.
+pub fn check_plan(plan: &PlanStackResponse) -> Result<(), Status> {
+    if !plan.has_unshown_loss {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "{}. Nothing was changed. To accept this loss, give --accept-loss to the command apply or update, and \
+         upgrade the client if it lacks that option",
+        describe_unshown_losses(plan)
+    )))
+}
+
+/// Returns the notes about a change of the numbers of replicas, which has no plan. `state` is that before
+/// the change.
+#[must_use]
+pub fn describe_scaling(requester: &Requester<'_>, state: &State, command: &Command) -> Vec<PlannedNote> {
+    let Command::ScaleServices { replicas } = command else { return Vec::new() };
+    let scaled = replicas.iter().filter_map(|(name, _)| state.service_named(name));
+    let writers = scaled.filter(|service| service.writes_data(service.template_version));
+    let stacks: BTreeSet<&str> = writers.map(|service| &*service.name.stack).collect();
+    if stacks.is_empty() {
+        return Vec::new();
+    }
+    let Ok(after) = apply_command(state, command) else { return Vec::new() };
+    let mut plan = PlanStackResponse::default();
+    for stack in stacks {
+        let effects = list_data_effects(state, &after, stack, &DeclaredVolumes::new());
+        add_to_plan(state, requester.rights, stack, effects, /* omission */ None, &mut plan);
+    }
+    plan.notes
+}
+
+/// Lets a plan begin with its omission and its effects. They are also notes, which every client shows.
+pub(super) fn add_to_plan(
+    state: &State,
+    rights: &Rights,
+    stack: &str,
+    effects: Vec<DataEffect>,
+    omission: Option<PlannedOmission>,
+    plan: &mut PlanStackResponse,
+) {
+    let is_readable = |stack: &str| rights.allows(Action::Read, stack);
+    let mut notes = Vec::new();
+    if let Some(omission) = &omission {
+        notes.push(PlannedNote::danger(NoteKind::Compose, stack, omission.text.clone()));
+        plan.has_unshown_loss |= !omission.removed_services.is_empty();
+    }
+    let mut cut_off = BTreeSet::new();
+    for effect in select_effects(state, &is_readable, effects) {
+        let service =
+            if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
+        let text = effect.describe_for(state, &is_readable);
+        // What the missing files have declared, the present ones cannot show.
+        let is_shown_by_file = effect.is_shown_by_file && !(omission.is_some() && effect.is_loss());
+        plan.has_unshown_loss |= !is_shown_by_file;
+        if effect.cuts_off() {
+            cut_off.insert(service.clone());
+        }
+        notes.push(PlannedNote::new(
+            Severity::weigh_effect(state, &effect),
+            NoteKind::Data,
+            &service,
+            text.clone(),
+        ));
+        plan.data_effects.push(PlannedDataEffect {
+            service,
+            kind: effect.kind.to_keyword().to_owned(),
+            data_kind: if matches!(effect.data, DataId::Path(_)) { "directory" } else { "volume" }.to_owned(),
+            data: effect.data.as_str().to_owned(),
+            target: effect.kind.find_target().unwrap_or_default().to_owned(),
+            text,
+            is_shown_by_file,
+        });
+    }
+    // A calm note on where a service has its data would contradict the warning.
+    plan.notes.retain(|note| {
+        note.is_warning || note.kind != NoteKind::Data.keyword() || !cut_off.contains(&note.service)
+    });
+    plan.notes.splice(..0, notes);
+    plan.omission = omission;
+}
+
+/// Returns the effects that a reader may know, with one example where many would say the same.
+fn select_effects(
+    state: &State,
+    is_readable: &dyn Fn(&str) -> bool,
+    effects: Vec<DataEffect>,
+) -> Vec<DataEffect> {
+    let mut named = BTreeSet::new();
+    let mut selected = Vec::new();
+    for effect in effects {
+        let subject = match &effect.kind {
+            EffectKind::OtherStack { target, .. } => {
+                if !state
+                    .volume(effect.data.as_str())
+                    .is_some_and(|volume| is_readable(find_volume_owner(volume)))
+                {
+                    continue;
+                }
+                Some(target.to_string())
+            }
+            EffectKind::AnotherWriter { .. } => Some(effect.data.to_string()),
+            EffectKind::AnotherImage { before, .. } => Some(before.to_string()),
+            _ => None,
+        };
+        if subject
+            .is_none_or(|subject| named.insert((effect.service.clone(), effect.kind.to_keyword(), subject)))
+        {
+            selected.push(effect);
+        }
+    }
+    selected
+}

@@ -1,0 +1,194 @@
+//! What a request does not mention is not therefore deleted. Services of inactive profiles stay. If files of
+//! the last apply are left out, or were those of another project, a person has to accept what is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::features::projects::{LastApply, Origin};
+use wharf_cluster::{
+    data_effects::find_program,
+    expand::{has_placeholder, may_expand_to},
+    model::{ContainerSpec, FileKind, ServiceName, ServiceSpec, StackSpec},
+    state::State,
+};
+use wharf_proto::{
+    remarks::NoteKind,
+    v1::{PlannedNote, PlannedOmission},
+};
+use wharf_units::text::escape_value;
+
+/// Names that the directories of many projects have, and so their stacks.
+const COMMON_DIRECTORIES: [&str; 14] = [
+    "app",
+    "compose",
+    "deploy",
+    "deployment",
+    "docker",
+    "docker-compose",
+    "infra",
+    "ops",
+    "prod",
+    "production",
+    "server",
+    "src",
+    "stack",
+    "workspace",
+];
+/// Largest number of services that a text names.
+const MAX_NAMED_SERVICES: usize = 6;
+
+/// Adds the existing services of inactive profiles to `spec` as they are, with the objects that they use.
+/// Returns a note for each.
+pub(super) fn keep_inactive_services(
+    state: &State,
+    spec: &mut StackSpec,
+    inactive: &[String],
+) -> Vec<PlannedNote> {
+    let Some(stack) = state.stack(&spec.name).filter(|_| !inactive.is_empty()) else { return Vec::new() };
+    let inactive = BTreeSet::from_iter(inactive);
+    let mut services = state.list_declared_specs(&spec.name);
+    services.retain(|name, service| {
+        let owner = service.declared_by.as_ref().unwrap_or(name);
+        inactive.contains(owner) && !spec.services.contains_key(name)
+    });
+    let present = state.complete_spec(stack, services);
+    let mut files: BTreeSet<(FileKind, &String)> = BTreeSet::new();
+    let mut notes = Vec::new();
+    for (name, service) in &present.services {
+        let container = &service.template.container;
+        files.extend(container.files.iter().map(|file| (file.kind, &file.source)));
+        for (name, network) in
+            container.networks.keys().filter_map(|name| present.networks.get_key_value(name))
+        {
+            spec.networks.entry(name.clone()).or_insert_with(|| network.clone());
+        }
+        let full_name = ServiceName::new(&spec.name, name);
+        for name in list_volumes(state, &full_name, container, &present) {
+            let Some(volume) = present.volumes.get(name) else { continue };
+            // The files can only describe a project volume while an active service mounts its path.
+            let is_declared = spec
+                .volumes
+                .get(name)
+                .is_some_and(|new| new.directory.is_some() || volume.directory.is_none());
+            if !is_declared {
+                let backup = volume.backup.iter().flat_map(|policy| policy.secrets.values());
+                let driver = volume.csi.iter().flat_map(|csi| csi.secrets.values());
+                files.extend(backup.chain(driver).map(|secret| (FileKind::Secret, secret)));
+                spec.volumes.insert(name.to_owned(), volume.clone());
+            }
+        }
+        spec.services.insert(name.clone(), service.clone());
+        let text = format!(
+            "it stays as it is, because its profile is not active; to remove it: wharf rm service {full_name}"
+        );
+        notes.push(PlannedNote::note(NoteKind::Compose, full_name, text));
+    }
+    for (kind, name) in files {
+        if let Some(file) = present.files(kind).get(name) {
+            spec.files_mut(kind).entry(name.clone()).or_insert_with(|| file.clone());
+        }
+    }
+    notes
+}
+
+/// Returns the names under which `present` may declare the volumes of a service.
+fn list_volumes<'a>(
+    state: &'a State,
+    name: &ServiceName,
+    container: &'a ContainerSpec,
+    present: &'a StackSpec,
+) -> Vec<&'a str> {
+    let mut names = Vec::from_iter(container.volume_names());
+    let Some(service) = state.service_named(name) else { return names };
+    for (volume, _) in service.list_all_image_volumes(container) {
+        // The backups of an image's volume are declared for a name with the placeholder of its slot.
+        let patterns = present.volumes.keys().filter(|pattern| has_placeholder(pattern));
+        let matching = patterns.filter(|pattern| may_expand_to(pattern, volume, /* allow_empty */ true));
+        names.extend(matching.map(String::as_str));
+    }
+    names
+}
+
+/// Returns the sign that `spec` is not all that its stack was made of, if there is one.
+pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -> Option<PlannedOmission> {
+    if last.origin == Origin::Same && last.left_out_files.is_empty() {
+        return None;
+    }
+    state.stack(&spec.name)?;
+    let present = state.list_declared_specs(&spec.name);
+    let other_project = match &last.origin {
+        Origin::Repository(repository) => Some(repository),
+        Origin::Directory(directory) if has_other_services(&present, spec, &last.directory_name) => {
+            Some(directory)
+        }
+        Origin::Directory(_) | Origin::Same => None,
+    };
+    let (kind, fact, advice) = match other_project {
+        Some(place) => (
+            "project",
+            format!(
+                "its last apply seems to have been that of another project, from {}",
+                escape_value(place)
+            ),
+            "to run both, give this one a name of its own, with -p or the key name",
+        ),
+        None if last.left_out_files.is_empty() => return None,
+        None => (
+            "files",
+            format!(
+                "this apply leaves out {}, which the last one had",
+                escape_value(&last.left_out_files.join(", "))
+            ),
+            "if that is a slip, name all files again, with -f or --env-file",
+        ),
+    };
+    let removed = present.keys().filter(|name| !spec.services.contains_key(*name));
+    let removed_services = Vec::from_iter(removed.map(|name| ServiceName::new(&spec.name, name).to_string()));
+    let removal = match removed_services.len() {
+        0 => String::new(),
+        count if count <= MAX_NAMED_SERVICES => format!(", and this removes {}", removed_services.join(", ")),
+        count => format!(", and this removes {count} services"),
+    };
+    Some(PlannedOmission {
+        kind: kind.to_owned(),
+        files: last.left_out_files.clone(),
+        removed_services,
+        text: format!("{fact}{removal}; {advice}"),
+    })
+}
+
+/// Returns whether `spec` brings something else in place of at least half of the `present` services.
+fn has_other_services(
+    present: &BTreeMap<String, ServiceSpec>,
+    spec: &StackSpec,
+    directory_name: &str,
+) -> bool {
+    let is_continued = |name: &String, old: &ServiceSpec| {
+        let image = &old.template.container.image;
+        spec.services
+            .get(name)
+            .is_some_and(|new| find_program(&new.template.container.image) == find_program(image))
+    };
+    let mut gone =
+        Vec::from_iter(present.iter().filter(|(name, old)| !is_continued(name, old)).map(|(_, old)| old));
+    let added = spec
+        .services
+        .iter()
+        .filter(|(name, _)| !present.get(*name).is_some_and(|old| is_continued(name, old)));
+    let mut added = Vec::from_iter(added.map(|(_, new)| new));
+    // Where the stack's name says nothing about the project, a similar service is no sign of a rename: many
+    // projects have the same database.
+    let has_common_name = spec.name == directory_name && COMMON_DIRECTORIES.contains(&directory_name);
+    if !has_common_name {
+        let known = BTreeSet::from_iter(gone.iter().copied().flat_map(list_marks));
+        let coming = BTreeSet::from_iter(added.iter().copied().flat_map(list_marks));
+        gone.retain(|old| list_marks(old).all(|mark| !coming.contains(&mark)));
+        added.retain(|new| list_marks(new).all(|mark| !known.contains(&mark)));
+    }
+    !added.is_empty() && !gone.is_empty() && gone.len() * 2 >= present.len()
+}
+
+/// Returns what a service keeps when it is renamed or gets another image: its program, and its volumes.
+fn list_marks(service: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let container = &service.template.container;
+    container.volume_names().chain([find_program(&container.image)])
+}

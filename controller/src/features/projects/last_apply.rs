@@ -1,0 +1,126 @@
+//! Compares the project of a request with that of the stack's last apply: which files it leaves out, and
+//! whether it comes from the same place.
+
+use std::path::{Path, PathBuf};
+
+use super::directories::locate_project;
+use wharf_proto::v1::{ProjectLayout, ProjectListing};
+
+/// Files that are loaded without `-f`.
+const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+
+/// Differences between a project and that of the last apply.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LastApply {
+    /// Compose files and env files that are no longer read, relative to the project's directory.
+    pub(crate) left_out_files: Vec<String>,
+    pub(crate) origin: Origin,
+    /// Name of the directory of the request's project.
+    pub(crate) directory_name: String,
+}
+
+/// What is known about the place from which the last apply came.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It had the same directory, the same place in the same repository, or the same Compose files.
+    #[default]
+    Same,
+    /// It came from this other directory, as each run of a pipeline may.
+    Directory(String),
+    /// It came from this repository, which has another name.
+    Repository(String),
+}
+
+/// Listing of a whole project.
+#[derive(Clone, Copy)]
+struct Files<'a> {
+    listing: &'a ProjectListing,
+    layout: &'a ProjectLayout,
+}
+
+impl Files<'_> {
+    /// Returns the digests of a file's content.
+    fn find_content(&self, path: &str) -> Option<&[String]> {
+        self.listing.entries.iter().find(|entry| entry.path == path).map(|entry| entry.chunks.as_slice())
+    }
+
+    /// Returns the path of an entry as seen from the project's directory. The root of a listing changes with
+    /// its mounts.
+    fn to_relative(self, path: &str) -> PathBuf {
+        let outer = Path::new(&self.layout.directory).ancestors().enumerate();
+        let mut paths = outer.filter_map(|(depth, outer)| {
+            Some(PathBuf::from("../".repeat(depth)).join(Path::new(path).strip_prefix(outer).ok()?))
+        });
+        paths.next().unwrap_or_else(|| path.into())
+    }
+}
+
+impl LastApply {
+    /// Compares the stored listing of the last apply with the files that a client has read.
+    pub(super) fn compare(last: &ProjectListing, new: &ProjectListing) -> Self {
+        let (Some(last_layout), Some(new_layout)) = (&last.layout, &new.layout) else {
+            return LastApply::default();
+        };
+        let (last, new) =
+            (Files { listing: last, layout: last_layout }, Files { listing: new, layout: new_layout });
+        let directory = locate_project(new_layout);
+        LastApply {
+            left_out_files: list_left_out(last, new),
+            origin: find_origin(last, new),
+            directory_name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        }
+    }
+}
+
+fn list_left_out(last: Files<'_>, new: Files<'_>) -> Vec<String> {
+    // A file may also be read by `include`, or under another name.
+    let is_read = |path: &String| {
+        let (name, content) = (last.to_relative(path), last.find_content(path));
+        new.listing.entries.iter().any(|entry| {
+            new.to_relative(&entry.path) == name
+                || (!entry.chunks.is_empty() && content == Some(entry.chunks.as_slice()))
+        })
+    };
+    let is_default = |path: &Path| DEFAULT_FILES.iter().any(|name| path == Path::new(name));
+    let new_main = new.layout.compose_files.first().map(|path| new.to_relative(path)).unwrap_or_default();
+    let mut left_out = Vec::new();
+    for (index, path) in last.layout.compose_files.iter().enumerate().filter(|(_, path)| !is_read(path)) {
+        let name = last.to_relative(path);
+        // Naming another main file is a choice, but falling back to the default file may be a slip. Files outside
+        // of the project are often generated, with a new name each time.
+        let is_exchanged =
+            if index == 0 { is_default(&name) || !is_default(&new_main) } else { name.starts_with("..") };
+        if !is_exchanged || new.layout.compose_files.len() < last.layout.compose_files.len() {
+            left_out.push(name);
+        }
+    }
+    if new.layout.env_files.len() < last.layout.env_files.len() {
+        let stored =
+            last.layout.env_files.iter().filter(|path| last.find_content(path).is_some() && !is_read(path));
+        left_out.extend(stored.map(|path| last.to_relative(path)));
+    }
+    left_out.iter().map(|name| name.to_string_lossy().into_owned()).collect()
+}
+
+fn find_origin(last: Files<'_>, new: Files<'_>) -> Origin {
+    let (old, now) = (last.layout, new.layout);
+    let old_main = old.compose_files.first().and_then(|path| last.find_content(path));
+    if old_main.is_some() && old_main == now.compose_files.first().and_then(|path| new.find_content(path)) {
+        return Origin::Same;
+    }
+    if !old.repository.is_empty() && !now.repository.is_empty() {
+        if old.repository == now.repository && old.repository_directory == now.repository_directory {
+            return Origin::Same;
+        }
+        // A fork or a mirror keeps the last name.
+        if old.repository.rsplit('/').next() != now.repository.rsplit('/').next() {
+            return Origin::Repository(old.repository.clone());
+        }
+    }
+    let directory = locate_project(old).components().collect::<PathBuf>();
+    if directory == locate_project(now) {
+        Origin::Same
+    } else {
+        Origin::Directory(directory.to_string_lossy().into_owned())
+    }
+}
