@@ -270,7 +270,7 @@ fn pasted_advice_names_the_chosen_context() {
     cluster.kill_agent(0);
     let declare_down = || cluster.run(&["node", "down", "--yes", "a1"]).status.success();
     wait_until("the node is declared down", 60, declare_down, |is_done| *is_done);
-    for line in ["get tasks --all odd/once", "describe odd/once.1"] {
+    for line in ["get tasks --all odd/once", "describe task odd/once.1"] {
         let text = wait_until("the task waits", 60, || read(&cluster, line), |text| text.contains("anyway:"));
         assert_advised(&text, &["restart", "odd/once.1"]);
     }
