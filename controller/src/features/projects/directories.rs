@@ -25,6 +25,7 @@ use tonic::Status;
 
 use super::{
     existing_data::refuse_large_files,
+    last_apply::LastApply,
     mount_kinds::PreviousMounts,
     node_paths::SeparatedBinds,
     source_contents::SourceContent,
@@ -80,6 +81,9 @@ impl<'a> Staging<'a> {
         let stack = self.contents.stack;
         let previous_project =
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
+        if let Some((last, new)) = previous_project.as_deref().zip(self.project.listing.as_ref()) {
+            self.staged.last_apply = LastApply::compare(last, new);
+        }
         let previous_layout = previous_project.as_ref().and_then(|listing| listing.layout.as_ref());
         let SeparatedBinds { excluded, candidates: binds } = self.separate_node_paths(spec, past, binds);
         for bind in &excluded {

@@ -408,10 +408,6 @@ impl<'a> Staging<'a> {
         });
         let binds: Vec<OfferedBind<'a>> = binds.collect();
         let has_directories = self.add_mounts(spec, &past, binds)?;
-        if let Some(version) = contents.state.project_version(contents.stack) {
-            self.staged.last_apply =
-                LastApply::compare(&*self.versions.read_stored(version)?, &client_listing);
-        }
         if let Some(layout) = &mut client_listing.layout {
             layout.has_directories = has_directories;
             layout.uploaded_digests = self.collect_digests()?;

@@ -18,7 +18,8 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     for (name, service) in users {
         let Some(old) = before.volume(name).filter(|old| !old.removing) else { continue };
         let data = DataId::Volume(old.name.clone());
-        if !before.may_be_written(&data) {
+        // A backup shows that somebody needs the data, also before its node has reported a write.
+        if !before.may_be_written(&data) && old.backups.last_good.is_none() {
             continue;
         }
         let mut add = |kind| effects.push(DataEffect::new(service, &data, kind));

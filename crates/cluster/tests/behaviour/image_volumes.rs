@@ -7,10 +7,10 @@ use crate::world::{
 use std::sync::Arc;
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
+    data_effects::{DeclaredVolumes, predict_data_effects},
     intent::list_data_images,
     level::Level,
     model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, StackSpec, Task},
-    preview::preview,
 };
 
 const DB: &str = "shop/db";
