@@ -1,6 +1,6 @@
 //! The data that a task mounts, and what its node has found there. The functions are pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,8 @@ pub struct Baseline {
     pub hash: String,
     /// Inode of a single file. A container cannot replace the source of its mount, but an editor does.
     pub file: Option<u64>,
+    /// Relative paths of other mounts, at which the runtime may create empty files. The hash leaves them out.
+    pub mount_points: BTreeSet<String>,
 }
 
 /// Moment at which a task's mounts are examined.

@@ -61,7 +61,14 @@ impl Examination {
         if file.is_none() && !is_small(&self.source) {
             return None;
         }
-        Some(Baseline { hash: hash_files(Some(tree), &self.mount_points).ok()?, file })
+        // After a restart of the machine, only the baseline still has the container's mounts.
+        let mount_points =
+            self.baseline.as_ref().map_or(&self.mount_points, |baseline| &baseline.mount_points);
+        Some(Baseline {
+            hash: hash_files(Some(tree), mount_points).ok()?,
+            file,
+            mount_points: mount_points.clone(),
+        })
     }
 
     fn compare(&self, baseline: &Baseline) -> Option<Baseline> {
