@@ -69,6 +69,9 @@ pub struct AttachOptions<'a> {
     /// Networks of the cluster to join. The task's connections to the outside use its address in the first
     /// one. If the list is empty, the task gets only an address in the node's own subnet.
     pub networks: &'a [RequestedNetwork<'a>],
+    /// Addresses for the networks in which none is requested, by their names. A task that has had addresses
+    /// keeps those instead.
+    pub own_addresses: Option<&'a BTreeMap<String, Ipv4Addr>>,
     /// Name servers to use instead of the node's for names outside the cluster.
     pub dns: &'a [String],
     /// Domains in which external names without a dot are searched.

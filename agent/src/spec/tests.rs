@@ -14,6 +14,8 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
     TaskAssignment {
         namespace_owners: BTreeMap::new(),
         skips_pre_start: false,
+        is_cluster_silent: false,
+        own_addresses: BTreeMap::new(),
         devices: Vec::new(),
         blocks_metadata: false,
         is_awaited: false,

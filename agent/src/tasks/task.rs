@@ -83,6 +83,11 @@ pub struct TaskAssignment {
     pub namespace_owners: BTreeMap<String, TaskId>,
     /// Full names of the devices that are reserved for the task.
     pub devices: Vec<String>,
+    /// Set while the cluster is silent, because it was restored from a backup. May change.
+    pub is_cluster_silent: bool,
+    /// Fixed addresses that the container gets itself, by the names of their networks. Applies from its next
+    /// attachment.
+    pub own_addresses: BTreeMap<String, Ipv4Addr>,
     /// Set if another task has run the steps of `pre_start`.
     pub skips_pre_start: bool,
     /// The container must not reach the metadata service of the machine's cloud. Applies from its next
@@ -257,6 +262,10 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             depends_on: message.depends_on,
             namespace_owners: namespace_owners.collect::<Result<_>>()?,
             devices: message.devices,
+            is_cluster_silent: message.is_cluster_silent,
+            own_addresses: (message.own_addresses.into_iter())
+                .filter_map(|(network, address)| Some((network, address.parse().ok()?)))
+                .collect(),
             skips_pre_start: message.skips_pre_start,
             blocks_metadata: message.blocks_metadata,
             is_awaited: message.is_awaited,

@@ -12,6 +12,7 @@
 //! * `data_check`: the data that was there is there, before each start and backup. `presence` decides that for
 //!   a path of the node, from `sightings` and the `data_memory`
 //! * `data_writes`: finds out which mounts are written
+//! * `shared_writers`: keeps a silent cluster from writing to paths that other machines share
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and
 //!   `volume_transfer`
 //! * `adopted_volumes`: volumes that come from Docker, or return to it
@@ -36,6 +37,7 @@ mod plugin_volumes;
 mod presence;
 pub(super) mod project_directories;
 mod project_mounts;
+mod shared_writers;
 mod sightings;
 mod standby_volumes;
 mod tmpfs_modes;

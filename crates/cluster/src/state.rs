@@ -94,7 +94,7 @@ pub use recovery::RecoveryController;
 pub use rejection::{Absence, Rejection};
 pub use requests::{Outcome, Reply};
 pub use route_labels::{list_declaring_services, read_declarations, select_route_labels};
-pub use silent_cluster::ACTIVATE_COMMAND;
+pub use silent_cluster::{ACTIVATE_COMMAND, describe_shared_writer};
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
 pub use volumes::events::describe_pause;

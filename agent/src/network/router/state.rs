@@ -356,8 +356,10 @@ impl State {
             );
         }
         let mut allocated: BTreeMap<u32, Ipv4Addr> = BTreeMap::new();
-        for network in self.sort_by_preference(options.networks) {
-            match self.allocate_preferring_previous(network, previous) {
+        let own_addresses = options.own_addresses.filter(|_| previous.is_empty());
+        for (name, requested) in self.sort_by_preference(options.networks) {
+            let requested = requested.or_else(|| own_addresses?.get(name).copied());
+            match self.allocate_preferring_previous((name, requested), previous) {
                 Ok((vni, address)) => {
                     source_address.get_or_insert(address);
                     allocated.insert(vni, address);

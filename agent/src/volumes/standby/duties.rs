@@ -156,13 +156,16 @@ impl Duties {
         if record.member.is_writer() {
             self.unit.status.lock().can_receive = false;
         }
-        if self.run_on_disk(|placement| Ok(placement.store.is_read_only())).await? {
+        let examine =
+            |placement: Placement<'_>| Ok((placement.store.is_read_only(), placement.store.is_missing()));
+        let (is_read_only, is_missing) = self.run_on_disk(examine).await?;
+        if is_read_only {
             self.remount(record).await?;
         }
         if record.awaits_promotion {
             return self.promote(record).await;
         }
-        if !record.member.is_writer() && record.copy.is_some() && record.leftover.is_none() {
+        if is_missing && !record.member.is_writer() && record.copy.is_some() && record.leftover.is_none() {
             self.forget_lost_copy().await?;
         }
         let contained = self.mount(record).await?;
@@ -185,9 +188,6 @@ impl Duties {
 
     /// Stops reporting a copy whose store is gone. The leader would promote a standby without data.
     async fn forget_lost_copy(&mut self) -> Result<()> {
-        if !self.run_on_disk(|placement| Ok(placement.store.is_missing())).await? {
-            return Ok(());
-        }
         tracing::warn!(unit = self.unit.id, "the file with the copy of this standby is gone");
         let forgotten = self.unit.change(|record| {
             record.member.forget_copy();

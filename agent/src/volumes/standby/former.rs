@@ -77,7 +77,15 @@ impl Record {
 
     /// Returns the time of the data in the last complete round.
     pub(super) fn find_copy_time(&self) -> Option<Timestamp> {
-        self.copied_at.max(self.copy.as_deref().and_then(find_round_time))
+        let round = self.copy.as_deref().and_then(find_round_time);
+        // The times of rounds only grow, so they stay ahead after the writer's clock has jumped once. A node
+        // that has received the round knows better.
+        let is_received = self.copied_at.is_some() && self.find_copy_epoch() > self.written_epoch;
+        if is_received && round > Some(crate::tasks::task::now()) {
+            self.copied_at
+        } else {
+            self.copied_at.max(round)
+        }
     }
 }
 

@@ -50,12 +50,14 @@ pub(crate) fn find_unit(volumes: &Path, name: &str) -> Option<String> {
 pub(crate) fn has_lost_store(volumes: &Path, name: &str) -> bool {
     let id = find_unit(volumes, name).filter(|id| !id.is_empty());
     let is_empty = || fs::read_dir(volume_data_dir(volumes, name)).is_ok_and(|mut all| all.next().is_none());
-    id.is_some_and(|id| !Store::new(volumes.join(UNITS_DIR).join(id)).exists()) && is_empty()
+    id.is_some_and(|id| Store::new(volumes.join(UNITS_DIR).join(id)).is_missing()) && is_empty()
 }
 
+/// Explains that the store `id` of a volume is gone.
 pub(super) fn describe_missing_unit(volumes: &Path, name: &str, id: &str) -> String {
     format!(
-        "the data of volume {name} should be in {}; if you have copied it to the volume's _data, delete {}",
+        "the data of volume {name} should be in {}; if you have copied it to the volume's _data, delete {}; to use \
+         its standby, or to start empty: wharf volume use {name} --node NODE",
         volumes.join(UNITS_DIR).join(id).display(),
         volumes.join(name).join(MARKER_FILE).display()
     )
@@ -219,10 +221,7 @@ impl Placement<'_> {
 
     pub(super) fn bind(self, name: &str) -> io::Result<()> {
         if self.store.is_missing() {
-            return Err(io::Error::other(format!(
-                "its data is missing in {}; to use its standby, or to start empty: wharf volume use {name} --node NODE",
-                self.store.directory().display()
-            )));
+            return Err(io::Error::other(describe_missing_unit(self.volumes, name, self.unit)));
         }
         self.change_contained(name, || bind(&self.store.live().join(name), &self.data(name)))
     }

@@ -20,15 +20,17 @@ use crate::worker::runner::Runner;
 use crate::worker::storage::bind_mounts;
 
 impl Runner {
-    /// Returns whether a task has to wait for its start, and has volumes that it cannot get in advance:
+    /// Returns whether a task has to wait for its start, and has something that it cannot get in advance:
     ///
     /// * A plugin may attach a volume to only one node, and the previous task may be on another node.
     /// * A volume with a standby may only be used on the node that is its writer at present.
     /// * The new files of a project directory must not reach the previous task.
+    /// * The previous task still has the fixed address.
     pub(super) fn must_postpone(&self, task: &TaskAssignment, spec: &ContainerSpec) -> bool {
         let waits_for_start = !self.should_start_now() && task.lifecycle().is_none();
         let is_prepared_late = !task.plugin_volumes.is_empty()
             || !task.standby_volumes.is_empty()
+            || !task.own_addresses.is_empty()
             || spec.directory_mounts().next().is_some();
         waits_for_start && is_prepared_late
     }

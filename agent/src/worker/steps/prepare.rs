@@ -91,6 +91,9 @@ impl Runner {
             return;
         }
         let Some(image) = Box::pin(self.pull_images(task, spec)).await else { return };
+        if image.is_ok() && !Box::pin(self.wait_for_activation(task, spec)).await {
+            return;
+        }
         // This comes before anything that creates a missing directory.
         if image.is_ok() && Box::pin(self.wait_for_data()).await == DataWait::GivenUp {
             return;
@@ -385,6 +388,7 @@ impl Worker {
             allowed_sources: Some(&task.allowed_sources),
             mac_address,
             networks: &networks,
+            own_addresses: Some(&task.own_addresses),
             dns: &spec.dns.servers,
             dns_search: &spec.dns.search,
             links: &links,

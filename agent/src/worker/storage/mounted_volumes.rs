@@ -202,7 +202,9 @@ impl MountCall {
         let fs_type = self.fs_type.as_deref().unwrap_or("no type");
         let (reason, is_permanent) = match (error, self.server) {
             (Errno::ENOENT, None) => {
-                (format!("{device} does not exist (driver_opts.device): create it on the node"), true)
+                // A new directory would let the service start without its data.
+                let hint = "if it was renamed, or its disk is not mounted, bring it back with its files";
+                (format!("{device} does not exist (driver_opts.device): {hint}"), true)
             }
             (Errno::ENOENT, Some(server)) => (format!("the server {server} does not have {device}"), true),
             (Errno::ENODEV, _) => {
@@ -386,7 +388,8 @@ mod tests {
         let missing = fail(&[("type", "none"), ("o", "bind"), ("device", "/srv/not-there")]);
         assert_eq!(
             missing,
-            "node a1: volume v: /srv/not-there does not exist (driver_opts.device): create it on the node"
+            "node a1: volume v: /srv/not-there does not exist (driver_opts.device): if it was renamed, or its disk \
+             is not mounted, bring it back with its files"
         );
         let unknown = fail(&[("type", "nosuchfs"), ("device", "/dev/null")]);
         assert!(unknown.contains("the kernel does not support the file system nosuchfs"), "{unknown}");

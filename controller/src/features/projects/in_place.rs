@@ -1,5 +1,6 @@
 //! Uses the directory of a writable relative mount, such as `./data`, where it is (*in place*) instead of a
-//! copy. This is possible if the client runs on the machine of a node, which `locate` detects.
+//! copy. The rule: a new directory stays in place if the client runs on the machine of the node that runs its
+//! tasks, which `locate` detects. The choice is made once, and a Compose file can ask for a copy.
 //!
 //! 1. A first plan names the sources that can stay: its uploads, and those of `offer_in_place`.
 //! 2. The client calls `locate` for each, and writes the resulting node into the *offer* of the mount (its
@@ -86,8 +87,8 @@ pub(super) async fn locate(
     let confirmed = nodes.iter().zip(answers).filter(|(_, answer)| matches!(answer, Ok(Ok(()))));
     let names = Vec::from_iter(confirmed.map(|(node, _)| node.name.as_str()));
     Ok(match names[..] {
-        [_] if is_mounted(&state, &directory.path) => {
-            decline("a volume or a bind mount already has this path, or one around or within it".to_owned())
+        [_] if is_in_use(&state, &directory.path) => {
+            decline("a service already uses this path, or one around or within it".to_owned())
         }
         [node] => LocateDirectoryResponse { node: node.to_owned(), obstacle: String::new() },
         [] if is_only_node => decline("the agent of this machine does not confirm that it has it".to_owned()),
@@ -95,13 +96,16 @@ pub(super) async fn locate(
     })
 }
 
-/// Returns whether a volume or a writable bind mount has this path, or a path around or within it. Two stacks
-/// must not write to one database.
-fn is_mounted(state: &State, path: &str) -> bool {
-    let devices = state.volumes().filter_map(|volume| volume.spec.options.get(DEVICE_OPTION));
-    let binds = state.services().flat_map(|service| service.spec.template.container.data_directories());
-    let mut mounted = devices.map(String::as_str).chain(binds);
-    mounted.any(|other| Path::new(other).starts_with(path) || Path::new(path).starts_with(other))
+/// Returns whether a service has this path, or a path around or within it, as a volume or a writable bind
+/// mount. Two stacks must not write to one database. The volume of a removed stack does not count, so a project
+/// finds its directory under a new name.
+fn is_in_use(state: &State, path: &str) -> bool {
+    let overlaps = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
+    let find_device = |name: &str| state.volume(name)?.spec.options.get(DEVICE_OPTION).map(String::as_str);
+    state.services().map(|service| &service.spec.template.container).any(|container| {
+        container.volume_names().filter_map(find_device).any(overlaps)
+            || container.data_directories().any(overlaps)
+    })
 }
 
 /// Returns whether a missing source is probably a forgotten file, because it and its target are named like
@@ -203,13 +207,17 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether the source of a mount can be used in place. That is impossible in these cases:
-    ///
-    /// * Its volume, or that of a path within it, has settings in the Compose file. Its own backups do not
-    ///   count, unless the volume of a path within it inherits them.
-    /// * Its volume has data already.
-    /// * A parent directory is mounted too.
+    /// Returns whether the source of a mount can be used in place: no copy has its data yet, and the Compose
+    /// file asks for none.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
+        let state = self.contents.state;
+        let volume = state.volume(&format_volume_name(self.contents.stack, &offer.source));
+        volume.is_none_or(|volume| !has_data(state, volume)) && !self.asks_for_copy(spec, offer)
+    }
+
+    /// Returns whether the Compose file treats a source as a copy: it has volume settings that a directory in
+    /// place cannot have, or the source is only a part of another mount, which then decides for both.
+    fn asks_for_copy(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let stack = self.contents.stack;
         let has_settings = |other: &OfferedMount| {
@@ -225,10 +233,7 @@ impl<'a> Staging<'a> {
             Some(_) => has_settings(other),
             None => find_inner_path(&other.source, &offer.source).is_some(),
         };
-        !self.project.mounts.iter().any(is_obstacle)
-            && state
-                .volume(&format_volume_name(stack, &offer.source))
-                .is_none_or(|volume| !has_data(state, volume))
+        self.project.mounts.iter().any(is_obstacle)
     }
 
     fn is_file(&self, offer: &OfferedMount) -> bool {

@@ -126,8 +126,12 @@ async fn record_restore(
         ..UnfinishedRestore::default()
     };
     let mut volumes = Vec::new();
+    let state = job.core.published.state();
     for OpenVolume { volume, .. } in &prepared.agents {
         let restore = UnfinishedRestore {
+            has_lost_store: state
+                .volume(&volume.name)
+                .is_some_and(|known| state.has_lost_store(known, volume.node)),
             node: Some(volume.node),
             is_new_node: volume.is_elsewhere,
             is_switched: volume.is_switched,

@@ -27,7 +27,7 @@ use crate::{
         expand::{self, TaskContext},
     },
     planted_bugs::{self, Bug},
-    state::{ACTIVATE_COMMAND, NodeLoad, State, host_paths::PathKind},
+    state::{ACTIVATE_COMMAND, NodeLoad, State, describe_shared_writer, host_paths::PathKind},
 };
 use std::{
     borrow::Cow,
@@ -144,6 +144,7 @@ impl<'a> Locations<'a> {
             let to = self.state.node_name(moving.to);
             return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
         }
+        self.check_silence(volume, candidate, node)?;
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
@@ -181,6 +182,29 @@ impl<'a> Locations<'a> {
             return Ok(());
         }
         self.check_node_of_volume(volume, node)
+    }
+
+    /// Keeps a silent cluster from writing to storage that its original may still use.
+    fn check_silence(&self, volume: &Volume, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let state = self.state;
+        // A cluster that was restored from an older version places tasks before it has raised its level.
+        let applies = self.unwritten_copies.is_some() || state.level() >= Level::SILENT_SHARED_STORAGE;
+        if !state.is_silent() || !applies || !volume.spec.can_hold_data() {
+            return Ok(());
+        }
+        let is_shared = volume.is_shared()
+            || self.csi.includes(volume)
+            || node.find_plugin_scope(&volume.spec.driver) == Some(PluginScope::Global);
+        let name = &volume.name;
+        let is_written = || {
+            let Some(service) = state.service(candidate.service) else { return false };
+            let mounts = state.list_data_mounts(&service.name, &candidate.template.container, candidate.slot);
+            mounts.iter().any(|mount| mount.is_writable && *mount.data.as_str() == **name)
+        };
+        if is_shared && is_written() {
+            return Err(Reason::Volume(describe_shared_writer(&format!("volume {name}"))));
+        }
+        Ok(())
     }
 
     /// Checks a volume that is not in the state. An earlier placement of this batch may have chosen its node.

@@ -16,6 +16,7 @@ use crate::{
         AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
         RUN_STACK, Volume, local_name::is_created_on,
     },
+    standby::check_arbiter_removal,
     state::{Rejection, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -72,6 +73,7 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
                 node.name
             )));
         }
+        check_arbiter_removal(state, node)?;
         let message: Arc<str> = format!("node {} was removed", node.name).into();
         let mut events: Vec<Event> = state
             .load(id)

@@ -265,6 +265,7 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
             {
                 continue;
             }
+            standbys::check_key_removal(state, existing, wanted)?;
         }
         events.push(Event::VolumeRecorded {
             name: name.as_str().into(),

@@ -364,3 +364,17 @@ impl Level {
     /// A user can accept such a loss for a deployment from Git.
     pub const DEPLOYMENT_LOSSES: Level = Level::NINTH;
 }
+
+/// Features of level 9 against a second writer.
+impl Level {
+    /// The state machine, and not only the leader, places no writer of shared storage in a silent cluster.
+    pub const SILENT_SHARED_STORAGE: Level = Level::NINTH;
+    /// While the writer of a volume is away, neither the arbiter of its lease nor its standby key can go.
+    pub const GUARDED_FAILOVERS: Level = Level::NINTH;
+}
+
+/// Features of level 9 for networks.
+impl Level {
+    /// The container of a single replica has its fixed address itself.
+    pub const OWN_FIXED_ADDRESSES: Level = Level::NINTH;
+}

@@ -233,6 +233,9 @@ pub struct UnfinishedRestore {
     /// Number of times that the cluster's state had been restored. A state from a backup must not continue
     /// the restore, because tasks have used the volumes since.
     pub cluster_restores: usize,
+    /// True if the node was the volume's writer, and had lost its store. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_store: bool,
 }
 
 /// Result of a search for damage in a repository.

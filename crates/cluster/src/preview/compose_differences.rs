@@ -13,7 +13,7 @@ use crate::{
 type Concerns = fn(&ServiceName, &ServiceSpec) -> bool;
 
 /// Differences that depend on the keys of a service.
-const OF_KEYS: [(Concerns, &str); 8] = [
+const OF_KEYS: [(Concerns, &str); 7] = [
     (has_health_check, "a task that becomes unhealthy is replaced"),
     (
         |_, spec| spec.template.container.shared_namespaces != SharedNamespaces::default(),
@@ -29,10 +29,6 @@ const OF_KEYS: [(Concerns, &str); 8] = [
     ),
     (|_, spec| !spec.template.container.hooks.pre_stop.is_empty(), "pre_stop also runs before an update"),
     (has_anonymous_volume, "its anonymous volumes outlive wharf down, and are used again"),
-    (
-        |_, spec| spec.template.container.networks.values().any(|network| network.address.is_some()),
-        "its program must listen at 0.0.0.0 or at its name, not at its ipv4_address",
-    ),
     (
         |_, spec| spec.template.resources.reservations.nano_cpus > 0,
         "its reserved processors also raise its share of processor time",
@@ -52,6 +48,12 @@ fn has_anonymous_volume(name: &ServiceName, spec: &ServiceSpec) -> bool {
     })
 }
 
+/// Returns whether a service has a fixed address that its containers do not have themselves.
+fn has_translated_address(state: &State, spec: &ServiceSpec) -> bool {
+    spec.template.container.networks.values().any(|network| network.address.is_some())
+        && !state.can_own_addresses(spec)
+}
+
 /// Returns notes on the differences that `spec` brings.
 #[must_use]
 pub fn describe_compose_differences(state: &State, spec: &StackSpec) -> Vec<Note> {
@@ -64,6 +66,14 @@ pub fn describe_compose_differences(state: &State, spec: &StackSpec) -> Vec<Note
                 let text = format!("unlike under Docker Compose, {text}");
                 notes.push(Note::new(Severity::Note, NoteKind::Compose, &name, text));
             }
+        }
+        if has_translated_address(state, service)
+            && !present.is_some_and(|present| has_translated_address(state, &present.spec))
+        {
+            let text = "unlike under Docker Compose, its program sees another address than its ipv4_address, which \
+                        changes with each task; it must listen at 0.0.0.0 or at its name, and must not announce \
+                        its own address. Only a single replica that is updated stop-first has that address itself";
+            notes.push(Note::new(Severity::Note, NoteKind::Compose, &name, text.to_owned()));
         }
     }
     notes

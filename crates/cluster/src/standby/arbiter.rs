@@ -8,7 +8,8 @@
 //! 2. A takeover waits for a *dismissed* arbiter until the writer has stored an order without it.
 //! 3. A new epoch has no arbiter. Its first round follows all requests to the previous one (rule 4 there).
 //!
-//! No takeover waits for a node that a person has removed from the cluster.
+//! No takeover waits for a node that a person has removed from the cluster. So an arbiter cannot be removed
+//! while the writer is away: both may only be cut off, and go on together.
 
 use super::{FENCE_TIME, Report, Unit, grants_lease, limits::loses_quorum, must_release_writer};
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{Node, NodeState, StandbyOrder, StandbyPhase, StandbyStep},
-    state::State,
+    state::{Rejection, State},
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -82,9 +83,25 @@ impl Unit<'_> {
         self.record.arbiter.filter(|arbiter| !arbiter.is_dismissed).map(|arbiter| arbiter.node)
     }
 
+    /// Returns the writer if it is in the cluster, but cannot be told to ask its arbiter no longer.
+    fn find_absent_writer<'a>(&self, state: &'a State) -> Option<&'a Node> {
+        let writer = state.node(self.record.order.writer)?;
+        (state.level() >= Level::GUARDED_FAILOVERS && writer.status.state != NodeState::Ready)
+            .then_some(&**writer)
+    }
+
     /// Checks that the arbiter, if there is one, can learn of a takeover.
     pub(crate) fn check_arbiter(&self, state: &State) -> Result<(), Obstacle> {
         match self.find_arbiter(state).and_then(|id| state.node(id)) {
+            Some(node)
+                if node.status.state == NodeState::Down && self.find_absent_writer(state).is_some() =>
+            {
+                let (arbiter, writer) = (&node.name, state.node_name(self.record.order.writer));
+                Err(Obstacle(format!(
+                    "{arbiter} is down, and may still renew the lease of {writer} (start it; if {writer} is \
+                     switched off for good: wharf node rm {writer})"
+                )))
+            }
             Some(node) if node.status.state == NodeState::Down => Err(Obstacle(format!(
                 "{0} is down, and may still renew the lease of {1} (start it; if one of the two is off for \
                  good: wharf node rm {0})",
@@ -94,6 +111,26 @@ impl Unit<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// Rejects the removal of an arbiter that may be renewing a lease out of the cluster's sight. The standby
+/// would take over without waiting for it.
+pub(crate) fn check_arbiter_removal(state: &State, node: &Node) -> Result<(), Rejection> {
+    for unit in state.list_standby_units().iter().filter(|unit| unit.find_arbiter(state) == Some(node.id)) {
+        let standby = unit.record.order.standby.and_then(|id| state.node(id));
+        if let (Some(writer), Some(standby), Some(volume)) =
+            (unit.find_absent_writer(state), standby, unit.volumes.first())
+        {
+            let (arbiter, writer) = (&node.name, &writer.name);
+            return Err(Rejection::Precondition(format!(
+                "node {arbiter} renews the lease with which {writer} writes to volume {}; both may only be cut off, \
+                 so {} could become a second writer; bring one of them back; if {writer} is switched off for good, \
+                 remove it first: wharf node rm {writer}",
+                volume.name, standby.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the step that gives a unit an arbiter, or takes an unusable one away. `is_able` tells whether the

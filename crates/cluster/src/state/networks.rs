@@ -6,6 +6,7 @@
 //! the user chose.
 
 pub(super) mod bridges;
+mod own_addresses;
 pub(crate) mod ports;
 
 use super::{
@@ -77,14 +78,17 @@ impl State {
         self.network(network).is_some_and(|network| network.services.contains_key(&task.service))
     }
 
-    /// Returns the fixed address of the standalone container `service` in a network, and its node, if the
+    /// Returns the fixed address that a container of `service` has itself in a network, and its node, if the
     /// other nodes need a route to that address.
     ///
     /// Returns `None` if the address is part of the node's subnet, to which the other nodes have a route
-    /// already, or if the container is stopped and another container has the same address.
+    /// already, or if a standalone container is stopped and another one has the same address.
     #[must_use]
     pub fn find_routed_address(&self, service: ServiceId, network: &Network) -> Option<(NodeId, Ipv4Addr)> {
-        let service = self.service(service).filter(|service| service.is_standalone())?;
+        let service = self.service(service)?;
+        if !service.is_standalone() {
+            return self.find_address_owner(service, network);
+        }
         let task = self.tasks_of(service.id).find(|task| task.is_wanted())?;
         let address = task.fixed_address(&self.template_of(task)?.container, &network.name)?;
         // An address outside of the node's subnet is stored in place of the service's virtual IP.

@@ -10,6 +10,15 @@ use crate::model::Service;
 /// Command with which an admin activates a restored cluster.
 pub const ACTIVATE_COMMAND: &str = "wharf restore --original-is-gone";
 
+/// Returns why a silent cluster starts no task that can write to `storage`, which other machines share.
+#[must_use]
+pub fn describe_shared_writer(storage: &str) -> String {
+    format!(
+        "the original of this restored cluster may still write to {storage}, which is shared storage; if the \
+         original is gone, run: {ACTIVATE_COMMAND}"
+    )
+}
+
 impl State {
     /// Returns whether the cluster must not act on the outside world.
     #[must_use]

@@ -55,6 +55,7 @@ struct SentTask {
     /// Source addresses that may reach the ports which the task publishes on its own node.
     allowed_sources: AllowedSources,
     image_volumes: image_volumes::Summary,
+    is_cluster_silent: bool,
     data: Option<DataPlan>,
 }
 
@@ -69,6 +70,7 @@ impl SentTask {
             moving,
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
+            is_cluster_silent: state.is_silent(),
             data: create_data_plan(state, task),
         }
     }
@@ -265,6 +267,10 @@ impl Assignment {
             skips_pre_start: !container.hooks.pre_start.is_empty()
                 && !state.needs_pre_start(service, task.template_version),
             joins_ingress: container.joins_ingress,
+            is_cluster_silent: state.is_silent(),
+            own_addresses: (state.list_own_addresses(service, task).into_iter())
+                .map(|(network, address)| (network, address.to_string()))
+                .collect(),
             blocks_metadata: !may_reach_metadata(state, service, task),
             // Requests may wait for a task of a service that scales to zero or has lost a node, and a rollout
             // waits for its new tasks, so the agent checks their health more often.
@@ -435,8 +441,8 @@ fn choose_restart_policy(service: &Service, template: &TaskTemplate) -> RestartP
 /// Returns the container spec of a task. It differs from the spec in its template in two ways:
 ///
 /// * It has the networks that the task has joined since its start, and lacks those that it has left.
-/// * It lacks a requested address that has become the service's virtual IP, because a task cannot have that
-///   address. A standalone container keeps it, because it owns the address itself.
+/// * It lacks a requested address that has become the service's virtual IP, because the agent gets that in
+///   `own_addresses`, if at all. A standalone container keeps it, because it owns the address itself.
 fn apply_connections<'a>(state: &State, task: &Task, container: &'a ContainerSpec) -> Cow<'a, ContainerSpec> {
     let is_standalone = container.lifecycle.is_some();
     let is_virtual_ip = |name: &str, address: Option<Ipv4Addr>| {

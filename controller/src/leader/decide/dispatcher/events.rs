@@ -55,6 +55,10 @@ impl DispatcherState {
             {
                 self.mark_tasks_changed(state, *id);
             }
+            // Writers of shared storage wait for this on their nodes.
+            Event::ClusterActivated => {
+                state.services().for_each(|service| self.mark_tasks_changed(state, service.id))
+            }
             Event::VolumeRemoving { name } => {
                 let homes = state.volume(name).into_iter().flat_map(|volume| volume.data.list_homes());
                 for node in Vec::from_iter(homes) {
@@ -95,7 +99,6 @@ impl DispatcherState {
             // The observers above handle these events.
             Event::AccessStored { .. }
             | Event::ImageMountChanged { .. }
-            | Event::ClusterActivated
             | Event::AccessRemoved { .. }
             | Event::ProxyRecordStored { .. }
             | Event::SiteCertificateRemoved { .. }

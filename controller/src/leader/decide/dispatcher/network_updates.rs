@@ -273,7 +273,7 @@ impl NetworkUpdates {
         let encrypted = context.is_encrypted(network);
         let is_ingress = *network.name == *INGRESS_NETWORK;
         // Collect the addresses that are outside of the subnet of their node: the fixed addresses of
-        // standalone containers, and the addresses that moved tasks have kept.
+        // containers, and the addresses that moved tasks have kept.
         let mut routed_addresses: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let kept_addresses = context.networks.kept_addresses.in_network(network.vni);
         for (node, address) in members.routed_addresses.values().copied().chain(kept_addresses) {
@@ -346,7 +346,15 @@ impl NetworkUpdates {
         let is_fixed = |vni: &u32| {
             let Some(network) = context.find_network(*vni) else { return false };
             let declared = container.networks.get(&*network.name).and_then(|used| used.address);
-            has_fixed_sources && declared.is_some() && declared == network.services.get(&id).copied()
+            // After scaling, the first replica may still have the address itself. It would drop the packets
+            // of other replicas that had this source.
+            let is_owned = || {
+                !state.can_own_addresses(&service.spec) && state.find_routed_address(id, network).is_some()
+            };
+            has_fixed_sources
+                && declared.is_some()
+                && !is_owned()
+                && declared == network.services.get(&id).copied()
         };
         let fixed_networks = networks.iter().map(|network| network.vni).filter(is_fixed).collect();
         // Publish only the ports that the service still owns. Another service may have taken the port of a

@@ -80,7 +80,7 @@ pub(super) struct NetworkMembers {
     is_bridge: bool,
     pub(super) nodes: BTreeSet<NodeId>,
     services: BTreeSet<ServiceId>,
-    /// Addresses of standalone containers (the containers of `docker run`) outside the subnet of their node,
+    /// Fixed addresses that containers have themselves, outside the subnet of their node,
     /// each with this node. The other nodes need a route to each of them.
     pub(super) routed_addresses: BTreeMap<ServiceId, (NodeId, Ipv4Addr)>,
 }
@@ -222,6 +222,7 @@ impl NetworkIndex {
                     self.update_task(state, lost.id, notify);
                 }
                 self.update_shared_addresses(state, report.task, notify);
+                self.update_own_addresses(state, report.task, notify);
                 self.update_network_owners(state, report.task, notify);
                 return self.update_task(state, report.task, notify);
             }
@@ -250,6 +251,7 @@ impl NetworkIndex {
                 if let Some(service) = service.filter(|service| service.removing) {
                     self.notify_service(service.id, notify);
                 }
+                self.update_own_addresses(state, *id, notify);
                 self.update_network_owners(state, *id, notify);
                 return self.update_task(state, *id, notify);
             }
@@ -392,7 +394,33 @@ impl NetworkIndex {
         }
     }
 
-    /// Updates the address of a standalone container in a network, and notifies the nodes if it has changed.
+    /// Updates the routes to the fixed addresses that a task of a service may have itself.
+    fn update_own_addresses(
+        &mut self,
+        state: &State,
+        task: TaskId,
+        notify: &mut impl FnMut(Audience, NetworkItem),
+    ) {
+        let Some(task) = state.task(task) else { return };
+        let mut networks =
+            state.template_of(task).into_iter().flat_map(|template| template.container.networks.values());
+        let is_replica = state.service(task.service).is_some_and(|service| !service.is_standalone());
+        if !is_replica || !networks.any(|used| used.address.is_some()) {
+            return;
+        }
+        for vni in self.networks_of(task.service).collect::<Vec<_>>() {
+            let find_route =
+                |index: &Self| index.by_vni.get(&vni)?.routed_addresses.get(&task.service).copied();
+            let before = find_route(self);
+            self.update_routed_address(state, vni, task.service, notify);
+            if find_route(self) != before {
+                // Whether the sources of its tasks are translated depends on the route.
+                notify(Audience::Network(vni), NetworkItem::Service(task.service));
+            }
+        }
+    }
+
+    /// Updates the fixed address of a container in a network, and notifies the nodes if it has changed.
     fn update_routed_address(
         &mut self,
         state: &State,

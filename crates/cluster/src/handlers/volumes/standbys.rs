@@ -33,7 +33,8 @@ use crate::{
     level::Level,
     model::{
         CopyRole, DesiredState, Failover, KEPT_PREFIX, Node, NodeState, Standby, StandbyArbiter,
-        StandbyChange, StandbyOrder, StandbyPhase, StandbyStep, Volume, format_kept_snapshot_name,
+        StandbyChange, StandbyOrder, StandbyPhase, StandbyStep, Volume, VolumeSpec,
+        format_kept_snapshot_name,
     },
     state::{Rejection, State, volumes::standby_units::Unit},
 };
@@ -306,39 +307,58 @@ pub(super) fn force_takeover(state: &State, volume: &Volume, node: NodeId) -> Op
     Some(Ok(record_all(&unit.volumes, Standby { is_forced: true, ..record })))
 }
 
-/// Handles a user's choice of a writer that has lost the data of a volume: the volume starts empty there.
-/// It leaves its unit, whose agents would otherwise go on waiting for that data, and later joins one as a new
-/// volume. Returns `None` unless `node` is such a writer.
-pub(super) fn start_empty_writer(state: &State, volume: &Volume, node: &Node) -> Option<EventsResult> {
-    let record = volume.standby.as_deref().filter(|record| record.order.writer == node.id)?;
-    let lacks_data = node.volumes.held.is_some() && !node.volumes.has_data_of(&volume.name);
-    if state.level() < Level::EMPTY_WRITERS || !lacks_data {
-        return None;
+/// Rejects the removal of `x-wharf-standby` while only the standby has usable data. No failover would be
+/// allowed any more, and the writer cannot move the data out of its store.
+pub(super) fn check_key_removal(
+    state: &State,
+    volume: &Volume,
+    wanted: &VolumeSpec,
+) -> Result<(), Rejection> {
+    let is_removed = volume.spec.standby.is_some() && wanted.standby.is_none();
+    let record = volume.standby.as_deref().filter(|record| is_removed && record.has_copy);
+    let Some((record, standby)) =
+        record.and_then(|record| Some((record, state.node(record.order.standby?)?)))
+    else {
+        return Ok(());
+    };
+    let writer = record.order.writer;
+    let is_ready = state.node(writer).is_some_and(|node| node.status.state == NodeState::Ready);
+    if state.level() < Level::GUARDED_FAILOVERS || (is_ready && !state.has_lost_store(volume, writer)) {
+        return Ok(());
     }
-    if let Err(rejection) = check_no_waiting_copy(state, volume) {
-        return Some(Err(rejection));
-    }
-    if record.order.phase != StandbyPhase::Steady {
-        return Some(Err(create_conflict()));
-    }
-    let mut events = vec![Event::StandbyChanged { name: volume.name.clone(), standby: None }];
-    events.extend(start_empty(state, volume, node.id));
-    Some(Ok(events))
+    let (name, standby) = (&volume.name, &standby.name);
+    Err(Rejection::Precondition(format!(
+        "volume {name} needs x-wharf-standby while its writer {} is lost; keep the key until that node is back, or \
+         {standby} has taken over; to take over now, without the last writes: wharf volume use {name} --node {standby}",
+        volume.data.find_home_name(writer).map(ToString::to_string).unwrap_or_default()
+    )))
 }
 
-/// Takes a volume out of its unit after a job has restored its data on a writer that has lost its store. That
-/// data is outside of the store, in which the agent would go on looking for it.
+/// Handles a user's choice of a writer that has lost the data of a volume: the volume starts empty there.
+/// Returns `None` unless `node` is such a writer.
+pub(super) fn start_empty_writer(state: &State, volume: &Volume, node: &Node) -> Option<EventsResult> {
+    state.has_lost_store(volume, node.id).then(|| {
+        let mut events = vec![give_up_store(state, volume)?];
+        events.extend(start_empty(state, volume, node.id));
+        Ok(events)
+    })
+}
+
+/// Takes a volume out of its unit after a job has restored its data on a writer that had lost its store. That
+/// data is outside of the store, and the node may already have reported it.
 pub(super) fn leave_lost_store(state: &State, volume: &Volume, node: NodeId) -> Option<Event> {
-    let record = volume.standby.as_deref().filter(|record| record.order.writer == node)?;
-    let is_expected = record.was_copied && !record.joining.contains(&volume.name);
-    let live = volume.find_reported_copy(node, CopyRole::Live);
-    let is_in_store = live.is_some_and(|copy| *copy.unit == *record.order.unit);
-    let is_stuck = is_expected
-        && !is_in_store
-        && record.order.phase == StandbyPhase::Steady
-        && check_no_waiting_copy(state, volume).is_ok();
-    (state.level() >= Level::EMPTY_WRITERS && is_stuck)
-        .then(|| Event::StandbyChanged { name: volume.name.clone(), standby: None })
+    let was_lost = volume.backups.find_unfinished_restore().is_some_and(|restore| restore.has_lost_store);
+    if was_lost || state.has_lost_store(volume, node) { give_up_store(state, volume).ok() } else { None }
+}
+
+/// Returns the event with which a volume leaves its unit, whose agents would otherwise go on waiting for the
+/// lost data. It later joins one as a new volume.
+fn give_up_store(state: &State, volume: &Volume) -> Result<Event, Rejection> {
+    check_no_waiting_copy(state, volume)?;
+    if volume.standby.as_ref().is_none_or(|record| record.order.phase != StandbyPhase::Steady) {
+        return Err(create_conflict());
+    }
+    Ok(Event::StandbyChanged { name: volume.name.clone(), standby: None })
 }
 
 /// Fails if the volume's standby is still in the cluster and has a complete copy. It is called before a

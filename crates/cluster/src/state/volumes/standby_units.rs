@@ -146,6 +146,15 @@ impl State {
         (supports_standbys || volume.standby.is_some()).then_some(node)
     }
 
+    /// Returns whether `node` is the writer of a volume, and has reported its volumes without this one.
+    #[must_use]
+    pub fn has_lost_store(&self, volume: &Volume, node: NodeId) -> bool {
+        let lacks_data = |node: &Node| node.volumes.held.is_some() && !node.volumes.has_data_of(&volume.name);
+        self.level() >= Level::EMPTY_WRITERS
+            && volume.standby.as_ref().is_some_and(|record| record.order.writer == node)
+            && self.node(node).is_some_and(|node| lacks_data(node))
+    }
+
     /// Returns the nodes that may have taken over a volume after the restored backup was written, and have
     /// not reported their volumes yet.
     pub(crate) fn list_possible_writers(&self, volume: &Volume) -> Vec<&Node> {
@@ -222,7 +231,12 @@ impl State {
         // which nothing has been written.
         let stays_behind = |used: &&str| match self.volume(used) {
             Some(other) => {
-                other.spec.standby.is_none() && !other.is_shared() && !other.is_unwritten_directory()
+                // A writer that is lost just after the key's removal leaves the volume in its unit.
+                let is_in_unit = other.standby.is_some() && self.level() >= Level::GUARDED_FAILOVERS;
+                other.spec.standby.is_none()
+                    && !is_in_unit
+                    && !other.is_shared()
+                    && !other.is_unwritten_directory()
             }
             // A name with a placeholder stands for one volume for each task, so there is no record to check.
             None => has_placeholder(used),
