@@ -150,6 +150,8 @@ impl<'a> Locations<'a> {
         }
         if volume.data.has_vanished_on(node.id) {
             let restore = advise_restore(volume).map(|advice| advice + "; ").unwrap_or_default();
+            let is_forced = self.state.needs_forced_empty_start(volume);
+            let upgrade = if is_forced { "; upgrade the client if it lacks that option" } else { "" };
             return Err(Reason::Volume(format!(
                 "the data of volume {name} is missing on {} ({restore}to start with an empty volume: {command}{upgrade})",
                 node.name,
