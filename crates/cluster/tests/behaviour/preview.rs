@@ -225,7 +225,7 @@ fn a_global_service_without_eligible_nodes_has_a_reason() {
 }
 
 #[test]
-fn an_unchanged_service_with_data_and_its_companions_should_keep_their_image() {
+fn a_service_with_data_and_its_companions_should_keep_their_image() {
     let mut world = World::at_newest_level(1);
     let before = vec![
         ("db", with_volume(replicated("db:1@old", 1))),
@@ -248,5 +248,5 @@ fn an_unchanged_service_with_data_and_its_companions_should_keep_their_image() {
     assert_eq!(list_kept(&with_volume(replicated("db:1@new", 2))), "added db worker");
     assert_eq!(list_kept(&with_volume(replicated("db:2@new", 1))), "");
     let changed = modify(db, |spec| spec.template.container.pull_policy = PullPolicy::Never);
-    assert_eq!(list_kept(&changed), "");
+    assert_eq!(list_kept(&changed), "added db worker");
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
     command::TaskReport,
     ids::{NodeId, TaskId, Timestamp},
-    model::{DesiredState, TaskState},
+    model::{DataFinding, DesiredState, TaskState},
     state::State,
 };
 
@@ -33,6 +33,8 @@ pub struct Agent {
     pub ignores_stop: bool,
     /// True if the agent reports that its failed tasks failed because of the node.
     pub in_trouble: bool,
+    /// What the started tasks find at `/data`; `None` for an agent that does not look.
+    pub finding: Option<DataFinding>,
 }
 
 impl Agent {
@@ -45,6 +47,7 @@ impl Agent {
             outbox: Vec::new(),
             ignores_stop: false,
             in_trouble: false,
+            finding: None,
         }
     }
 
@@ -99,6 +102,7 @@ impl Agent {
             self.assignment.get(&id).is_some_and(|assigned| assigned.image.starts_with("unhealthy"));
         // The default state of a container is `Created`: its program has not started.
         let container = (is_standalone && state == TaskState::Running).then(Arc::default);
+        let finding = if state >= TaskState::Starting { self.finding } else { None };
         self.outbox.push(TaskReport {
             task: id,
             node: self.node,
@@ -114,7 +118,7 @@ impl Agent {
             node_trouble: self.in_trouble && state == TaskState::Failed,
             unhealthy: fails_check && state == TaskState::Starting,
             hindrances: wharf_cluster::model::Hindrances::default(),
-            data: std::collections::BTreeMap::new(),
+            data: finding.map(|finding| ("/data".to_owned(), finding)).into_iter().collect(),
             never_started: state.is_final() && previous.is_none_or(|previous| previous < TaskState::Starting),
             exposed_port: None,
             image_volumes: None,

@@ -1,0 +1,287 @@
+//! Rollbacks and undos leave written data as it is, whatever the services are called and wherever the data is.
+
+use crate::{
+    dependencies::add_dependency,
+    world::{
+        World,
+        spec::{modify, replicated, volume_mount},
+    },
+};
+use std::{collections::BTreeMap, sync::Arc};
+use wharf_cluster::{
+    command::Command,
+    ids::Millis,
+    model::{
+        BackupPolicy, Condition, DataFinding, FileKind, FileSpec, Mount, MountKind, Schedule, ServiceName,
+        ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
+    },
+    releases::{RiskKind, find_undo_risk, keep_base_images, plan_service_undo, plan_stack_undo},
+};
+
+const MINUTE: u64 = 60_000;
+/// Sources of two places for data, for each kind of storage that a file names.
+const SOURCES: [[&str; 2]; 3] = [
+    ["shop_one", "shop_two"],
+    ["/srv/one", "/srv/two"],
+    ["shop_one-{{.Task.Slot}}", "shop_two-{{.Task.Slot}}"],
+];
+
+pub(crate) fn create_world(finding: DataFinding) -> World {
+    let mut world = World::at_newest_level(1);
+    world.agents.values_mut().for_each(|agent| agent.finding = Some(finding));
+    world
+}
+
+/// Returns a spec as a Compose file without `update_config` gives it.
+fn create_server(image: &str) -> ServiceSpec {
+    modify(replicated(image, 1), |spec| {
+        spec.rollback_hints.is_default = true;
+        spec.template.restart.delay = Millis(1_000);
+    })
+}
+
+/// Returns a server that has a volume or an absolute path at `/data`.
+pub(crate) fn create_writer(image: &str, source: &str) -> ServiceSpec {
+    let mut mount = volume_mount(source);
+    if source.starts_with('/') {
+        let (source, submounts) = (source.to_owned(), Submounts::Included);
+        let kind = MountKind::Bind { source, create_host_path: true, propagation: None, submounts };
+        mount = Mount { kind, ..mount };
+    }
+    modify(create_server(image), |spec| spec.template.container.mounts = vec![mount])
+}
+
+fn create_build(image: &str, base: &str) -> ServiceSpec {
+    modify(create_writer(image, "shop_one"), |spec| {
+        spec.rollback_hints.is_built = true;
+        base.clone_into(&mut spec.rollback_hints.base_image);
+    })
+}
+
+fn apply(world: &mut World, services: Vec<(&str, ServiceSpec)>) {
+    world.apply("shop", services).unwrap();
+    world.run_for(MINUTE);
+    world.recreate_replica();
+}
+
+/// Returns each service with its image.
+fn describe(world: &World) -> String {
+    let services = world.state.services_of("shop");
+    let described =
+        services.map(|service| format!("{}={}", service.name.service, service.spec.template.container.image));
+    Vec::from_iter(described).join(" ")
+}
+
+fn list_kept(world: &World) -> BTreeMap<String, String> {
+    world.state.stack("shop").unwrap().releases.last().unwrap().kept.clone()
+}
+
+fn undo(world: &mut World, to: Option<u64>) {
+    let (_, rollback) = plan_stack_undo(&world.state, "shop", to).unwrap();
+    world.request(Command::RollBack { rollback: Box::new(rollback) }).unwrap();
+    world.run_for(MINUTE);
+}
+
+#[test]
+fn a_rename_returns_unless_it_came_with_another_image() {
+    for [source, _] in &SOURCES {
+        for (image, expected) in [("pg:16", "db=pg:16 web=web:1"), ("pg:17", "postgres=pg:17 web=web:1")] {
+            let mut world = create_world(DataFinding::Written);
+            apply(&mut world, vec![("db", create_writer("pg:16", source)), ("web", create_server("web:1"))]);
+            let web = add_dependency(create_server("failing:2"), "postgres", Condition::Started);
+            apply(&mut world, vec![("postgres", create_writer(image, source)), ("web", web)]);
+            assert_eq!(describe(&world), expected, "{source}");
+        }
+    }
+}
+
+#[test]
+fn a_renamed_database_that_another_service_keeps_gets_no_second_writer() {
+    for [source, _] in &SOURCES {
+        let create_stack = |db: &'static str, app: &str| {
+            let app = add_dependency(create_writer(app, "shop_files"), db, Condition::Started);
+            vec![("app", app), (db, create_writer("pg:16", source)), ("web", create_server(db))]
+        };
+        let mut world = create_world(DataFinding::Written);
+        apply(&mut world, create_stack("db", "app:1"));
+        apply(&mut world, create_stack("postgres", "failing:2"));
+        assert_eq!(describe(&world), "app=failing:2 postgres=pg:16 web=db", "{source}");
+        assert!(list_kept(&world)["db"].starts_with("shop/postgres writes to"), "{:?}", list_kept(&world));
+    }
+}
+
+#[test]
+fn an_undo_behind_a_rename_and_an_upgrade_leaves_the_database_and_those_who_call_it() {
+    for [source, _] in &SOURCES {
+        let mut world = create_world(DataFinding::Written);
+        for (name, image, other) in
+            [("db", "pg:16", "a:1"), ("postgres", "pg:16", "a:2"), ("postgres", "pg:17", "a:3")]
+        {
+            let web = add_dependency(create_server(other), name, Condition::Started);
+            apply(
+                &mut world,
+                vec![(name, create_writer(image, source)), ("web", web), ("x", create_server(other))],
+            );
+        }
+        undo(&mut world, Some(1));
+        assert_eq!(describe(&world), "postgres=pg:17 web=a:2 x=a:1", "{source}");
+        assert_eq!(Vec::from_iter(list_kept(&world).into_keys()), ["db", "postgres", "web"]);
+    }
+}
+
+#[test]
+fn a_separate_change_of_a_renamed_database_keeps_its_old_name_away() {
+    let mut world = create_world(DataFinding::Written);
+    let db = create_writer("pg:16", "shop_one");
+    apply(&mut world, vec![("db", db.clone()), ("web", create_server("web:1"))]);
+    let web = modify(create_server("web:2"), |spec| spec.update.monitor = Millis(10 * MINUTE));
+    apply(&mut world, vec![("postgres", db.clone()), ("web", web.clone())]);
+    let changed = modify(db, |spec| drop(spec.labels.insert("team".to_owned(), "data".to_owned())));
+    apply(&mut world, vec![("postgres", changed), ("web", web)]);
+    let (task, now) = (world.running("shop/web").remove(0), world.now);
+    world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
+    world.run_for(MINUTE);
+    assert_eq!(describe(&world), "postgres=pg:16 web=web:1");
+}
+
+#[test]
+fn a_service_returns_beside_those_with_which_it_has_shared_its_data_but_not_beside_another_stack() {
+    for is_split in [false, true] {
+        let mut world = create_world(DataFinding::Written);
+        let writer = create_writer("app:1", "/srv/one");
+        apply(
+            &mut world,
+            vec![("web", writer.clone()), ("worker", writer.clone()), ("x", create_server("x:1"))],
+        );
+        apply(&mut world, vec![("web", writer.clone()), ("x", create_server("x:2"))]);
+        if is_split {
+            world.apply("jobs", vec![("worker", writer)]).unwrap();
+            world.run_for(MINUTE);
+        }
+        undo(&mut world, None);
+        assert_eq!(
+            describe(&world),
+            if is_split { "web=app:1 x=x:1" } else { "web=app:1 worker=app:1 x=x:1" }
+        );
+    }
+}
+
+#[test]
+fn a_database_that_has_written_to_other_data_stays_there_until_a_user_consents() {
+    for [one, two] in &SOURCES {
+        for name in ["db", "postgres"] {
+            let mut world = create_world(DataFinding::Written);
+            apply(&mut world, vec![("db", create_writer("pg:16", one)), ("web", create_server("web:1"))]);
+            let moved = create_writer("pg:16", two);
+            let web = add_dependency(create_server("failing:2"), name, Condition::Started);
+            apply(&mut world, vec![(name, moved.clone()), ("web", web)]);
+            assert_eq!(describe(&world), format!("{name}=pg:16 web=web:1"), "{two}");
+            assert_eq!(world.service(&format!("shop/{name}")).spec.template, moved.template, "{two}");
+            assert!(list_kept(&world)[name].contains("two"), "{:?}", list_kept(&world));
+            if name == "db" {
+                let rollback =
+                    plan_service_undo(&world.state, &ServiceName::new("shop", name), None).unwrap();
+                assert_eq!(find_undo_risk(&world.state, &rollback).unwrap().kind, RiskKind::LeftData);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_service_with_data_of_its_own_is_removed_again() {
+    let mut world = create_world(DataFinding::Written);
+    apply(&mut world, vec![("web", create_server("web:1"))]);
+    let web = add_dependency(create_server("failing:2"), "db", Condition::Started);
+    apply(&mut world, vec![("db", create_writer("pg:16", "shop_one")), ("web", web)]);
+    assert_eq!(describe(&world), "web=web:1");
+}
+
+#[test]
+fn unwritten_mounts_keep_no_service_from_returning() {
+    for [one, two] in &SOURCES {
+        for source in [one, two] {
+            let mut world = create_world(DataFinding::Unwritten);
+            let first = create_writer("proxy:1", one);
+            apply(&mut world, vec![("proxy", first.clone())]);
+            apply(&mut world, vec![("proxy", create_writer("failing:2", source))]);
+            assert_eq!(world.service("shop/proxy").spec.template, first.template, "{source}");
+        }
+    }
+}
+
+#[test]
+fn a_build_returns_to_its_data_unless_its_base_has_changed() {
+    for (base, expected) in [("pg:17", "db=db@1"), ("", "db=db@1"), ("pg:18", "db=db@failing")] {
+        let mut world = create_world(DataFinding::Written);
+        apply(&mut world, vec![("db", create_build("db@1", "pg:17"))]);
+        // An apply without a build changes something else in between.
+        let mut unbuilt = create_build("db@1", "");
+        unbuilt.labels.insert("team".to_owned(), "data".to_owned());
+        let services = [("db".to_owned(), unbuilt)].into();
+        let mut spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        keep_base_images(&world.state, &mut spec);
+        apply(&mut world, vec![("db", spec.services["db"].clone())]);
+        apply(&mut world, vec![("db", create_build("db@failing", base))]);
+        assert_eq!(describe(&world), expected, "{base}");
+    }
+}
+
+/// Returns the settings of a volume with backups at these times.
+fn create_protected(cron: &str) -> VolumeSpec {
+    let policy = BackupPolicy {
+        repository: "/backups".to_owned(),
+        secrets: [("password".to_owned(), "shop_pw".to_owned())].into(),
+        schedule: Some(Schedule { cron: cron.to_owned(), ..Schedule::default() }),
+        ..BackupPolicy::default()
+    };
+    VolumeSpec { backup: Some(Arc::new(policy)), ..VolumeSpec::default() }
+}
+
+/// Applies a stack that has the secret of the backups only if its volume needs it.
+fn apply_volume(world: &mut World, volume: VolumeSpec, web: &str) {
+    let secret =
+        FileSpec { version: "1".to_owned(), data: Some(vec![1].into()), size: 1, ..FileSpec::default() };
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [("web".to_owned(), create_server(web))].into(),
+        secrets: volume.backup.iter().map(|_| ("shop_pw".to_owned(), secret.clone())).collect(),
+        volumes: [("shop_one".to_owned(), volume)].into(),
+        ..StackSpec::default()
+    };
+    world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    world.run_for(MINUTE);
+    world.recreate_replica();
+}
+
+#[test]
+fn a_rollback_and_an_undo_bring_back_the_backups_with_their_secret_and_the_standby() {
+    for web in ["web:1", "failing:2"] {
+        let mut world = create_world(DataFinding::Written);
+        let protected =
+            VolumeSpec { standby: Some(StandbyPolicy::default()), ..create_protected("0 3 * * *") };
+        apply_volume(&mut world, protected.clone(), "web:1");
+        apply_volume(&mut world, VolumeSpec::default(), web);
+        if web == "web:1" {
+            assert_eq!(world.state.volume("shop_one").unwrap().spec, VolumeSpec::default());
+            undo(&mut world, None);
+        }
+        assert_eq!(world.state.volume("shop_one").unwrap().spec, protected, "{web}");
+        assert!(world.state.file(FileKind::Secret, "shop_pw").is_some(), "{web}");
+    }
+}
+
+#[test]
+fn an_undo_ends_no_later_backups_and_their_old_secret_leaves_with_its_release() {
+    let mut world = create_world(DataFinding::Written);
+    apply_volume(&mut world, create_protected("0 3 * * *"), "web:1");
+    apply_volume(&mut world, VolumeSpec::default(), "web:2");
+    apply_volume(&mut world, create_protected("0 4 * * *"), "web:3");
+    for number in [1, 2] {
+        undo(&mut world, Some(number));
+        assert_eq!(world.state.volume("shop_one").unwrap().spec, create_protected("0 4 * * *"));
+    }
+    for version in 4..17 {
+        apply_volume(&mut world, VolumeSpec::default(), &format!("web:{version}"));
+    }
+    assert!(world.state.file(FileKind::Secret, "shop_pw").is_none());
+}
