@@ -112,11 +112,12 @@ fn check_data_images(cluster: &Cluster, first: &str) {
         let yaml = format!(
             "name: moving
 x-base: &base {{init: true, command: [sleep, 1h]}}
+x-writer: &writer {{init: true, command: [sh, -c, 'date >>/data/rows; exec sleep 1h']}}
 services:
-  db: {{<<: *base, image: '{registry}/busybox:db', volumes: ['data:/data']}}
+  db: {{<<: *writer, image: '{registry}/busybox:db', volumes: ['data:/data']}}
   worker: {{<<: *base, image: '{registry}/busybox:db'}}
   web: {{<<: *base, image: '{registry}/busybox:web', environment: [TITLE={title}]}}
-  eager: {{<<: *base, image: '{registry}/busybox:eager', volumes: ['cache:/data'], pull_policy: always}}
+  eager: {{<<: *writer, image: '{registry}/busybox:eager', volumes: ['cache:/data'], pull_policy: always}}
 volumes: {{data: {{}}, cache: {{}}}}
 "
         );
@@ -131,12 +132,22 @@ volumes: {{data: {{}}, cache: {{}}}}
     apply("a", "");
     let db = cluster.wait_for_running("moving/db", 1, 60).remove(0);
 
+    // The registry is neither the cache nor the default, so it does not count as the cluster's own.
     publish(&import_busybox(cluster, "2"));
+    let file = cluster.path("moving.yaml");
+    cluster.wait_for_output(&format!("plan -f {file}"), &["Warning on moving/db: the newest image"]);
     let plan = apply("b", "");
-    assert!(plan.contains("Note on moving/db: a newer image"), "{plan}");
     assert_eq!(read_versions(), ["1", "1", "2", "2"], "{plan}");
     assert_eq!(cluster.wait_for_running("moving/db", 1, 60)[0].id, db.id);
 
+    let plan = apply("b", "");
+    assert!(plan.contains("Nothing is deployed") && !plan.contains("Nothing changes"), "{plan}");
+
     let plan = apply("b", " --resolve-image always");
     assert_eq!(read_versions(), ["2", "2", "2", "2"], "{plan}");
+
+    cluster.run_line(&format!("registry set {registry} --default"));
+    publish(&import_busybox(cluster, "3"));
+    let plan = apply("b", "");
+    assert_eq!(read_versions(), ["3", "3", "3", "3"], "{plan}");
 }

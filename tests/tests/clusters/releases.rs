@@ -51,7 +51,7 @@ fn check_converted_data(cluster: &Cluster, [first, second]: &[String; 2]) {
     let write = |name: &str, db: &str, web: &str| {
         format!(
             "name: {name}\n{BASE}services:
-  db: {{<<: *base, image: '{db}', command: [sleep, 1h], volumes: ['data:/data']}}
+  db: {{<<: *base, image: '{db}', command: [sh, -c, 'date >>/data/rows; exec sleep 1h'], volumes: ['data:/data']}}
   web: {{<<: *base, image: '{first}', command: [sh, -c, '{web}'], depends_on: [db]}}
 volumes: {{data: }}
 "

@@ -12,7 +12,7 @@ x-base: &base
   image: '{image}'
   deploy: {{update_config: {{monitor: 2s}}, rollback_config: {{monitor: 1s}}}}
 services:
-  db: {{<<: *base, command: [sleep, 1h], volumes: ['data:/data']}}
+  db: {{<<: *base, command: [sh, -c, 'date >>/data/rows; exec sleep 1h'], volumes: ['data:/data']}}
   web: {{<<: *base, command: [sh, -c, '{script}'], environment: {{PASSWORD: {password}}}}}
 volumes: {{data: }}
 "

@@ -12,7 +12,7 @@ use std::{
 use wharf_cluster::{
     event::Event,
     ids::{TaskId, Timestamp},
-    model::{Release, ReleaseOrigin, RestartCondition, ServiceName, ServiceSpec, TaskState},
+    model::{Release, ReleaseOrigin, RestartCondition, ServiceName, ServiceSpec, Slot, TaskState},
     state::State,
 };
 use wharf_routes::labels::LIMITED_LABEL;
@@ -66,8 +66,10 @@ impl Releases {
                 _ => {
                     let is_automatic =
                         began.is_some_and(|(_, release)| release.origin == ReleaseOrigin::Rollback);
-                    let has_converted =
-                        self.started.remove(name) && before.as_ref().is_some_and(|(old, _)| can_convert(old));
+                    let has_converted = self.started.remove(name)
+                        && before
+                            .as_ref()
+                            .is_some_and(|(old, _)| can_convert(old) && has_data(state, name, old));
                     checked = checked.and(ensure(!(is_automatic && has_converted), Check::DataLost, || {
                         format!(
                             "a rollback gives {name} the image {} on converted data",
@@ -132,6 +134,13 @@ fn can_convert(spec: &ServiceSpec) -> bool {
         && !spec.mode.is_job()
         && spec.template.restart.condition == RestartCondition::Any
         && spec.canary.is_none()
+}
+
+/// Returns false if the nodes have found that nothing is written at the mounts of a spec.
+fn has_data(state: &State, name: &ServiceName, spec: &ServiceSpec) -> bool {
+    let slots = state.nodes().map(|node| Slot::Node(node.id)).chain([Slot::Replica(1)]);
+    let mut mounts = slots.flat_map(|slot| state.list_data_mounts(name, &spec.template.container, slot));
+    mounts.any(|mount| mount.is_writable && state.may_be_written(&mount.data))
 }
 
 /// Compares two specs, except for what scaling and restarts change, and for the mark on the routes that a

@@ -24,8 +24,7 @@ pub enum Event {
     Push,
     /// All machines with containers lose their power.
     Reboot,
-    /// The user asks for the newer image of the outside registry. This comes before `Down`, because Wharf
-    /// would take that image unasked afterwards.
+    /// The user asks for the newer image of the outside registry.
     Pull,
     Down,
     UpAgain,

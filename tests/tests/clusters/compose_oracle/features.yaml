@@ -31,7 +31,6 @@ services: {@ANY: {image: "${IMAGES}/strict:1"}}
 --- # image-overridden 0 image user health signal
 services: {@ANY: {image: "${IMAGES}/strict:1", user: "0", healthcheck: {disable: true}, stop_signal: SIGHUP}}
 --- # moving-tag 4 image volume db-settings
-# No other part changes `db`, because Wharf would then take the newer image unasked.
 #expect Change: db/variable VERSION = 1
 #expect Pull: db/variable VERSION = 2
 #expect Pull: db/files /volume = "Reboot"
@@ -40,7 +39,7 @@ services: {@ANY: {image: "${IMAGES}/strict:1", user: "0", healthcheck: {disable:
 services: {db: {image: "${MOVING_IMAGE}", volumes: ["data:/volume"]}}
 volumes: {data: {}}
 --- # pushed-tag 8
-# It has no writable mount, because Wharf would then keep the old image.
+# It has no writable mount. This registry is not the cluster's own, so Wharf would then keep the old image.
 #expect Up: app/variable VERSION = 1
 #expect Push: app/variable VERSION = 2
 #expect UpAgain: app/variable VERSION = 2
