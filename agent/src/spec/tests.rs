@@ -256,6 +256,7 @@ fn a_named_image_volume_applies_only_to_a_declared_path_and_renumbers_nothing() 
         first_tasks: ["/data", "/gone"].map(|path| (path.to_owned(), TaskId(1))).into(),
         last_task_elsewhere: TaskId(0),
         superseded_paths: Vec::new(),
+        is_spared: true,
     };
     let task = TaskAssignment { image_volumes: Some(plan), ..task(spec.clone()) };
     let image = ImageConfig { volumes: words("/data/ /logs"), ..image() };

@@ -137,6 +137,8 @@ pub struct ImageVolumePlan {
     pub last_task_elsewhere: TaskId,
     /// Paths whose volume has begun with the directory of a later task.
     pub superseded_paths: Vec<String>,
+    /// Set if written data that the task still has at its removal becomes a volume, which binds no task.
+    pub is_spared: bool,
 }
 
 impl From<v1::ImageVolumePlan> for ImageVolumePlan {
@@ -147,6 +149,7 @@ impl From<v1::ImageVolumePlan> for ImageVolumePlan {
             first_tasks: message.first_tasks.into_iter().map(|(path, task)| (path, TaskId(task))).collect(),
             last_task_elsewhere: TaskId(message.last_task_elsewhere),
             superseded_paths: message.superseded_paths,
+            is_spared: message.is_spared,
         }
     }
 }

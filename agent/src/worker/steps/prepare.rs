@@ -180,6 +180,10 @@ impl Runner {
         {
             return self.report_failure(PreparationFailure::temporary(error)).await;
         }
+        // Other tasks with the same host paths get their nodes only after this report.
+        if prepared.is_ok() {
+            worker.record_directories(task);
+        }
         // Conflicts in the task's project directories are reported before the task runs.
         worker.report_directories(task).await;
         match prepared {

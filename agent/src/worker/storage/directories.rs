@@ -49,12 +49,12 @@ const NETWORK_FILE_SYSTEMS: [&str; 27] = [
 pub type TaskDirectories = BTreeMap<String, bool>;
 
 impl Worker {
-    /// Returns the directories that the node's running tasks use through bind mounts.
+    /// Returns the directories that the node's tasks use through bind mounts.
     pub fn used_directories(&self) -> watch::Receiver<BTreeMap<TaskId, TaskDirectories>> {
         self.directories.subscribe()
     }
 
-    /// Examines the writable bind mounts of a task whose container runs, and publishes the result in
+    /// Examines the writable bind mounts of a task that is prepared or runs, and publishes the result in
     /// `used_directories`. Does nothing if the task has been examined before.
     pub(in crate::worker) fn record_directories(self: &Arc<Self>, task: &TaskAssignment) {
         let Ok(spec) = &task.container else { return };
@@ -73,8 +73,8 @@ impl Worker {
             initialised_files.filter_map(Mount::data_directory).map(str::to_owned).collect();
         let worker = self.clone();
         let id = task.id;
-        // A network file system may hang, so this runs in the background. The container already runs, and
-        // need not wait for it.
+        // A network file system may hang, so this runs in the background. The container need not wait
+        // for it.
         tokio::task::spawn_blocking(move || {
             let shared = &worker.components.node_config.shared_dirs;
             let mounts = match read_mounts("self") {

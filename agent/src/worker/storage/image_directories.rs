@@ -41,6 +41,9 @@ pub(super) struct Mark {
     pub(super) is_used: bool,
     /// Set if written data must not be deleted with its task.
     pub(super) is_kept: bool,
+    /// Set if written data becomes a volume when its task is removed, although the controllers do not ask for
+    /// one. It is that of a replica whose slot has not gone on elsewhere.
+    pub(super) is_spared: bool,
 }
 
 /// Directory of a task for one path.
@@ -145,7 +148,8 @@ impl ImageDirectory {
     pub(super) fn replace(&self, unused: &Self) -> Result<()> {
         remove_dir(&unused.location)?;
         self.rename(&unused.location)?;
-        let mark = Mark { is_kept: unused.mark.is_kept, ..self.mark.clone() };
+        let mark =
+            Mark { is_kept: unused.mark.is_kept, is_spared: unused.mark.is_spared, ..self.mark.clone() };
         ImageDirectory { mark, ..unused.clone() }.save()
     }
 
@@ -171,7 +175,8 @@ impl ImageDirectory {
 /// controllers may know the volume already, and otherwise list it as found.
 pub(super) fn rescue_kept_data(volumes: &Path, task: TaskId, paths: Option<&[String]>) -> Result<()> {
     for mut directory in ImageDirectory::list(volumes, task)? {
-        if !directory.mark.is_kept || paths.is_some_and(|paths| !paths.contains(&directory.mark.path)) {
+        let outlives_task = directory.mark.is_kept || directory.mark.is_spared;
+        if !outlives_task || paths.is_some_and(|paths| !paths.contains(&directory.mark.path)) {
             continue;
         }
         directory.look_for_write();
@@ -205,6 +210,7 @@ mod tests {
             mount_points,
             is_used: true,
             is_kept: true,
+            is_spared: false,
         };
         let directory = ImageDirectory { task: TaskId(task), location, mark };
         directory.save().unwrap();
@@ -248,6 +254,17 @@ mod tests {
         assert_eq!(fs::read_to_string(next.location.join("_data/rows")).unwrap(), "1");
         assert!(ImageDirectory::list(dir.path(), TaskId(1)).unwrap().is_empty());
         assert!(ImageDirectory::list(dir.path(), TaskId(3)).unwrap()[0].is_written());
+    }
+
+    #[test]
+    fn the_spared_data_of_a_replica_outlives_its_task() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut directory = create(dir.path(), 1, "a");
+        (directory.mark.is_kept, directory.mark.is_spared) = (false, true);
+        directory.save().unwrap();
+        write(&mut directory, "rows", "1");
+        rescue_kept_data(dir.path(), TaskId(1), /* paths */ None).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("shop_db_data-1/_data/rows")).unwrap(), "1");
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! | while it runs, and at its end | `examine_image_directories` | writes are reported |
 //! | the controllers name a volume | `name_image_volumes` | its directory is renamed while it runs |
 //! | a later task got the volume | `rescue_superseded_data` | its own data becomes a volume beside that one |
-//! | before its removal | `rescue_image_directories` | kept data that is left becomes a volume |
+//! | before its removal | `rescue_image_directories` | kept or spared data that is left becomes a volume |
 //!
 //! The directories of a task that an older agent has started get their marks later, and then take the same
 //! way.
@@ -49,6 +49,11 @@ const MAX_EXAMINATION_PAUSE: Duration = Duration::from_secs(5);
 fn may_follow_slot(task: &TaskAssignment) -> bool {
     let follows_slot = task.image_volumes.as_ref().map_or(task.restart.is_some(), |plan| plan.follows_slot);
     follows_slot && task.lifecycle().is_none()
+}
+
+/// Returns whether the user has declared the data at a path of a task's image disposable.
+fn is_disposable(task: &TaskAssignment, path: &str) -> bool {
+    task.container.as_ref().is_ok_and(|spec| spec.is_disposable(path))
 }
 
 /// Named volume of a task that is to have the data of an image's volume.
@@ -262,7 +267,8 @@ impl Worker {
             let files =
                 container.and_then(|found| open_image_directory(&found.rootfs, Path::new(&path)).ok()?);
             let unwritten_hash = Some(hash_files(files, &mount_points)?);
-            let mark = Mark { path, name, unwritten_hash, mount_points, ..defaults.clone() };
+            let is_kept = defaults.is_kept && !is_disposable(task, &path);
+            let mark = Mark { path, name, unwritten_hash, mount_points, is_kept, ..defaults.clone() };
             ImageDirectory { task: task.id, location, mark }.save()?;
         }
         Ok(())
@@ -345,7 +351,10 @@ impl Worker {
             let before = directory.mark.clone();
             // This may take long, so other tasks do not wait for it.
             directory.look_for_write();
-            directory.mark.is_kept = plan.map_or(before.is_kept, |plan| plan.is_kept);
+            let is_needed = !is_disposable(task, &before.path);
+            directory.mark.is_kept = is_needed && plan.map_or(before.is_kept, |plan| plan.is_kept);
+            directory.mark.is_spared =
+                is_needed && task.image_volumes.as_ref().is_some_and(|plan| plan.is_spared);
             let _lock = self.image_directories.lock();
             // The directory may have become a volume meanwhile.
             if !directory.location.exists() {
@@ -455,7 +464,7 @@ impl Runner {
     /// write may still come that binds the task to this node.
     pub(in crate::worker) async fn examine_image_directories(&mut self) -> bool {
         let Some(task) = self.find_task_with_directories() else { return false };
-        let marks = match self.read_marks(task).await {
+        let marks = match self.read_marks(task.clone()).await {
             Ok(marks) => marks,
             Err(error) => {
                 tracing::warn!(task = %self.id, error = format_error(&error), "cannot examine the volumes of an image");
@@ -466,7 +475,8 @@ impl Runner {
             self.image_volumes.as_ref().map(|report| report.undeclared.clone()).unwrap_or_default();
         let has_news = !marks.is_empty() || !undeclared.is_empty();
         let awaits_write = marks.iter().any(|mark| mark.is_kept && mark.unwritten_hash.is_some());
-        let has_unkept_writes = marks.iter().any(|mark| !mark.is_kept && mark.unwritten_hash.is_none());
+        let is_unkept = |mark: &&Mark| !mark.is_kept && !is_disposable(&task, &mark.path);
+        let has_unkept_writes = marks.iter().filter(is_unkept).any(|mark| mark.unwritten_hash.is_none());
         let kept = marks.into_iter().filter(|mark| mark.is_kept && mark.unwritten_hash.is_none());
         let written = kept.map(|mark| mark.path).filter(|path| !path.is_empty()).collect();
         self.image_volumes =

@@ -95,7 +95,7 @@ pub fn list_uncopied_writes(state: &State, volume: &Volume) -> Vec<String> {
     let describe = |name: String| {
         format!(
             "{name} has written to a VOLUME of its image, and would fail over without that data; mount a volume with \
-             x-wharf-standby there, or a tmpfs"
+             x-wharf-standby there, or list the path in x-wharf-disposable"
         )
     };
     names.into_iter().map(describe).collect()

@@ -1,7 +1,7 @@
 //! The part of a task's assignment about the paths that only its image declares.
 
 use wharf_cluster::{
-    model::{ImageVolumeScope, Mount, MountKind, Service, Task},
+    model::{DesiredState, ImageVolumeScope, Mount, MountKind, Service, Task},
     state::State,
 };
 use wharf_proto::v1::ImageVolumePlan;
@@ -11,6 +11,7 @@ use wharf_proto::v1::ImageVolumePlan;
 pub(super) struct Summary {
     scope: Option<ImageVolumeScope>,
     mounts: Vec<Mount>,
+    is_spared: bool,
 }
 
 impl Summary {
@@ -19,6 +20,7 @@ impl Summary {
         Summary {
             scope: service.map(|service| state.find_image_volume_scope(service)),
             mounts: service.map(|service| list_mounts(service, task)).unwrap_or_default(),
+            is_spared: service.is_some_and(|service| is_spared(state, service, task)),
         }
     }
 }
@@ -31,6 +33,20 @@ pub(super) fn list_mounts(service: &Service, task: &Task) -> Vec<Mount> {
         read_only: false,
     });
     mounts.collect()
+}
+
+/// Returns whether a task's data stays on its node as a volume when the task is removed. Otherwise each update
+/// and each step of autoscaling would leave one, so data goes if its slot has gone on without it, or if the
+/// load no longer needs the slot.
+fn is_spared(state: &State, service: &Service, task: &Task) -> bool {
+    let goes_on =
+        |later: &Task| later.status.has_started() || (later.node.is_some() && later.node != task.node);
+    let is_scaled_away =
+        task.desired == DesiredState::Remove && !service.removing && service.spec.active_scale().is_some();
+    !service.removes_volumes
+        && !is_scaled_away
+        && state.find_image_volume_scope(service) != ImageVolumeScope::Task
+        && !state.slot_tasks(task.service, task.slot).any(|other| other.id > task.id && goes_on(other))
 }
 
 /// Returns what the agent has to do with the paths.
@@ -52,5 +68,6 @@ pub(super) fn create_plan(state: &State, service: &Service, task: &Task) -> Imag
         is_kept: scope == ImageVolumeScope::Cluster,
         first_tasks: volumes.map(|(_, mount)| (mount.path.clone(), mount.first_task.0)).collect(),
         last_task_elsewhere,
+        is_spared: is_spared(state, service, task),
     }
 }

@@ -247,7 +247,7 @@ impl State {
         if let Some((other, mount)) = service.list_all_image_volumes(&template.container).next() {
             return Err(Obstacle(format!(
                 "{name} also needs volume {other} for a path of its image; mount a volume with \
-                 x-wharf-standby at {}, or a tmpfs",
+                 x-wharf-standby at {}, or list the path in x-wharf-disposable",
                 mount.path
             )));
         }
