@@ -112,7 +112,11 @@ async fn changes_refusals_and_secrets_are_recorded_through_a_follower() {
         wait_for("a stored secret", || async { client.clone().store_file(secret.clone()).await.ok() }).await;
     }
     for _ in 0..20 {
-        let removal = v1::RemoveStackRequest { request_id: new_request_id(), stack: "shop".to_owned() };
+        let removal = v1::RemoveStackRequest {
+            request_id: new_request_id(),
+            stack: "shop".to_owned(),
+            removes_data: false,
+        };
         assert_eq!(viewer.remove_stack(removal).await.unwrap_err().code(), Code::PermissionDenied);
     }
     assert_eq!(read(&alice, ReadAuditRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);

@@ -260,7 +260,8 @@ async fn a_new_cluster_is_replaced_by_a_restored_one() {
         fs::read_dir(&settings.data_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(!left.iter().any(|name| name.to_string_lossy().contains("restoring")), "{left:?}");
     // The cluster still accepts writes.
-    let none = RemoveStackRequest { request_id: new_request_id(), stack: "none".to_owned() };
+    let none =
+        RemoveStackRequest { request_id: new_request_id(), stack: "none".to_owned(), removes_data: false };
     assert_eq!(client.remove_stack(none).await.unwrap_err().code(), Code::NotFound);
 
     let joined = restore(&mut client, &key.csr_pem, &bytes).await.unwrap();

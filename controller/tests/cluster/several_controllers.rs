@@ -44,7 +44,11 @@ async fn any_controller_accepts_a_write_and_a_retry_is_executed_once() {
         assert_eq!(list_services(&mut client).await.unwrap().len(), 1, "controller {member}");
     }
     // An error of the leader is forwarded unchanged.
-    let missing = v1::RemoveStackRequest { request_id: new_request_id(), stack: "none".to_owned() };
+    let missing = v1::RemoveStackRequest {
+        request_id: new_request_id(),
+        stack: "none".to_owned(),
+        removes_data: false,
+    };
     let refused = follower.remove_stack(missing).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
     assert!(refused.message().contains("none"), "{refused}");

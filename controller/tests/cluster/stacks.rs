@@ -38,7 +38,11 @@ async fn a_stack_is_created_scaled_and_removed() {
     client.scale_services(scale(1)).await.unwrap();
     wait_for_running(&client, 1).await;
 
-    let remove = v1::RemoveStackRequest { request_id: new_request_id(), stack: "shop".to_owned() };
+    let remove = v1::RemoveStackRequest {
+        request_id: new_request_id(),
+        stack: "shop".to_owned(),
+        removes_data: false,
+    };
     client.remove_stack(remove).await.unwrap();
     wait_for("nothing is left", || async {
         let mut client = client.clone();
@@ -67,7 +71,11 @@ async fn errors_have_the_expected_status_codes() {
         accepts_loss: false,
     };
     assert_eq!(client.apply_stack(stale).await.unwrap_err().code(), Code::Aborted);
-    let missing = v1::RemoveStackRequest { request_id: new_request_id(), stack: "none".to_owned() };
+    let missing = v1::RemoveStackRequest {
+        request_id: new_request_id(),
+        stack: "none".to_owned(),
+        removes_data: false,
+    };
     assert_eq!(client.remove_stack(missing).await.unwrap_err().code(), Code::NotFound);
     let malformed = v1::RemoveServiceRequest {
         request_id: new_request_id(),
@@ -76,7 +84,8 @@ async fn errors_have_the_expected_status_codes() {
     };
     assert_eq!(client.remove_service(malformed).await.unwrap_err().code(), Code::InvalidArgument);
     // A request id has 16 bytes.
-    let short_id = v1::RemoveStackRequest { request_id: vec![1].into(), stack: "shop".to_owned() };
+    let short_id =
+        v1::RemoveStackRequest { request_id: vec![1].into(), stack: "shop".to_owned(), removes_data: false };
     let refused = client.remove_stack(short_id).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().starts_with("request_id"), "{refused}");

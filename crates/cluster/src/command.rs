@@ -162,6 +162,9 @@ pub enum Command {
     Source { change: SourceChange },
     /// Removes a stack and its services.
     RemoveStack { stack: String },
+    /// Also lets nodes delete the data that the stack's replicas have outside of volumes. The client removes
+    /// the volumes afterwards. (Since feature level 9.)
+    RemoveStackWithData { stack: String },
     /// Removes one service of a stack.
     RemoveService {
         service: ServiceName,

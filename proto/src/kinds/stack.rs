@@ -8,8 +8,11 @@ use std::borrow::Cow;
 pub const STACKS: Description = Description {
     has_details: true,
     remove: Some(|mut api, request| {
-        let request =
-            request.map(|Removal { request_id, name }| RemoveStackRequest { request_id, stack: name });
+        let request = request.map(|Removal { request_id, name }| RemoveStackRequest {
+            request_id,
+            stack: name,
+            removes_data: false,
+        });
         Box::pin(async move { api.remove_stack(request).await })
     }),
     ..Description::new(Kind::Stack, "stack", "stacks", &["stack", "st"])

@@ -20,7 +20,7 @@ impl View for v1::Volume {
         let selected = state.volumes().filter(|volume| {
             let is_on =
                 |node| volume.data.is_on(node) || state.nodes_with_copies(volume).any(|copy| copy.id == node);
-            filter.selects_stack(volume.stack.as_deref(), || find_volume_owner(volume))
+            filter.selects_stack(find_listing_stack(state, volume), || find_volume_owner(volume))
                 && filter.selects_any_node(state, is_on)
                 && filter.selects_name(&volume.name)
         });
@@ -33,6 +33,7 @@ impl View for v1::Volume {
                 used_by: indexes.users.list_services(&volume.name).iter().map(ToString::to_string).collect(),
                 inner_volumes: if is_nested { list_inner_names(state, volume) } else { Vec::new() },
                 csi: convert_csi_status(state, &indexes.users, volume),
+                left_by: find_former_user(state, volume).unwrap_or_default(),
                 ..convert_volume(state, volume)
             };
             (SortKey::from_name(&volume.name), converted)
@@ -47,10 +48,34 @@ impl View for v1::Volume {
             spec.mask_passwords();
         }
         self.used_by.retain(|name| may_read_service(state, rights, name));
+        if !self.left_by.is_empty() && !may_read_service(state, rights, &self.left_by) {
+            self.left_by.clear();
+        }
         self.last_writer.take_if(|writer| !may_read_service(state, rights, &writer.service));
         self.companions.retain(|name| is_visible(state, rights, Subject::Volume(name)));
         is_visible(state, rights, subject)
     }
+}
+
+/// Returns the stack in whose list a volume is. One that the stack no longer declares, and that another stack
+/// has written last, is in none: clients of feature level 8 delete the whole list in `wharf down --volumes`.
+fn find_listing_stack<'a>(state: &State, volume: &'a model::Volume) -> Option<&'a str> {
+    let stack = volume.stack.as_deref()?;
+    let writer = volume.data.find_last_writer().filter(|writer| !writer.is_run());
+    let has_gone_over = writer.is_some_and(|writer| *writer.service.stack != *stack)
+        && state.find_declaring_stack(volume).is_none();
+    (!has_gone_over).then_some(stack)
+}
+
+/// Returns the service whose replica has left a found volume, by the volume's name.
+fn find_former_user(state: &State, volume: &model::Volume) -> Option<String> {
+    if !volume.found {
+        return None;
+    }
+    let (service, _, slot) = state.parse_image_volume_name(&volume.name)?;
+    // A node adds the id of the task if the name is taken.
+    let number = slot.split_once('.').map_or(slot, |(number, _)| number);
+    number.parse::<u32>().is_ok().then(|| service.name.to_string())
 }
 
 /// Results of the searches that a list of volumes makes once, and not for each volume.

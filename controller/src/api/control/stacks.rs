@@ -66,7 +66,14 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
 }
 
 pub(super) async fn remove_stack(call: &Call, request: RemoveStackRequest) -> Result<WriteResponse, Status> {
-    write(call, &request.request_id, Command::RemoveStack { stack: request.stack }).await
+    let RemoveStackRequest { request_id, stack, removes_data } = request;
+    let is_supported = call.core.published.state().level() >= wharf_cluster::level::Level::STACK_DATA_REMOVAL;
+    let command = if removes_data && is_supported {
+        Command::RemoveStackWithData { stack }
+    } else {
+        Command::RemoveStack { stack }
+    };
+    write(call, &request_id, command).await
 }
 
 pub(super) async fn remove_service(

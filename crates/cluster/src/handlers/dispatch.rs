@@ -43,7 +43,8 @@ impl Command {
 
             Command::ApplyStack { spec, expected_version } => stacks::apply(spec, *expected_version),
             Command::Source { change } => super::sources::change(change),
-            Command::RemoveStack { stack } => stacks::remove(stack),
+            Command::RemoveStack { stack } => stacks::remove(stack, /* removes_data */ false),
+            Command::RemoveStackWithData { stack } => stacks::remove(stack, /* removes_data */ true),
             Command::ApplyService { service, spec, expected_version } => {
                 single_services::apply(service, spec, *expected_version)
             }

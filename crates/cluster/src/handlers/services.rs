@@ -351,7 +351,8 @@ pub(crate) fn delete(id: ServiceId) -> Handler<'static> {
             return Err(Rejection::Precondition(format!("service {} still has tasks", service.name)));
         }
         let mut events = networks::derive_service_removal(state, id);
-        if service.removes_volumes {
+        // A service of a stack has Docker's anonymous volumes only as external ones, which are not its own.
+        if service.removes_volumes && (service.is_run() || state.level() < Level::STACK_DATA_REMOVAL) {
             events.extend(volumes::derive_anonymous_volume_removal(state, service));
         }
         events.push(Event::ServiceRemoved { id });

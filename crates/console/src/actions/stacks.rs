@@ -105,7 +105,10 @@ async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Res
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let stack = check_typed_name(form)?.to_owned();
-    visitor.api().remove_stack(RemoveStackRequest { request_id: request_id(), stack }).await?;
+    visitor
+        .api()
+        .remove_stack(RemoveStackRequest { request_id: request_id(), stack, removes_data: false })
+        .await?;
     Ok(Reply::Open("stacks".to_owned()))
 }
 

@@ -430,7 +430,8 @@ fn is_started(task: &Task) -> bool {
 }
 
 async fn remove_stack(client: &Client, stack: &str) -> Result<()> {
-    let request = RemoveStackRequest { request_id: request_id(), stack: stack.to_owned() };
+    let request =
+        RemoveStackRequest { request_id: request_id(), stack: stack.to_owned(), removes_data: false };
     client.write(request, |mut api, request| async move { api.remove_stack(request).await }).await.map(drop)
 }
 

@@ -13,7 +13,7 @@ use crate::{
 use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
-    v1::{GetRequest, Kind, Service},
+    v1::{GetRequest, Kind, RemoveStackRequest, Service, Volume},
 };
 use wharf_units::CommandLine;
 
@@ -21,7 +21,7 @@ use wharf_units::CommandLine;
 const MAX_NAMED_VOLUMES: usize = 5;
 
 /// Removes stacks, services or nodes, and waits until their tasks have stopped. With `--volumes`, removes the
-/// volumes of the stacks afterwards. `wait_timeout` applies to each removal.
+/// volumes that the stacks declare or use afterwards. `wait_timeout` applies to each removal.
 ///
 /// # Errors
 /// If the cluster rejects the removal, or tasks do not stop in time.
@@ -43,11 +43,12 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let mut volumes_by_target = Vec::new();
     for target in &targets {
         volumes_by_target.push(match target.find_name_if_kind(Kind::Stack) {
-            Some(name) => list_own_volumes(client, name).await?,
-            None => Vec::new(),
+            Some(name) => sort_volumes(client, name, args.volumes).await?,
+            None => StackVolumes::default(),
         });
     }
-    let mut volumes_to_delete = if args.volumes { volumes_by_target.concat() } else { Vec::new() };
+    let mut volumes_to_delete =
+        Vec::from_iter(volumes_by_target.iter().flat_map(|volumes| volumes.deleted.iter().cloned()));
     let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
     let earlier_volumes = list_volumes(client, emptied_stacks).await?;
     if !volumes_to_delete.is_empty() {
@@ -65,17 +66,21 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     confirm(&format!("Remove {}{data}?", names.join(", ")), args.yes).await?;
     for target in &targets {
         let accepted = accepted_losses.remove(target.name.as_str()).unwrap_or_default();
-        target.remove(client, args.force, accepted).await?;
+        target.remove(client, &args, accepted).await?;
     }
     for (target, volumes) in targets.iter().zip(&volumes_by_target) {
         let Some(scope) = target.removal_scope() else { continue };
+        let kept = describe_kept_volumes(&target.name, &volumes.kept);
         if args.detach {
-            print_line(&format!("removing {}", target.name))?;
+            print_line(&format!(
+                "removing {}{}",
+                target.name,
+                if args.volumes { kept.as_str() } else { "" }
+            ))?;
             continue;
         }
         follow::wait_until_removed(client, &scope, &target.to_string(), wait_timeout).await?;
-        let kept: &[String] = if args.volumes { &[] } else { volumes };
-        print_line(&format!("removed {}{}", target.name, describe_kept_volumes(&target.name, kept)))?;
+        print_line(&format!("removed {}{kept}", target.name))?;
     }
     // A path that only an image declares becomes a volume with its first write, which may be part of the
     // stop.
@@ -102,12 +107,20 @@ async fn resolve_targets(client: &Client, words: &[String]) -> Result<Vec<Remova
     Ok(sort_dependents_first(targets, &services))
 }
 
-/// Returns the names of the volumes that belong to a stack. External volumes do not belong to it, even if the
-/// stack was the first to use them.
+/// Names of the volumes that belong to a stack, by what its removal does with them.
+#[derive(Default)]
+struct StackVolumes {
+    deleted: Vec<String>,
+    kept: Vec<String>,
+}
+
+/// Returns the volumes that belong to a stack. External volumes do not belong to it, even if the stack was the
+/// first to use them. `deletes_data` concerns only those of its present file: an earlier one may have gone to
+/// another stack.
 ///
 /// Fails for an undeclared stack, which the cluster cannot remove. Such a stack has no Compose file, and only
 /// groups containers by a label.
-async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
+async fn sort_volumes(client: &Client, stack: &str, deletes_data: bool) -> Result<StackVolumes> {
     let request = |kind| GetRequest { stack: stack.to_owned(), ..list_request(kind) };
     let declared = client::into_stacks(client.get(&request(Kind::Stack)).await?);
     if let Some(containers) = declared.iter().find(|stack| stack.undeclared).map(|stack| &stack.services) {
@@ -118,11 +131,26 @@ async fn list_own_volumes(client: &Client, stack: &str) -> Result<Vec<String>> {
             advise(&CommandLine::wharf(["rm"]).args(containers))
         )));
     }
-    let is_external = |name: &str| {
-        declared.iter().any(|stack| stack.volumes.get(name).is_some_and(|volume| volume.external))
-    };
-    let found = into_volumes(client.get(&request(Kind::Volume)).await?);
-    Ok(found.into_iter().map(|volume| volume.name).filter(|name| !is_external(name)).collect())
+    let find_spec = |name: &str| declared.iter().find_map(|stack| stack.volumes.get(name));
+    let is_own = |service: &String| service.split_once('/').is_some_and(|(owner, _)| owner == stack);
+    let is_present = |volume: &Volume| find_spec(&volume.name).is_some() || volume.used_by.iter().any(is_own);
+    let mut sorted = StackVolumes::default();
+    for volume in into_volumes(client.get(&request(Kind::Volume)).await?) {
+        if !find_spec(&volume.name).is_some_and(|spec| spec.external) {
+            let list =
+                if deletes_data && is_present(&volume) { &mut sorted.deleted } else { &mut sorted.kept };
+            list.push(volume.name);
+        }
+    }
+    if deletes_data {
+        // What replicas have left after an earlier removal belongs to no stack.
+        let all = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+        let left = all.into_iter().filter(|volume| {
+            is_own(&volume.left_by) && volume.used_by.is_empty() && find_spec(&volume.name).is_none()
+        });
+        sorted.deleted.extend(left.map(|volume| volume.name));
+    }
+    Ok(sorted)
 }
 
 /// Returns the names of all volumes of these stacks.
@@ -214,9 +242,20 @@ impl RemovalTarget {
         (self.description.kind == kind).then_some(&self.name)
     }
 
-    async fn remove(&self, client: &Client, force: bool, accepted_losses: Vec<String>) -> Result<()> {
+    async fn remove(&self, client: &Client, args: &Rm, accepted_losses: Vec<String>) -> Result<()> {
         match self.description.kind {
-            Kind::Node => node::remove(client, &self.name, force, accepted_losses).await,
+            Kind::Node => node::remove(client, &self.name, args.force, accepted_losses).await,
+            Kind::Stack if args.volumes => {
+                let request = RemoveStackRequest {
+                    request_id: request_id(),
+                    stack: self.name.clone(),
+                    removes_data: true,
+                };
+                client
+                    .write(request, |mut api, request| async move { api.remove_stack(request).await })
+                    .await
+                    .map(drop)
+            }
             // Nothing is printed here. The caller reports these removals when their tasks have stopped.
             Kind::Stack | Kind::Service => request_removal(client, self.description, &self.name).await,
             _ => remove_object(client, self.description, &self.name).await,

@@ -215,18 +215,21 @@ fn check_allowed_sources(state: &State, service: &Service, wanted: &ServiceSpec)
     }
 }
 
-/// Removes a stack with its services, networks, secrets and configs. Its volumes stay.
-pub(crate) fn remove(name: &str) -> Handler<'_> {
+/// Removes a stack with its services, networks, secrets and configs. Its volumes stay. With `removes_data`,
+/// nodes make no volumes of what its replicas have written to their image's paths.
+pub(crate) fn remove(name: &str, removes_data: bool) -> Handler<'_> {
     let check = move |user: User| user.rights.check(Action::Deploy, name);
     let audit = move |state: &State| {
         AuditEntry::new("stack.remove", name)
             .in_stack(name)
             .with_names("removes secrets", list_declared_secrets(state, name))
     };
-    Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
+    let level = if removes_data { Level::STACK_DATA_REMOVAL } else { Level::FIRST };
+    Rules::for_users(level, check, audit).with_effects(move |state| {
         let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
-        let mut events: Vec<Event> =
-            find_declared_services(state, name).map(derive_service_removal).collect();
+        let mut events: Vec<Event> = find_declared_services(state, name)
+            .map(|service| Event::ServiceRemoving { id: service.id, volumes: removes_data })
+            .collect();
         for service in find_declared_services(state, name) {
             events.extend(anonymous_volumes::keep(state, service, /* wanted */ None));
         }
