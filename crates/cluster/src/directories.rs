@@ -164,10 +164,18 @@ pub fn arrange(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Arrangement 
     }
     arrangement.volumes.retain(|path, _| users_by_path.contains_key(path));
     // Both maps now have the same keys, in the same order.
-    for ((path, users), PathVolume { spec, .. }) in users_by_path.iter().zip(arrangement.volumes.values_mut())
+    for ((path, users), PathVolume { name, spec }) in
+        users_by_path.iter().zip(arrangement.volumes.values_mut())
     {
         let has_origin = spec.node.is_some();
         spec.binding = if has_origin { Binding::AtStart } else { choose_binding(path, users, spec.binding) };
+        // An existing volume does not get the mark, so that an unchanged project changes nothing after an
+        // upgrade.
+        let may_be_marked = match state.volume(name) {
+            Some(volume) => volume.spec.directory.as_ref().is_some_and(|known| known.is_file),
+            None => state.level() >= crate::level::Level::PROJECT_FILE_VOLUMES,
+        };
+        spec.is_file = may_be_marked && users.iter().all(|used| used.is_file && used.source == path.as_str());
     }
     arrangement.form_groups(&users_by_path);
     arrangement
@@ -195,7 +203,7 @@ fn find_existing_volumes(state: &State, stack: &str, uses: &[PathUse<'_>]) -> Ar
                 Binding::OnWrite
             };
             let spec =
-                DirectorySpec { path: spec.path.clone(), binding, group: String::new(), node: spec.node };
+                DirectorySpec { path: spec.path.clone(), binding, group: String::new(), ..(**spec).clone() };
             existing.volumes.insert(spec.path.clone(), PathVolume { name: volume.name.to_string(), spec });
         }
     }

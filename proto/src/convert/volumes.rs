@@ -83,7 +83,7 @@ const BINDINGS: [(&str, Binding); 3] =
     [("on-write", Binding::OnWrite), ("at-start", Binding::AtStart), ("per-node", Binding::PerNode)];
 
 fn convert_directory(message: v1::DirectorySpec) -> Result<DirectorySpec, Invalid> {
-    let v1::DirectorySpec { path, binding, group, node } = message;
+    let v1::DirectorySpec { path, binding, group, node, is_file } = message;
     limits::check_text("directory.path", &path)?;
     limits::check_text("directory.group", &group)?;
     let found = BINDINGS.iter().find(|(word, _)| *word == binding);
@@ -91,7 +91,7 @@ fn convert_directory(message: v1::DirectorySpec) -> Result<DirectorySpec, Invali
         found.ok_or_else(|| Invalid::new("directory.binding", "must be on-write, at-start or per-node"))?;
     let node = (!node.is_empty()).then(|| node.parse()).transpose();
     let node = node.map_err(|_| Invalid::new("directory.node", "is no id of a node"))?;
-    Ok(DirectorySpec { path, binding: *binding, group, node })
+    Ok(DirectorySpec { path, binding: *binding, group, node, is_file })
 }
 
 impl From<&DirectorySpec> for v1::DirectorySpec {
@@ -101,6 +101,7 @@ impl From<&DirectorySpec> for v1::DirectorySpec {
             path: spec.path.clone(),
             binding: word.to_owned(),
             group: spec.group.clone(),
+            is_file: spec.is_file,
             node: spec.node.map(|node| node.to_string()).unwrap_or_default(),
         }
     }

@@ -102,6 +102,7 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
             let path = state.directory_path(directory);
             if is_mounted
                 && directory.evidence != DirectoryEvidence::Placed
+                && state.may_be_written(&crate::model::DataId::parse(&path))
                 && !is_saved(&path, directory.node)
             {
                 found.insert(format!("{path} on {}", state.node_name(directory.node)));

@@ -355,6 +355,8 @@ impl Level {
     pub const IMAGE_VOLUME_HEIRS: Level = Level::NINTH;
     /// An absolute path is on its node under any name of service or stack, and its replicas stay together.
     pub const PATH_HOMES: Level = Level::NINTH;
+    /// The volume of a relative path says whether it is a single file.
+    pub const PROJECT_FILE_VOLUMES: Level = Level::NINTH;
     /// The removal of a stack can say that its data goes too.
     pub const STACK_DATA_REMOVAL: Level = Level::NINTH;
 }

@@ -61,6 +61,9 @@ impl VolumeSpec {
     #[must_use]
     pub fn level(&self) -> Level {
         let VolumeSpec { labels: _, external: _, options, driver, backup, csi, directory, standby } = self;
+        if directory.as_ref().is_some_and(|directory| directory.is_file) {
+            return Level::PROJECT_FILE_VOLUMES;
+        }
         if backup.is_some() && self.find_node_path().is_some() {
             return Level::NODE_PATH_BACKUPS;
         }

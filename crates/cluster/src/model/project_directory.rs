@@ -23,6 +23,10 @@ pub struct DirectorySpec {
     /// and gets no files of the project.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node: Option<NodeId>,
+    /// True for a single file. Its tasks are spread until one writes to it, because it usually has settings.
+    /// (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_file: bool,
 }
 
 /// Moment at which a directory is tied to one node. Until then, each node makes its own copy of the project's

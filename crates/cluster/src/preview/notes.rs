@@ -9,11 +9,13 @@ use super::{Note, NoteKind, Severity, splits, standbys};
 use crate::{
     canary,
     image_updates::list_preceding_jobs,
-    model::{ContainerSpec, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task},
+    model::{
+        ContainerSpec, DirectoryKey, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task,
+    },
     routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
-    state::{State, services::canaries::list_versions_to_compare},
+    state::{Candidate, State, host_paths::PathKind, services::canaries::list_versions_to_compare},
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_units::CommandLine;
@@ -219,15 +221,30 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
         .filter_map(|slot| if let Slot::Replica(number) = slot { Some(*number) } else { None })
         .flat_map(|number| after.directories_of(&service.name, number))
         .find(|directory| sources.contains(&&*directory.key.source))?;
+    let key = &directory.key;
+    if before.classify_paths(&service.name.stack).get(&key.source) == Some(&PathKind::Free) {
+        return None;
+    }
+    let of_slots = slots.iter().filter_map(|slot| match slot {
+        Slot::Replica(slot) => after.directory(&DirectoryKey { slot: *slot, ..key.clone() }),
+        Slot::Node(_) => None,
+    });
+    let is_spread = BTreeSet::from_iter(of_slots.map(|found| found.node)).len() > 1;
     let subject = match slots.len() {
         1 => format!("the task stays on {}", directory.node_name),
-        _ => "each task stays on its node".to_owned(),
+        _ if is_spread => "each task stays on its node".to_owned(),
+        _ => format!("all tasks stay on {}", directory.node_name),
     };
     let path = after.directory_path(directory);
-    Some(match before.directory(&directory.key) {
-        Some(_) => format!("{subject}, which has the data in {path}"),
-        // Only the node knows its file systems, and reports them when the task runs.
-        None => format!("{subject} from now on, unless {path} is on a network file system"),
+    let candidate =
+        Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(key.slot) };
+    let is_known = before.directory(key).is_some()
+        || after.list_left_directories(key, candidate).iter().any(|left| left.node == directory.node);
+    Some(match (is_known, is_spread) {
+        (true, false) => format!("{subject}, which has the data in {path}"),
+        (true, true) => format!("{subject}, and sees only the files of that node in {path}"),
+        // Only the node knows its file systems, and reports them when it has prepared the task.
+        (false, _) => format!("{subject} from now on, unless {path} is a file or on a network file system"),
     })
 }
 
@@ -247,7 +264,8 @@ fn explain_image_volume(after: &State, service: &Service) -> Option<String> {
 pub fn describe_image_volume(path: &str) -> String {
     format!(
         "its image declares a volume at {path}, so the task stays on its node once it has written there; to back \
-         that data up, mount a named volume with x-wharf-backup there before the first write"
+         that data up, mount a named volume with x-wharf-backup there before the first write; if it is only a \
+         cache, list the path in x-wharf-disposable"
     )
 }
 

@@ -37,7 +37,10 @@ impl State {
     ) -> impl Iterator<Item = &'a str> {
         container.list_writable_directories().filter(move |name| {
             matches!(slot, Slot::Replica(_))
-                && self.volume(name).is_some_and(|volume| volume.is_unwritten_directory())
+                && self.volume(name).is_some_and(|volume| {
+                    volume.is_unwritten_directory()
+                        && volume.spec.directory.as_ref().is_some_and(|spec| !spec.is_file)
+                })
                 && self.nodes_with_relevant_data(name).next().is_none()
         })
     }
