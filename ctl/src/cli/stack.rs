@@ -271,7 +271,7 @@ Examples:
         /// Release or version to return to [default: the last good release, or the previous version]
         #[arg(long, value_name = "NUMBER")]
         to: Option<u64>,
-        /// Do not prompt for confirmation, even if an earlier image starts on data that may be converted
+        /// Do not prompt for confirmation, even if the undo is a risk for the service's data
         #[arg(short, long)]
         yes: bool,
         /// Exit immediately instead of waiting until the rollback finishes
