@@ -6,7 +6,7 @@
 //!   data and the images
 //! * `api`, `calls`, `controller`: the controller's handlers of requests, without Raft and a network
 //! * `remedies`: turns the advice of problems into steps
-//! * `stories`, `story_project`: generate scripts about data; `ledger` judges them
+//! * `stories`, `story_project`: generate scripts about data; `ledger` judges them; `guards`: fixed ones
 //! * `text`: the layout of the output
 
 mod api;
@@ -15,6 +15,7 @@ mod controller;
 mod deploy;
 mod disk;
 mod findings;
+mod guards;
 mod ledger;
 mod machine;
 mod registry;

@@ -15,10 +15,10 @@ const DEFAULT_SEEDS: u64 = 24;
 const CHAPTERS: usize = 6;
 const NODES: [&str; 3] = ["a1", "a2", "a3"];
 
-type Outcome = Result<(), (Breach, String)>;
+pub type Outcome = Result<(), (Breach, String)>;
 
-struct Story {
-    session: Session,
+pub struct Story {
+    pub session: Session,
     rng: Rng,
     project: Project,
     ledger: Ledger,
@@ -27,7 +27,7 @@ struct Story {
 }
 
 impl Story {
-    fn new(kind: StorageKind, seed: u64) -> Self {
+    pub fn new(kind: StorageKind, seed: u64) -> Self {
         Story {
             session: Session::new().expect("a temporary directory can be written"),
             rng: Rng::with_seed(seed),
@@ -37,23 +37,30 @@ impl Story {
         }
     }
 
-    async fn tell(&mut self) -> Outcome {
+    pub async fn begin(&mut self) -> Outcome {
         let nodes = NODES.map(|node| format!("node {node}\n")).concat();
         let push = self.project.format_push();
         self.run(&format!("{nodes}image web:good\nimage web:broken --exit 1\n{push}")).await;
-        self.apply().await?;
+        self.apply(/* has_failing_web */ false).await
+    }
+
+    async fn tell(&mut self) -> Outcome {
+        self.begin().await?;
         for _ in 0..CHAPTERS {
             match self.rng.u8(..10) {
-                0 => self.undo().await?,
+                0 => self.undo("").await?,
                 1 => self.remove_and_apply().await?,
-                2 => self.reboot().await?,
+                2 => {
+                    let node = NODES[self.rng.usize(..NODES.len())];
+                    self.reboot(node).await?;
+                }
                 _ => self.edit_and_apply().await?,
             }
         }
         Ok(())
     }
 
-    async fn run(&mut self, steps: &str) {
+    pub async fn run(&mut self, steps: &str) {
         let Ok(lines) = script::parse(steps) else { panic!("the steps are invalid:\n{steps}") };
         self.session.output += &steps
             .lines()
@@ -69,9 +76,12 @@ impl Story {
         self.session.notes.iter().any(|note: &PlannedNote| note.kind == "data" && note.is_warning)
     }
 
-    async fn edit(&mut self) {
-        for _ in 0..self.rng.u8(1..=2) {
-            let edit = Edit::choose(&mut self.rng);
+    fn choose_edits(&mut self) -> Vec<Edit> {
+        (0..self.rng.u8(1..=2)).map(|_| Edit::choose(&mut self.rng)).collect()
+    }
+
+    pub async fn edit(&mut self, edits: &[Edit]) {
+        for &edit in edits {
             self.has_other_data_in_files |= edit == Edit::ChangeMount;
             let pushes = self.project.edit(edit);
             self.run(&pushes).await;
@@ -79,12 +89,13 @@ impl Story {
     }
 
     async fn edit_and_apply(&mut self) -> Outcome {
-        self.edit().await;
-        self.project.has_failing_web = self.rng.u8(..3) == 0;
-        self.apply().await
+        let (edits, has_failing_web) = (self.choose_edits(), self.rng.u8(..3) == 0);
+        self.edit(&edits).await;
+        self.apply(has_failing_web).await
     }
 
-    async fn apply(&mut self) -> Outcome {
+    pub async fn apply(&mut self, has_failing_web: bool) -> Outcome {
+        self.project.has_failing_web = has_failing_web;
         self.run(&format!("{}apply\n", self.project.format_file())).await;
         let mut has_warned = self.has_warned();
         if self.project.kind == StorageKind::Image && self.has_other_data_in_files {
@@ -105,8 +116,8 @@ impl Story {
         self.judge(consent)
     }
 
-    async fn undo(&mut self) -> Outcome {
-        self.run(&format!("undo {}\n", self.project.stack)).await;
+    pub async fn undo(&mut self, options: &str) -> Outcome {
+        self.run(&format!("undo {}{options}\n", self.project.stack)).await;
         self.has_other_data_in_files = true;
         self.judge(Consent { takes_other_data: self.has_warned(), tag: None, takes_any_image: true })
     }
@@ -123,16 +134,16 @@ impl Story {
                 self.ledger = Ledger::default();
             }
         } else {
-            self.edit().await;
+            let edits = self.choose_edits();
+            self.edit(&edits).await;
         }
         // A first release has nothing to return to.
-        self.project.has_failing_web = false;
-        self.apply().await
+        self.apply(/* has_failing_web */ false).await
     }
 
-    async fn reboot(&mut self) -> Outcome {
-        let node = NODES[self.rng.usize(..NODES.len())];
-        self.run(&format!("lose {node}\nreturn {node}\n")).await;
+    /// Reboots a node, whose disk with the absolute paths comes late.
+    pub async fn reboot(&mut self, node: &str) -> Outcome {
+        self.run(&format!("lose {node}\nunmount {node}\nreturn {node}\nmount {node}\n")).await;
         self.judge(Consent::default())
     }
 

@@ -1,0 +1,85 @@
+//! The table of guards by kinds of storage. Each test is a row, and tells its story once for each kind.
+
+use crate::{
+    stories::{Outcome, Story},
+    story_project::{Edit, StorageKind},
+};
+
+/// Starts the database with each kind of storage, and goes on with `tell`.
+fn check_row(tell: impl AsyncFn(&mut Story) -> Outcome) {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().build().expect("it needs no I/O");
+    for kind in StorageKind::ALL {
+        let mut story = Story::new(kind, /* seed */ 0);
+        let outcome = runtime.block_on(async {
+            story.begin().await?;
+            tell(&mut story).await
+        });
+        assert_eq!(outcome, Ok(()), "with {kind:?}:\n{}", story.session.output);
+    }
+}
+
+/// Checks edits in a release that succeeds, and in one whose web server fails.
+fn check_edits(edits: &[Edit]) {
+    for has_failing_web in [false, true] {
+        check_row(async |story| {
+            story.edit(edits).await;
+            story.apply(has_failing_web).await
+        });
+    }
+}
+
+#[test]
+fn a_renamed_service_keeps_its_data_and_is_its_only_writer() {
+    check_edits(&[Edit::RenameService]);
+}
+
+#[test]
+fn no_earlier_image_returns_to_the_data() {
+    check_edits(&[Edit::Upgrade]);
+    check_edits(&[Edit::Upgrade, Edit::RenameService]);
+}
+
+#[test]
+fn other_data_comes_only_after_a_warning_and_then_stays() {
+    check_edits(&[Edit::ChangeMount]);
+    check_edits(&[Edit::ChangeMount, Edit::RenameService]);
+}
+
+#[test]
+fn a_second_replica_finds_the_data_of_the_first() {
+    check_edits(&[Edit::Replicas]);
+}
+
+#[test]
+fn data_keeps_its_image_when_the_tag_has_moved() {
+    check_edits(&[Edit::MoveTag, Edit::Variable]);
+    check_edits(&[Edit::MoveTag, Edit::RenameService]);
+}
+
+#[test]
+fn data_and_its_image_outlast_their_stack() {
+    for edits in [[Edit::MoveTag], [Edit::RenameService]] {
+        check_row(async |story| {
+            story.run("down shop --detach\n").await;
+            story.edit(&edits).await;
+            story.apply(/* has_failing_web */ false).await
+        });
+    }
+}
+
+#[test]
+fn an_undo_across_a_rename_starts_no_second_writer() {
+    check_row(async |story| {
+        for edit in [Edit::RenameService, Edit::Upgrade] {
+            story.edit(&[edit]).await;
+            story.apply(/* has_failing_web */ false).await?;
+        }
+        story.undo(" --to 1").await
+    });
+}
+
+#[test]
+fn a_database_waits_for_its_node_and_its_disk() {
+    check_row(async |story| story.reboot("a1").await);
+}
