@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     directories::list_outer_paths,
-    model::{DataRecord, DataWriter, ServiceName},
+    model::{DataId, DataRecord, DataWriter, ServiceName},
     state::State,
 };
 use std::{
@@ -71,6 +71,9 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
                 replaced.map(|old| old.image.clone()).or_else(|| find_recorded_image(comparison, used)),
                 !is_rename,
             )
+        } else if matches!(used.data, DataId::Path(_)) {
+            // A directory around or within written data has no record of its own.
+            (None, true)
         } else {
             continue;
         };
@@ -135,6 +138,7 @@ fn list_other_writers(comparison: &Comparison<'_>, used: &Use) -> BTreeSet<Servi
             && (place.starts_with(other_place) || other_place.starts_with(place))
             && has_tasks(comparison.after, &other.service)
             && !has_shared(&other.service)
+            && comparison.before.may_be_written(&other.data)
     });
     others.take(MAX_OTHER_WRITERS).map(|other| other.service.clone()).collect()
 }

@@ -26,6 +26,7 @@ mod containers;
 mod controllers;
 mod convergence;
 mod csi;
+mod data_effects;
 mod data_images;
 mod data_records;
 mod data_rollbacks;

@@ -1,22 +1,26 @@
 //! Stops, starts and removes stacks, and changes the image of a service.
 
 use futures::future::join_all;
+use maud::html;
 use tonic::Status;
 use wharf_client::request_id;
 use wharf_cluster::{access::Action, model::RUN_STACK};
 use wharf_proto::{
     display::{service_image, strip_digest},
+    plans::describe_unshown_losses,
     remarks::list_remarks,
     v1::{
         ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec, StartContainer,
         StopContainer, Task, interaction::What, server_frame::Frame,
     },
 };
+use wharf_units::text::clean_message;
 
 use super::{Reply, check_typed_name};
 use crate::{
     api::{Result, Visitor, list_request},
     compose,
+    html::buttons::render_button,
     route::Fields,
     stopping::{Switch, is_lasting_container},
 };
@@ -144,7 +148,11 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
     let mut text = match pinned.filter(|pinned| *pinned != current_image) {
         Some(pinned) => {
             let plan = visitor.client().plan_changes(&changes, /* show_values */ false).await?;
-            apply_changes(visitor, changes, version).await?;
+            let accepts_loss = !form.get("accept-loss").is_empty();
+            if plan.has_unshown_loss && !accepts_loss {
+                return Ok(ask_for_loss(name, &pinned, &describe_unshown_losses(&plan)));
+            }
+            apply_changes(visitor, changes, version, accepts_loss).await?;
             let mut text = format!("Updating {name} to {}.", strip_digest(&pinned));
             text.extend(
                 list_remarks(&plan).iter().map(|remark| format!(" {}: {}.", remark.heading, remark.text)),
@@ -157,12 +165,33 @@ pub(super) async fn set_image(visitor: &Visitor, form: &Fields, registry: Option
     Ok(Reply::done(&text))
 }
 
+/// Returns the notice about the losses that a pinned image would bring, with the button that accepts them.
+fn ask_for_loss(service: &str, image: &str, losses: &str) -> Reply {
+    let fields = [("name", service), ("image", image), ("accept-loss", "on")];
+    let question = format!("Update {service} although it loses data?");
+    Reply::Show(html! {
+        div #notice role="status" {
+            p .bad {
+                span { (clean_message(losses)) ". Nothing was changed." }
+                button type="button" data-dismiss { "Close" }
+            }
+            (render_button("set-image", &fields, "Accept the loss, and update", &question))
+        }
+    })
+}
+
 /// Replaces the specs of some services, if their stack still has this version.
-async fn apply_changes(visitor: &Visitor, changes: StackSpec, version: u64) -> Result<()> {
+async fn apply_changes(
+    visitor: &Visitor,
+    changes: StackSpec,
+    version: u64,
+    accepts_loss: bool,
+) -> Result<()> {
     let request = ApplyStackRequest {
         request_id: request_id(),
         expected_version: Some(version),
         changes: Some(changes),
+        accepts_loss,
         ..ApplyStackRequest::default()
     };
     visitor.api().apply_stack(request).await.map(drop)

@@ -1,0 +1,279 @@
+//! The check of a finished change: which effects on written data it names, for each kind of storage.
+
+use crate::{
+    data_records::{DB, PATH, VOLUME, create_service, write},
+    world::{
+        World,
+        spec::{modify, replicated},
+    },
+};
+use std::sync::Arc;
+use wharf_cluster::{
+    command::{Command, ImageVolumeReport, TaskReport},
+    data_effects::{DeclaredVolumes, apply_command, list_images_to_read, predict_data_effects},
+    ids::Millis,
+    model::{
+        BackupPolicy, FileSpec, Mode, MountKind, Schedule, ServiceSpec, StackSpec, StandbyPolicy, VolumeSpec,
+    },
+};
+
+/// Sources of mounts, each with another one of its kind.
+const SOURCES: [(&str, &str); 3] =
+    [(VOLUME, "shop_other"), (PATH, "/srv/other"), ("shop_data-{{.Task.Slot}}", "shop_other-{{.Task.Slot}}")];
+const NONE: [&str; 0] = [];
+
+fn create_stack(name: &str, services: Vec<(&str, ServiceSpec)>) -> StackSpec {
+    let services = services.into_iter().map(|(name, spec)| (name.to_owned(), spec)).collect();
+    StackSpec { name: name.to_owned(), services, ..StackSpec::default() }
+}
+
+fn apply(world: &mut World, spec: StackSpec) {
+    world.request(Command::ApplyStack { spec, expected_version: None }).expect("the spec is valid");
+    world.run_for(60_000);
+}
+
+/// Returns a world in which each service of `shop` has written to `/data`.
+fn start(services: Vec<(&str, ServiceSpec)>) -> World {
+    let mut world = World::at_newest_level(1);
+    let names = Vec::from_iter(services.iter().map(|(name, _)| format!("shop/{name}")));
+    apply(&mut world, create_stack("shop", services));
+    for name in names {
+        write(&mut world, &name);
+    }
+    world
+}
+
+/// Returns a world in which `shop/db` has written to the `VOLUME /data` of its image.
+fn start_with_image_volume() -> World {
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, create_stack("shop", vec![("db", replicated("db:1", 1))]));
+    let volumes = ImageVolumeReport { written: ["/data".to_owned()].into(), ..ImageVolumeReport::default() };
+    let last = world.delivered_reports.last().expect("the task has reported").clone();
+    let reports = vec![TaskReport { image_volumes: Some(Arc::new(volumes)), ..last }];
+    world.propose(Command::ReportTasks { reports }).expect("reports are never rejected");
+    write(&mut world, DB);
+    world
+}
+
+fn take_down(world: &mut World) {
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).expect("the stack exists");
+    world.run_for(60_000);
+}
+
+/// Returns `SERVICE KIND` for each effect, with `!` if the file does not show it.
+fn predict_with(world: &World, spec: StackSpec, images: &[(&str, &str)]) -> Vec<String> {
+    let declared: DeclaredVolumes = images
+        .iter()
+        .map(|(image, paths)| ((*image).to_owned(), paths.split_whitespace().map(str::to_owned).collect()))
+        .collect();
+    let stack = spec.name.clone();
+    let command = Command::ApplyStack { spec, expected_version: None };
+    let effects = predict_data_effects(&world.state, &command, &stack, &declared).expect("the spec is valid");
+    let lines = effects.iter().map(|effect| {
+        let mark = if effect.is_shown_by_file { "" } else { "!" };
+        format!("{} {}{mark}", effect.service.service, effect.kind.to_keyword())
+    });
+    lines.collect()
+}
+
+fn predict(world: &World, services: Vec<(&str, ServiceSpec)>) -> Vec<String> {
+    predict_with(world, create_stack("shop", services), &[])
+}
+
+#[test]
+fn each_kind_of_storage_has_the_same_effects() {
+    for (source, other) in SOURCES {
+        let db = |image| create_service(image, source);
+        let world = start(vec![("db", db("db:1"))]);
+        let check = |services, expected: &[&str]| assert_eq!(predict(&world, services), expected, "{source}");
+        check(vec![("db", db("db:1"))], &NONE);
+        check(vec![("postgres", db("db:1"))], &NONE);
+        check(vec![("db", db("db:2"))], &["db another-image"]);
+        check(vec![("postgres", db("db:2"))], &["postgres another-image"]);
+        check(vec![("db", create_service("db:1", other))], &["db other-data"]);
+        check(vec![("db", replicated("db:1", 1))], &["db left-behind"]);
+        check(vec![("web", replicated("web:1", 1))], &["db left-behind"]);
+        check(vec![("db", db("db:1")), ("copy", db("db:1"))], &["copy another-writer"]);
+    }
+}
+
+#[test]
+fn data_that_no_task_has_started_on_has_no_effects() {
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", vec![("db", create_service("db:1", VOLUME))]).unwrap();
+    assert_eq!(predict(&world, vec![("db", create_service("db:2", "shop_other"))]), NONE);
+}
+
+#[test]
+fn the_record_tells_what_a_removed_stack_has_used_last() {
+    for (source, other) in SOURCES {
+        let mut world = start(vec![("db", create_service("db:1", other))]);
+        apply(&mut world, create_stack("shop", vec![("db", create_service("db:1", source))]));
+        write(&mut world, DB);
+        take_down(&mut world);
+        let check = |name, spec, expected: &[&str]| {
+            assert_eq!(predict(&world, vec![(name, spec)]), expected, "{source}")
+        };
+        check("db", create_service("db:1", source), &NONE);
+        check("db", create_service("db:2", source), &["db another-image"]);
+        check("postgres", create_service("db:2", source), &["postgres another-image"]);
+        check("db", create_service("db:1", other), &["db other-data"]);
+    }
+}
+
+#[test]
+fn sharing_that_has_existed_is_no_further_writer() {
+    let share = |image| create_service(image, VOLUME);
+    let mut world = start(vec![("web", share("app:1")), ("worker", share("app:1"))]);
+    assert_eq!(predict(&world, vec![("web", share("app:1")), ("jobs", share("app:1"))]), NONE);
+    assert_eq!(predict(&world, vec![("web", share("app:1"))]), NONE);
+    let reader = modify(share("nginx:1"), |spec| spec.template.container.mounts[0].read_only = true);
+    assert_eq!(
+        predict(&world, vec![("web", share("app:1")), ("worker", share("app:1")), ("nginx", reader)]),
+        NONE
+    );
+    take_down(&mut world);
+    assert_eq!(predict(&world, vec![("web", share("app:1")), ("worker", share("app:1"))]), NONE);
+}
+
+#[test]
+fn another_stack_is_a_further_writer_of_a_directory_around_the_data() {
+    let world = start(vec![("db", create_service("db:1", PATH))]);
+    let staging = |source| {
+        predict_with(&world, create_stack("staging", vec![("db", create_service("db:1", source))]), &[])
+    };
+    assert_eq!(staging(PATH), ["db another-writer"]);
+    assert_eq!(staging("/srv"), ["db another-writer"]);
+    assert_eq!(staging("/srv/db/inner"), ["db another-writer"]);
+    assert_eq!(staging("/srv/db2"), NONE);
+    assert_eq!(staging("/"), NONE);
+}
+
+#[test]
+fn a_second_replica_is_named_once_and_only_for_shared_data() {
+    let scale = |source, replicas| {
+        modify(create_service("db:1", source), |spec| spec.mode = Mode::Replicated { replicas })
+    };
+    let mut world = start(vec![("db", scale(VOLUME, 1))]);
+    assert_eq!(predict(&world, vec![("db", scale(VOLUME, 2))]), ["db more-tasks"]);
+    apply(&mut world, create_stack("shop", vec![("db", scale(VOLUME, 2))]));
+    assert_eq!(predict(&world, vec![("db", scale(VOLUME, 3))]), NONE);
+
+    let world = start(vec![("db", scale(SOURCES[2].0, 2))]);
+    for replicas in [0, 1, 3] {
+        assert_eq!(predict(&world, vec![("db", scale(SOURCES[2].0, replicas))]), NONE);
+    }
+}
+
+#[test]
+fn another_subpath_is_other_data() {
+    let mount = |subpath: &str| {
+        let kind = MountKind::Volume {
+            name: Some(VOLUME.to_owned()),
+            nocopy: false,
+            subpath: Some(subpath.to_owned()),
+        };
+        modify(create_service("db:1", VOLUME), |spec| spec.template.container.mounts[0].kind = kind)
+    };
+    let world = start(vec![("db", mount("first"))]);
+    assert_eq!(predict(&world, vec![("db", mount("second"))]), ["db other-data"]);
+    assert_eq!(predict(&world, vec![("db", mount("first")), ("copy", mount("second"))]), NONE);
+}
+
+#[test]
+fn no_file_shows_that_an_image_moves_its_volume() {
+    let update = |world: &World, spec, paths| {
+        predict_with(world, create_stack("shop", vec![("db", spec)]), &[("db:1", "/data"), ("db:2", paths)])
+    };
+    let mut world = start_with_image_volume();
+    let bare = || replicated("db:2", 1);
+    assert_eq!(update(&world, bare(), "/data/"), ["db another-image"]);
+    assert_eq!(update(&world, bare(), "/other"), ["db volume-moved!"]);
+    assert_eq!(update(&world, bare(), ""), ["db volume-moved!"]);
+    assert_eq!(predict(&world, vec![("db", bare())]), ["db unread-image", "db another-image"]);
+    let following = modify(create_service("db:2", "shop_db_data-1"), |spec| {
+        "/other".clone_into(&mut spec.template.container.mounts[0].target);
+    });
+    assert_eq!(update(&world, following, "/other"), ["db another-image"]);
+    take_down(&mut world);
+    assert_eq!(update(&world, bare(), "/other"), ["db volume-moved!"]);
+
+    // A named volume stays at the old path, where the program no longer looks.
+    let world = start(vec![("db", create_service("db:1", VOLUME))]);
+    let named = || create_service("db:2", VOLUME);
+    assert_eq!(update(&world, named(), "/other"), ["db volume-moved!", "db another-image"]);
+    for harmless in ["", "/data /cache"] {
+        assert_eq!(update(&world, named(), harmless), ["db another-image"]);
+    }
+}
+
+#[test]
+fn the_volume_of_an_image_is_lost_unseen_only_if_its_program_goes_on() {
+    let world = start_with_image_volume();
+    assert_eq!(predict(&world, vec![("db", create_service("db:1", VOLUME))]), ["db other-data!"]);
+    assert_eq!(predict(&world, vec![("db", create_service("db:1", "shop_db_data-1"))]), NONE);
+    assert_eq!(predict(&world, vec![("postgres", replicated("db:1", 1))]), NONE);
+    assert_eq!(predict(&world, vec![("web", replicated("web:1", 1))]), ["db left-behind"]);
+    let ambiguous = vec![("first", replicated("db:1", 1)), ("second", replicated("db:1", 1))];
+    assert_eq!(predict(&world, ambiguous), ["db left-behind!"]);
+    let disposable = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.disposable_paths.insert("/data".to_owned());
+    });
+    assert_eq!(predict(&world, vec![("db", disposable)]), ["db left-behind"]);
+}
+
+#[test]
+fn only_the_images_of_changed_services_with_data_are_read() {
+    let world = start(vec![("db", create_service("db:1", VOLUME)), ("web", replicated("web:1", 1))]);
+    let list = |db| {
+        let spec =
+            create_stack("shop", vec![("db", create_service(db, VOLUME)), ("web", replicated("web:2", 1))]);
+        let after =
+            apply_command(&world.state, &Command::ApplyStack { spec, expected_version: None }).unwrap();
+        Vec::from_iter(list_images_to_read(&world.state, &after, "shop"))
+    };
+    assert_eq!(list("db:1"), NONE);
+    assert_eq!(list("db:2"), ["db:1", "db:2"]);
+}
+
+#[test]
+fn a_new_stack_name_is_told_of_the_volume_under_the_old_one() {
+    let mut world = start(vec![("db", create_service("db:1", VOLUME))]);
+    take_down(&mut world);
+    let store = |source| {
+        predict_with(&world, create_stack("store", vec![("db", create_service("db:1", source))]), &[])
+    };
+    assert_eq!(store("store_data"), ["db other-stack"]);
+    assert_eq!(store("store_cache"), NONE);
+    assert_eq!(store(VOLUME), NONE);
+}
+
+#[test]
+fn backups_and_standbys_end_with_their_keys_or_their_declaration() {
+    let declare = |volume: Option<VolumeSpec>| {
+        let mut spec = create_stack("shop", vec![("db", create_service("db:1", VOLUME))]);
+        spec.volumes.extend(volume.map(|volume| (VOLUME.to_owned(), volume)));
+        let secret =
+            FileSpec { version: "1".to_owned(), data: Some(vec![1].into()), size: 1, ..FileSpec::default() };
+        spec.secrets.insert("password".to_owned(), secret);
+        spec
+    };
+    let back_up = |schedule| {
+        let secrets = [("password".to_owned(), "password".to_owned())].into();
+        let policy =
+            BackupPolicy { repository: "/backups".to_owned(), secrets, schedule, ..BackupPolicy::default() };
+        Some(VolumeSpec { backup: Some(Arc::new(policy)), ..VolumeSpec::default() })
+    };
+    let hourly = || back_up(Some(Schedule { cron: "@hourly".to_owned(), ..Schedule::default() }));
+    let mut world = start(vec![("db", create_service("db:1", VOLUME))]);
+    apply(&mut world, declare(hourly()));
+    assert_eq!(predict_with(&world, declare(hourly()), &[]), NONE);
+    let external = VolumeSpec { external: true, ..VolumeSpec::default() };
+    for volume in [None, Some(VolumeSpec::default()), Some(external), back_up(None)] {
+        assert_eq!(predict_with(&world, declare(volume), &[]), ["db backup-ends"]);
+    }
+
+    let standby = Some(StandbyPolicy { max_loss: Millis::from_secs(60) });
+    apply(&mut world, declare(Some(VolumeSpec { standby, ..VolumeSpec::default() })));
+    assert_eq!(predict_with(&world, declare(Some(VolumeSpec::default())), &[]), ["db standby-ends"]);
+}
