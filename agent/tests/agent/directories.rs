@@ -26,6 +26,17 @@ fn collect_files(files: &[(&str, &str)]) -> Files {
     files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect()
 }
 
+fn create_listing(files: &Files) -> ProjectListing {
+    ProjectListing::from_entries(files.iter().map(|(path, text)| ProjectEntry {
+        path: path.clone(),
+        mode: 0o640,
+        size: text.len() as u64,
+        chunks: vec![digest_chunk(text.as_bytes())],
+        modified: TIME,
+        ..ProjectEntry::default()
+    }))
+}
+
 struct Node {
     volumes: TempDir,
     copy: DirectoryCopy,
@@ -50,14 +61,7 @@ impl Node {
     fn merge(&self, files: &Files, lineage: &str) {
         let chunks: BTreeMap<String, &String> =
             files.values().map(|text| (digest_chunk(text.as_bytes()), text)).collect();
-        let listing = ProjectListing::from_entries(files.iter().map(|(path, text)| ProjectEntry {
-            path: path.clone(),
-            mode: 0o640,
-            size: text.len() as u64,
-            chunks: vec![digest_chunk(text.as_bytes())],
-            modified: TIME,
-            ..ProjectEntry::default()
-        }));
+        let listing = create_listing(files);
         let delivery = Delivery {
             subpath: "",
             listing: Some(&listing),
@@ -199,6 +203,42 @@ fn a_write_to_any_file_of_the_largest_mount_is_found() {
     println!("the check of 2,000 entries takes {:?}", start.elapsed());
     node.write("1234", "b");
     assert!(!node.copy.check_unwritten().unwrap());
+}
+
+#[test]
+fn an_edit_is_found_before_the_merge_which_then_follows_the_choice() {
+    for (takes_project, expected) in [
+        (true, [("a", "edited"), ("b", "new"), ("inner/c", "new")].as_slice()),
+        (false, &[("a", "generated"), ("b", "new")]),
+    ] {
+        let node = Node::new();
+        let check = |files: &Files| node.copy.check_delivery("", &create_listing(files)).unwrap();
+        node.merge(&collect_files(&[("b", "old"), ("inner/c", "old")]), "first");
+        node.write("a", "generated");
+        fs::remove_file(node.locate("content/inner/c")).unwrap();
+        let before = node.read("content", &PATHS);
+        let project = collect_files(&[("a", "edited"), ("b", "new"), ("inner/c", "new")]);
+        assert_eq!(check(&project), ["a", "inner/c"]);
+        assert_eq!(node.copy.list_conflicts(), ["a", "inner/c"]);
+        assert_eq!(node.copy.resolve_conflicts(takes_project).unwrap(), ["a", "inner/c"]);
+        assert_eq!(node.read("content", &PATHS), before, "only the next merge changes files");
+        assert_eq!(check(&project), [""; 0]);
+        node.merge(&project, "first");
+        assert_eq!(node.read("content", &PATHS), collect_files(expected));
+        assert_eq!(node.copy.list_conflicts(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_choice_holds_only_for_its_edit_and_a_withdrawn_edit_is_forgotten() {
+    let node = Node::new();
+    let check = |text| node.copy.check_delivery("", &create_listing(&collect_files(&[("a", text)]))).unwrap();
+    node.write("a", "generated");
+    assert_eq!(check("first"), ["a"]);
+    node.copy.resolve_conflicts(/* takes_project */ true).unwrap();
+    assert_eq!(check("second"), ["a"]);
+    assert_eq!(check("generated"), [""; 0]);
+    assert_eq!(node.copy.list_conflicts(), [""; 0]);
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn names_and_addresses_work_as_under_docker_compose() {
     check_checks_that_need_each_other(&cluster);
     check_tasks_before_health(&cluster);
     check_servers_on_own_names(&cluster);
-    check_fixed_source(&cluster);
+    check_fixed_source(&cluster, &image);
 }
 
 fn check_checks_that_need_each_other(cluster: &Cluster) {
@@ -185,7 +185,7 @@ fn check_servers_on_own_names(cluster: &Cluster) {
     }
 }
 
-fn check_fixed_source(cluster: &Cluster) {
+fn check_fixed_source(cluster: &Cluster, image: &str) {
     cluster.wait_for_running("fixed/webmail", 1, 60);
     let read_log = || cluster.run_ok(&["logs", "fixed/webmail"]);
     let log = wait_until("the first request has ended", 30, read_log, |log| !log.trim().is_empty());
@@ -194,4 +194,21 @@ fn check_fixed_source(cluster: &Cluster) {
     for address in ["far", "far-1"] {
         wait_for_answer(cluster, "fixed/webmail", address, "far-1 172.28.0.248");
     }
+    // The program sees this address itself, also after an update and on another node.
+    let check_own_address = || {
+        assert_eq!(cluster.run_line("exec fixed/webmail -- hostname -i").trim(), "172.28.0.248");
+        cluster.run_line("exec --detach fixed/webmail -- httpd -f -p 172.28.0.248:81 -h /etc");
+        for (client, server) in [("fixed/near", "near"), ("fixed/far", "far")] {
+            let ask = || cluster.fetch_from_task(client, "172.28.0.248:81/hostname");
+            wait_until("it listens at its address", 30, ask, |answer| answer.is_some());
+            wait_for_answer(cluster, "fixed/webmail", server, &format!("{server}-1 172.28.0.248"));
+        }
+    };
+    check_own_address();
+    cluster.run_line("restart fixed/webmail");
+    check_own_address();
+    let moved = FIXED.replace("248}}\n    deploy: *first", "248}}\n    deploy: *second");
+    cluster.apply(&format!("{BASE}{moved}").replace("IMAGE", image));
+    assert_eq!(cluster.running_tasks("fixed/webmail")[0].node, "a2");
+    check_own_address();
 }

@@ -227,17 +227,14 @@ fn check_shared_files(cluster: &Cluster, notes: &Project<'_>) {
 
     notes.write("main.py", &PROGRAM.replace("VERSION", "NEW"));
     notes.write("settings", "2");
-    assert_contains(&notes.apply(&[]), &["./main.py: changed"]);
-    assert_eq!(add_note("notes/app.1", "three"), "NEW one two three\n");
+    cluster.expect_refusal(&format!("apply --yes -f {}", notes.file()), "have changed ./settings;");
+    assert_eq!(add_note("notes/app.1", ""), "VERSION one two\n");
     let read_status = || cluster.read_status("notes");
     wait_until("the conflict is listed", 60, read_status, |text| text.contains("have changed ./settings"));
-    let data = |index| cluster.agent_dirs(index).1.join("volumes/notes_project.dir/_data");
-    let kept =
-        (0..2).find_map(|index| fs::read_to_string(data(index).join("conflicts/content/settings")).ok());
-    assert_eq!(
-        (run_in(cluster, "notes/app.1", "cat /app/settings").as_str(), kept.as_deref()),
-        ("mine", Some("2"))
-    );
+    cluster.run_line("volume resolve notes_project.dir --keep container");
+    assert_contains(&notes.apply(&[]), &["./main.py: changed"]);
+    assert_eq!(add_note("notes/app.1", "three"), "NEW one two three\n");
+    assert_eq!(run_in(cluster, "notes/app.1", "cat /app/settings"), "mine");
 
     cluster.run_line("rollout undo notes/app");
     assert_eq!(add_note("notes/app.1", ""), "VERSION one two three\n");
@@ -322,15 +319,13 @@ fn check_large_files(cluster: &Cluster, large: &Project<'_>) {
     // The uploaded files become few enough to travel. No rollback could restore them, so they stay.
     fs::remove_file(large.directory.join("videos/first")).unwrap();
     large.write("videos/index", "2");
+    cluster.expect_refusal(&format!("apply --yes -f {}", large.file()), "have changed ./videos/index;");
+    cluster.run_line("volume resolve large_dir.videos --keep container");
     assert_contains(&large.apply(&[]), &["./videos (index) is merged", "uploaded once or that containers"]);
     assert_eq!(
         run_in(cluster, "large/app.1", "cat /videos/index; wc -c </videos/first"),
         format!("1{size}\n")
     );
-    let read_status = || cluster.read_status("large");
-    wait_until("the conflict is listed", 60, read_status, |text| {
-        text.contains("file-conflict:large_dir.videos")
-    });
 
     // A new stack begins with the database.
     assert_contains(&large.apply_as("second"), &["reach it, except those of app.db"]);
@@ -440,6 +435,8 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
     assert_eq!(run_in(cluster, "local/db.1", "cat /pg/base/table"), "tea rice");
 
     cluster.run_line("down local --yes");
+    let plan = cluster.run_ok(&["plan", "-p", "renamed", "-f", &local.file()]);
+    assert_contains(&plan, &["./pgdata is used in place"]);
     cluster.run_line("volume rm local_dir.pgdata --yes");
     let volume = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata");
     wait_until("the node removes the volume", 60, || volume.exists(), |exists| !exists);
@@ -474,6 +471,13 @@ fn check_copies_in_place(cluster: &Cluster, local: &Project<'_>) {
     let snapshots = cluster.agent_dirs(0).1.join("volumes/local_dir.pgdata/snapshots");
     let previous = snapshots.join(snapshot.trim()).join("_data/content/later");
     assert_eq!(fs::read_to_string(previous).unwrap(), "new");
+
+    // A new machine would lack the directory, too.
+    cluster.run_line("scale local/db=0");
+    fs::remove_dir_all(&directory).unwrap();
+    cluster.run_line("volume restore local_dir.pgdata --backup latest --yes");
+    cluster.run_line("scale local/db=1");
+    assert_eq!(run_when_ready(cluster, "local/db.1", "cat /base/table"), "tea rice");
 }
 
 /// Replicas that can write to a directory share one copy of it, even before the first write.

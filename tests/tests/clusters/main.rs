@@ -45,6 +45,7 @@ mod docker_services;
 mod docker_tools;
 mod docker_user_images;
 mod durable_writes;
+mod edited_files;
 mod encrypted_files;
 mod failing_disks;
 mod feature_levels;

@@ -468,8 +468,12 @@ fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
     }
     cluster.run_line("exec split/one.1 -- cp /etc/version /files/page");
     fs::create_dir_all(cluster.path("files")).expect("a directory can be created");
+    // The apply stops at the conflict, so the other change comes without the file.
+    let file = write_stack(cluster, &SPLIT.replace("node.hostname == a2", ""), image);
+    let apply = format!("apply --yes --detach -f {file}");
+    cluster.run_line(&apply);
     cluster.write_file("files/page", "page");
-    apply_detached(cluster, &SPLIT.replace("node.hostname == a2", ""), image);
+    cluster.expect_refusal(&apply, "have changed ./files/page");
     let copy = cluster.agent_dirs(1).1.join("volumes/split_dir.files/_data/content");
     fs::create_dir_all(copy).expect("a directory can be created");
     observer.expect(
@@ -484,7 +488,9 @@ fn split_paths(cluster: &Cluster, observer: &Observer, image: &str) {
         "file-conflict:split_dir.files",
         "wharf volume resolve split_dir.files --keep project",
     );
-    assert_eq!(cluster.run_line("exec split/one.1 -- cat /files/page"), "page");
+    cluster.run_line(&apply);
+    let read_page = || cluster.run(&["exec", "split/one.1", "--", "cat", "/files/page"]).stdout;
+    wait_until("the project's version arrives", 60, read_page, |text| text == b"page");
     assert_eq!(cluster.run_line("exec split/one.1 -- stat -c %u /files /files/page"), "991\n991\n");
     cluster.expect_refusal("volume resolve split_dir.files --keep container", "has no file that");
     let command = operator.find_command(cluster, "path-split:split/two", "wharf volume use");

@@ -5,7 +5,7 @@ use crate::world::{
     spec::{modify, replicated},
 };
 use wharf_cluster::{
-    model::{RestartCondition, ServiceSpec, StackSpec},
+    model::{NetworkUse, Order, RestartCondition, ServiceSpec, StackSpec},
     preview::describe_compose_differences,
 };
 
@@ -33,4 +33,20 @@ fn a_difference_is_named_once() {
     assert!(notes[0].1.contains("runs it again") && notes[1].1.contains("processor time"), "{notes:?}");
     world.apply("shop", vec![("web", changed.clone())]).unwrap();
     assert_eq!(describe(&world, &changed), []);
+}
+
+#[test]
+fn a_plan_says_if_a_container_does_not_get_its_fixed_address() {
+    let world = World::at_newest_level(1);
+    for (replicas, order, is_own) in
+        [(1, Order::StopFirst, true), (2, Order::StopFirst, false), (1, Order::StartFirst, false)]
+    {
+        let web = modify(replicated("web:1", replicas), |spec| {
+            let fixed = NetworkUse { address: Some([10, 82, 6, 11].into()), ..NetworkUse::default() };
+            spec.template.container.networks = [("ring".to_owned(), fixed)].into();
+            spec.update.order = order;
+        });
+        let notes = describe(&world, &web);
+        assert_eq!(notes.iter().any(|(_, text)| text.contains("sees another address")), !is_own, "{notes:?}");
+    }
 }

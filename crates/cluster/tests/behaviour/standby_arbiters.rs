@@ -1,7 +1,7 @@
 //! The third node that renews the lease of a writer in a cluster with few controllers.
 
 use crate::{
-    standbys::{DATA, lead, read_record, start},
+    standbys::{DATA, LOGS, create_stack, lead, read_record, start},
     world::World,
 };
 use std::time::Duration;
@@ -69,6 +69,54 @@ fn a_lost_arbiter_counts_until_the_writer_knows_of_its_dismissal() {
     decide(&mut world, None, &[writer, standby]);
     let record = read_record(&world);
     assert!(record.arbiter.is_none() && record.has_copy, "{record:?}");
+}
+
+#[test]
+fn an_arbiter_stays_while_it_and_the_writer_may_only_be_cut_off() {
+    let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
+    let remove = |node| Command::RemoveNode { node, force: true };
+    world.lose_node(writer);
+    world.lose_node(arbiter);
+    let advice = format!("wharf node rm {}", world.state.node_name(writer));
+    for command in [remove(arbiter), Command::UseVolume { name: DATA.to_owned(), node: standby }] {
+        let refusal = world.request(command).unwrap_err().to_string();
+        assert!(refusal.contains(&advice), "{refusal}");
+    }
+    world.request(remove(writer)).unwrap();
+    world.request(remove(arbiter)).unwrap();
+
+    let (mut world, [.., arbiter]) = start_with_arbiter();
+    world.lose_node(arbiter);
+    world.request(remove(arbiter)).expect("a writer that answers learns of the removal");
+}
+
+#[test]
+fn the_key_of_a_standby_cannot_be_removed_at_the_cost_of_the_failover() {
+    let apply = |copied: &[&str]| Command::ApplyStack { spec: create_stack(copied), expected_version: None };
+    let (mut world, writer, _) = start();
+    world.lose_node(writer);
+    let refusal = world.request(apply(&[LOGS])).unwrap_err().to_string();
+    assert!(refusal.contains("wharf volume use shop_data --node"), "{refusal}");
+    world.request(apply(&[DATA, LOGS])).unwrap();
+
+    // The cluster has not noticed the loss yet.
+    let (mut world, writer, standby) = start();
+    world.request(apply(&[])).unwrap();
+    world.lose_node(writer);
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+    assert!(world.state.volume(DATA).unwrap().data.is_on(standby));
+}
+
+#[test]
+fn a_restore_ends_a_unit_only_if_the_writer_has_reported_the_loss_of_its_store() {
+    for (held, is_lost) in [(vec![DATA.to_owned(), LOGS.to_owned()], false), (Vec::new(), true)] {
+        let (mut world, writer, standby) = start();
+        world.request(Command::RemoveNode { node: standby, force: true }).unwrap();
+        world.propose(Command::ReportVolumes { node: writer, held: Some(held) }).unwrap();
+        world.propose(Command::AcceptVolumeData { name: DATA.to_owned(), node: writer }).unwrap();
+        assert_eq!(world.state.volume(DATA).unwrap().standby.is_none(), is_lost);
+    }
 }
 
 #[test]

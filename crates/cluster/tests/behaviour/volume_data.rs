@@ -481,3 +481,27 @@ fn a_silent_cluster_creates_no_volume_that_its_backup_does_not_know() {
         assert_eq!(find_running_node(&world), Some(node));
     }
 }
+
+#[test]
+fn a_silent_cluster_starts_no_writer_of_shared_storage() {
+    let mut world = World::at_newest_level(1);
+    let [id, ca_cert, ca_key] = ["home", "certificate", "key"].map(str::to_owned);
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+    let options =
+        [("type", "nfs"), ("device", "nas:/media")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let spec = VolumeSpec { options: options.into(), ..VolumeSpec::default() };
+    world.request(Command::CreateVolume { name: VOLUME.to_owned(), spec, node: None }).unwrap();
+    world.restore_backup(world.state.clone());
+    let node = world.node(0);
+    report(&mut world, node, &[]);
+    let writer = with_volume(replicated("db:1", 1));
+    let reader = modify(writer.clone(), |spec| spec.template.container.mounts[0].read_only = true);
+    world.apply("shop", vec![("db", writer), ("web", reader)]).unwrap();
+    world.run_until_idle();
+    let reason = world.unplaced_reason("shop/db");
+    assert!(reason.contains("shared storage") && reason.contains("--original-is-gone"), "{reason}");
+    assert_eq!(world.running("shop/web").len(), 1);
+    world.request(Command::ActivateCluster).unwrap();
+    world.run_until_idle();
+    assert_eq!(find_running_node(&world), Some(node));
+}

@@ -156,6 +156,12 @@ impl Objects {
 
     fn create_interaction(&self, kind: &str) -> v1::Interaction {
         let path = || "/bin".into();
+        if kind == "copy_volume" {
+            let direction =
+                v1::copy_volume::Direction::CopyOut(v1::CopyOut { path: path(), ..Default::default() });
+            let what = What::CopyVolume(v1::CopyVolume { direction: Some(direction), volume: None });
+            return v1::Interaction { target: "shop_grpc".to_owned(), what: Some(what) };
+        }
         let what = match kind {
             "exec" => What::Exec(v1::Exec { command: vec!["true".to_owned()], ..Default::default() }),
             "attach" | "attach/output" => What::Attach(v1::Attach { input: kind == "attach", owner: false }),
