@@ -22,8 +22,10 @@ pub fn find_missing_data_problem(state: &State, data: &DataId) -> Option<Problem
         return None;
     }
     let has_backups = volume.is_some_and(|volume| state.active_backup_policy(volume).is_some());
-    let (node, service): (&Node, Option<&Service>) = record.list_missing().find_map(|id| {
-        let task = state.task(record.find_waiting_task(id)?).filter(|task| !task.is_final());
+    // A volume whose directory has vanished has the problem that lists its other copies.
+    let mut missing = record.list_missing().filter(|id| !record.has_vanished_on(*id));
+    let (node, service): (&Node, Option<&Service>) = missing.find_map(|id| {
+        let task = state.find_task_waiting_for(data, id);
         let service = task.and_then(|task| state.service(task.service)).map(|service| &**service);
         (service.is_some() || has_backups).then_some((&**state.node(id)?, service))
     })?;

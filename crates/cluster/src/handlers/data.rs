@@ -76,7 +76,7 @@ fn check_change(user: User, data: &DataId) -> Result<(), Refusal> {
 /// Returns the stacks of the services that have written data, or wait for it.
 fn list_concerned_stacks<'a>(state: &'a State, data: &DataId) -> BTreeSet<&'a str> {
     let Some(record) = state.find_data(data) else { return BTreeSet::new() };
-    let waiting = record.list_missing().filter_map(|node| state.task(record.find_waiting_task(node)?));
+    let waiting = record.list_missing().filter_map(|node| state.find_task_waiting_for(data, node));
     let waiting = waiting.filter_map(|task| state.service(task.service));
     let writers = record.list_writers().iter().filter(|writer| !writer.is_run());
     writers

@@ -4,7 +4,7 @@ pub(super) mod events;
 
 use super::{State, domain::get_mut};
 use crate::{
-    ids::ServiceId,
+    ids::{NodeId, ServiceId},
     level::Level,
     model::{
         ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, Node, Service, ServiceName,
@@ -97,6 +97,18 @@ impl State {
             DataId::Volume(name) => self.volume(name).map(|volume| &volume.data),
             DataId::Path(path) => self.paths.get(path).map(|record| &**record),
         }
+    }
+
+    /// Returns a task that waits on `node` because the data is missing there. The last one that has said so may
+    /// have ended, while others go on waiting.
+    #[must_use]
+    pub fn find_task_waiting_for(&self, id: &DataId, node: NodeId) -> Option<&Arc<Task>> {
+        let last = self.task(self.find_data(id)?.find_waiting_task(node)?);
+        last.filter(|task| !task.is_final()).or_else(|| {
+            let tasks = self.find_load(node)?.tasks.iter().filter_map(|task| self.task(*task));
+            let mut unstarted = tasks.filter(|task| task.is_wanted() && !task.status.has_started());
+            unstarted.find(|task| self.list_task_data(task).iter().any(|mount| mount.data == *id))
+        })
     }
 
     /// Returns the records of all volumes, and then those of all paths.

@@ -110,11 +110,12 @@ impl Reporter<'_> {
         }
         // An older task may still run on the directory that has gone.
         let waiting = record.find_waiting_task(self.report.node)?;
+        // A node does not check each read-only mount, so only these starts prove something without a finding.
+        let has_passed_check = self.may_have_started() && (mount.is_writable || self.task.id == waiting);
         let has_looked_since = self.task.id >= waiting
             || self.task.status.state < TaskState::Starting
             || self.state.task(waiting).is_none_or(|task| task.is_final());
-        (has_looked_since && (finding.is_some() || self.may_have_started()))
-            .then_some(DataObservation::Returned)
+        (has_looked_since && (finding.is_some() || has_passed_check)).then_some(DataObservation::Returned)
     }
 
     /// Returns that the task is a writer, or that there is nothing written.
