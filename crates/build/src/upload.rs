@@ -8,7 +8,7 @@
 //! Messages are defined in [`crate::wire`]. They are split into frames of the transport, which the caller
 //! provides. The caller also reads the node's messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 

@@ -41,7 +41,7 @@ fn written_data_keeps_its_image_after_a_rename_and_after_down_until_the_tag_chan
                 assert_eq!((find("db:latest@old"), find("db:18@new")), (None, None));
             }
             if !is_down {
-                world.request(Command::RemoveStack { name: "shop".to_owned() }).unwrap();
+                world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
                 world.run_for(60_000);
             }
         }

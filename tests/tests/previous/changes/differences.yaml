@@ -15,7 +15,7 @@
 
 - step: the pipeline asks for the newest images
   reason: the database has the newest image already
-  expect: {replaced: null}
+  expect: {replaced: ""}
 
 - step: the script undoes the failed apply
   reason: the previous version runs, which is what the undo asks for
