@@ -368,7 +368,7 @@ fn remove_obsolete_previews(
         // Another creation time means that somebody else has created a stack of this name, so that stack
         // stays.
         if state.stack(stack).is_some_and(|found| Some(found.created) == preview.stack_created) {
-            let removal = stacks::remove(stack).derive_events(&after)?;
+            let removal = stacks::remove(stack, /* removes_data */ false).derive_events(&after)?;
             for event in &removal {
                 crate::state::apply(&mut after, event);
             }
