@@ -299,9 +299,17 @@ async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose)
     let mut names = Vec::new();
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?).into_iter();
     // A stack also uses external volumes, and volumes that a user has created before it.
-    for volume in volumes
-        .filter(|volume| volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack)))
-    {
+    let volumes = Vec::from_iter(volumes.filter(|volume| {
+        volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack))
+    }));
+    // A file that declares no backups at all has chosen no volumes, so all go to the cluster's repository.
+    let has_policy =
+        volumes.iter().any(|volume| volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some()));
+    let purpose = match purpose {
+        Purpose::Backup { needs_policy } => Purpose::Backup { needs_policy: needs_policy && has_policy },
+        Purpose::Snapshot => purpose,
+    };
+    for volume in volumes {
         match find_reason_to_omit(&volume, &stack, purpose) {
             Some(reason) => eprintln!("leaving out {}: {reason}", volume.name),
             None => names.push(volume.name),
