@@ -41,8 +41,9 @@ pub enum RiskKind {
         /// Full name of the image to which the service returns.
         earlier: String,
     },
-    /// This service goes on writing the data, and has never shared it with the one that returns.
-    SecondWriter(ServiceName),
+    /// Another service goes on writing the data, and has never shared it with the one that returns. The text
+    /// names it only within its stack, because the users of this one may not know others.
+    SecondWriter(String),
     /// The service has started on the data, and would go on without it.
     LeftData,
 }
@@ -204,7 +205,9 @@ impl<'a> Check<'a> {
     fn judge(&self, effect: &DataEffect) -> Option<DataRisk> {
         let (kind, counterpart) = match &effect.kind {
             EffectKind::AnotherWriter { other } => {
-                self.is_second_writer(effect, other).then(|| (RiskKind::SecondWriter(other.clone()), None))?
+                let is_known = other.stack == effect.service.stack;
+                let name = if is_known { other.to_string() } else { "a service of another stack".to_owned() };
+                self.is_second_writer(effect, other).then_some((RiskKind::SecondWriter(name), None))?
             }
             EffectKind::AnotherImage { .. } => self.find_conversion(effect)?,
             _ if effect.cuts_off() => self.find_left_data(effect)?,

@@ -42,12 +42,23 @@ pub(super) fn avoid_missing_dependencies(scope: Scope<'_>, targets: &Targets, li
         targets.get(name).is_some_and(|target| target.spec.is_none() && target.obstacle.is_some())
     };
     let mut has_changed = false;
+    let mut absent = None;
     for (name, target) in targets.iter().filter(|(name, _)| !is_forced(scope, name)) {
         let Some((spec, reverted)) = target.spec.as_ref().zip(target.reverted) else { continue };
         let mut dependencies = spec.depends_on.iter();
         if let Some((other, _)) = dependencies.find(|(other, needed)| needed.required && stays_away(other)) {
             let reason = format!("its earlier version needs {other}, which cannot return");
             has_changed |= raise(limits, name, reverted, reason);
+            absent = absent.or(scope.find_service(name).is_none().then_some(name));
+        }
+    }
+    // The stack must not end up with neither name of a renamed service.
+    if let Some(absent) = absent {
+        for (name, _) in
+            targets.iter().filter(|(_, target)| target.spec.is_none() && target.obstacle.is_none())
+        {
+            has_changed |=
+                raise(limits, name, u64::MAX, format!("it may have replaced {absent}, which cannot return"));
         }
     }
     has_changed

@@ -130,6 +130,20 @@ fn an_undo_behind_a_rename_and_an_upgrade_leaves_the_database_and_those_who_call
 }
 
 #[test]
+fn a_renamed_application_stays_with_its_renamed_database() {
+    let mut world = create_world(DataFinding::Written);
+    for (app, db, image, other) in [("app", "db", "pg:16", "x:1"), ("api", "postgres", "pg:17", "x:2")] {
+        let caller = add_dependency(create_server("app:1"), db, Condition::Started);
+        apply(
+            &mut world,
+            vec![(app, caller), (db, create_writer(image, "shop_one")), ("x", create_server(other))],
+        );
+    }
+    undo(&mut world, None);
+    assert_eq!(describe(&world), "api=app:1 postgres=pg:17 x=x:1");
+}
+
+#[test]
 fn a_separate_change_of_a_renamed_database_keeps_its_old_name_away() {
     let mut world = create_world(DataFinding::Written);
     let db = create_writer("pg:16", "shop_one");
