@@ -1,7 +1,7 @@
 //! Checks the lengths of texts and lists in requests for actions on images.
 
 use crate::{
-    convert::{Invalid, check_labels},
+    convert::{Invalid, check_labels, convert_extra_hosts},
     limits, v1,
 };
 use v1::image_action::What;
@@ -35,8 +35,8 @@ pub(super) fn check_action(action: &v1::ImageAction) -> Result<(), Invalid> {
             limits::check_texts("args", build.args.keys())?;
             limits::check_texts("args", build.args.values())?;
             check_labels(&build.labels)?;
+            convert_extra_hosts(build.extra_hosts.clone())?;
             // `check_count` is for lists whose entries are not texts.
-            limits::check_count("extra_hosts", build.extra_hosts.len())?;
             limits::check_count("ulimits", build.ulimits.len())?;
             limits::check_texts("contexts", build.contexts.iter())?;
             limits::check_texts("image_contexts", build.image_contexts.keys())?;
