@@ -142,7 +142,11 @@ impl Session {
                 write_request!(client, scale_services, ScaleServicesRequest { replicas: replicas });
             }
             Action::Down { stack } => {
-                write_request!(client, remove_stack, RemoveStackRequest { stack: stack.clone() });
+                write_request!(
+                    client,
+                    remove_stack,
+                    RemoveStackRequest { stack: stack.clone(), removes_data: false }
+                );
             }
             Action::RemoveVolume { name } => {
                 let removed =
