@@ -252,8 +252,23 @@ fn rm_waits_until_all_services_are_removed() {
 }
 
 #[test]
-fn rm_names_the_volumes_that_it_keeps_or_removes_them() {
+fn down_with_volumes_keeps_one_that_the_stack_no_longer_names() {
     let volume = Volume { name: "shop_data".to_owned(), stack: "shop".to_owned(), ..Volume::default() };
+    let volume = Object { object: Some(object::Object::Volume(volume)) };
+    let cluster = Cluster::start(1);
+    cluster.script.set_objects(vec![service("shop/web", 1, 1), volume.clone()]);
+    cluster.script.on_next_write(play_states(vec![vec![volume]]));
+    assert_eq!(
+        cluster.run(&["down", "shop", "--volumes", "--yes"]).expect_success(),
+        "removed shop; kept volume shop_data (delete: wharf volume rm shop_data)\n"
+    );
+}
+
+#[test]
+fn rm_names_the_volumes_that_it_keeps_or_removes_them() {
+    let used_by = vec!["shop/web".to_owned()];
+    let volume =
+        Volume { name: "shop_data".to_owned(), stack: "shop".to_owned(), used_by, ..Volume::default() };
     let volume = Object { object: Some(object::Object::Volume(volume)) };
     for (args, requests, expected) in [
         (

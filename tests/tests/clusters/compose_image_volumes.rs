@@ -185,7 +185,14 @@ fn check_drain(cluster: &Cluster) {
 }
 
 fn check_down(cluster: &Cluster, image: &str) {
+    write(cluster, "shop/web.2", "of-a-replica");
     cluster.run_line("down shop --yes");
+    wait_until(
+        "the data of the replica is a volume",
+        60,
+        || cluster.run_line("volume ls"),
+        |volumes| volumes.contains("shop_web_srv_db-2"),
+    );
     cluster.apply(&create_stack(image, 2, ""));
     expect_rows(cluster, "shop/db.1", "of-shop/db.1");
 

@@ -8,7 +8,7 @@ use wharf_cluster::{
     command::{Command, DirectoryReport},
     ids::NodeId,
     level::Level,
-    model::{Mount, MountKind, ServiceName, ServiceSpec, StackSpec, Submounts, Task},
+    model::{DataId, Mount, MountKind, ServiceName, ServiceSpec, StackSpec, Submounts, Task},
     preview::preview,
 };
 
@@ -66,6 +66,10 @@ fn fill(world: &mut World, node: NodeId) {
 
 #[test]
 fn each_slot_stays_on_the_node_of_its_directory() {
+    // The limit asks for separate data.
+    let db = |version, replicas| {
+        modify(db(version, replicas), |spec| spec.template.placement.max_replicas_per_node = 2)
+    };
     let mut world = World::at_newest_level(4);
     apply(&mut world, db(1, 2));
     report_directories(&mut world, true);
@@ -208,7 +212,7 @@ fn a_preview_names_the_node_of_the_data() {
     };
     assert_eq!(
         notes(&world, 1),
-        ["the task stays on node-1 from now on, unless /srv/db is on a network file system"]
+        ["the task stays on node-1 from now on, unless /srv/db is a file or on a network file system"]
     );
     apply(&mut world, db(1, 1));
     report_directories(&mut world, true);
@@ -228,5 +232,130 @@ fn a_node_that_replaces_another_one_gets_its_directories_only_if_they_were_copie
         world.request(Command::ReplaceNode { node, by, volumes }).unwrap();
         world.run_until_idle();
         assert_eq!(list_nodes(&world), Vec::from_iter(volumes.then_some(by)));
+    }
+}
+
+/// Starts `shop/db` with a confirmed directory, and makes its node the least attractive one.
+fn start_with_data(replicas: u32) -> (World, NodeId) {
+    let mut world = World::at_newest_level(3);
+    apply(&mut world, db(1, replicas));
+    report_directories(&mut world, true);
+    let node = list_nodes(&world)[0];
+    fill(&mut world, node);
+    (world, node)
+}
+
+fn find_node(world: &World, service: &str) -> NodeId {
+    world.running(service)[0].node.expect("a running task has a node")
+}
+
+fn list_homes(world: &World) -> Vec<NodeId> {
+    world.state.find_data(&DataId::parse(PATH)).into_iter().flat_map(|data| data.list_homes()).collect()
+}
+
+#[test]
+fn another_stack_follows_a_path_only_if_nobody_writes_it() {
+    for is_removed in [true, false] {
+        let (mut world, node) = start_with_data(1);
+        if is_removed {
+            world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+            world.run_until_idle();
+        }
+        world.recreate_replica();
+        world.apply("store", vec![("postgres", db(1, 1))]).unwrap();
+        world.run_until_idle();
+        assert_eq!(find_node(&world, "store/postgres") == node, is_removed);
+    }
+}
+
+#[test]
+fn a_stack_that_waits_for_the_data_of_another_one_can_choose_its_own_node() {
+    let (mut world, node) = start_with_data(1);
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_until_idle();
+    world.lose_node(node);
+    world.apply("store", vec![("db", db(1, 1))]).unwrap();
+    world.run_until_idle();
+    let reason = world.unplaced_reason("store/db");
+    assert!(reason.contains("wharf volume use store/db.1") && !reason.contains("shop"), "{reason}");
+    let other = world.state.nodes().map(|node| node.id).find(|id| *id != node);
+    let service = ServiceName::new("store", "db");
+    world.request(Command::UseDirectories { service, slot: 1, node: other }).unwrap();
+    world.run_until_idle();
+    assert_eq!(Some(find_node(&world, "store/db")), other);
+}
+
+#[test]
+fn a_service_stays_on_its_node_when_its_directory_is_moved_there() {
+    let (mut world, node) = start_with_data(1);
+    apply(&mut world, with_directory(replicated("db:1", 1), "/data/postgres", false));
+    assert_eq!(list_nodes(&world), [node]);
+
+    // Another path is also the way to leave a lost node.
+    let (mut world, node) = start_with_data(1);
+    world.lose_node(node);
+    apply(&mut world, with_directory(replicated("db:1", 1), "/mnt/nas/db", false));
+    assert_ne!(find_node(&world, "shop/db"), node);
+}
+
+#[test]
+fn replicas_share_their_directory_and_move_together() {
+    let (mut world, node) = start_with_data(1);
+    apply(&mut world, db(1, 3));
+    assert_eq!(list_nodes(&world), [node; 3]);
+    assert_eq!(list_homes(&world), [node]);
+
+    let other = world.state.nodes().map(|node| node.id).find(|id| *id != node).unwrap();
+    apply(&mut world, db(1, 0));
+    world.request(use_directories(1, Some(other))).unwrap();
+    apply(&mut world, db(1, 3));
+    assert_eq!(list_nodes(&world), [other; 3]);
+    assert_eq!(list_homes(&world), [other]);
+}
+
+#[test]
+fn replicas_that_level_8_has_spread_keep_their_nodes_also_under_another_name() {
+    let mut world = World::with_nodes(3);
+    world.propose(Command::RaiseLevel { to: Level::EIGHTH }).unwrap();
+    apply(&mut world, db(1, 2));
+    report_directories(&mut world, true);
+    let (tasks, nodes) = (world.running("shop/db"), list_nodes(&world));
+    assert_ne!(nodes[0], nodes[1]);
+    assert!(list_homes(&world).is_empty());
+
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    world.run_until_idle();
+    assert_eq!(world.running("shop/db"), tasks);
+    assert_eq!(list_homes(&world).len(), 2);
+    assert!(world.state.find_data(&DataId::parse(PATH)).unwrap().is_written());
+
+    fill(&mut world, nodes[0]);
+    world.apply("shop", vec![("postgres", db(1, 2))]).unwrap();
+    world.run_until_idle();
+    let mut renamed = world.running("shop/postgres");
+    renamed.sort_by_key(|task| task.slot);
+    assert_eq!(Vec::from_iter(renamed.iter().filter_map(|task| task.node)), nodes);
+}
+
+#[test]
+fn the_first_node_tells_whether_the_users_of_a_path_belong_together() {
+    for (is_local, expected) in [(true, 1), (false, 3)] {
+        let mut world = World::at_newest_level(3);
+        let names = ["one", "two", "three"];
+        world.apply("shop", names.iter().map(|name| (*name, db(1, 1))).collect()).unwrap();
+        let list_placed = |world: &World| {
+            let tasks = names.iter().flat_map(|name| world.tasks(&format!("shop/{name}")));
+            Vec::from_iter(tasks.filter_map(|task| Some((task.id, task.node?))))
+        };
+        while list_placed(&world).is_empty() {
+            assert!(world.run_leader());
+        }
+        world.schedule();
+        let [(task, node)] = list_placed(&world)[..] else { panic!("the others have not waited") };
+        let reports = vec![DirectoryReport { task, path: PATH.into(), is_local }];
+        world.propose(Command::ReportDirectories { node, reports }).unwrap();
+        world.run_until_idle();
+        let nodes = names.map(|name| find_node(&world, &format!("shop/{name}")));
+        assert_eq!(std::collections::BTreeSet::from(nodes).len(), expected);
     }
 }

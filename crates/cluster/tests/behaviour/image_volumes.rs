@@ -336,3 +336,133 @@ fn a_plan_warns_if_a_new_mount_hides_the_data_at_a_path_of_the_image() {
     let warnings = list_warnings(&world, mounting);
     assert!(warnings.contains("its data in /data stays behind"), "{warnings}");
 }
+
+fn rename(world: &mut World, name: &str, spec: ServiceSpec) {
+    world.apply("shop", vec![(name, spec)]).unwrap();
+    world.run_for(60_000);
+}
+
+fn list_volumes_of(world: &World, service: &str) -> Vec<String> {
+    let tasks = world.running(service);
+    tasks.iter().flat_map(|task| world.state.volumes_of(task)).map(|name| name.into_owned()).collect()
+}
+
+#[test]
+fn a_renamed_service_gets_its_volume_when_the_old_task_has_ended() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &["/data"]);
+    let old = world.running(DB).remove(0);
+    world.agents.get_mut(&old.node.unwrap()).unwrap().ignores_stop = true;
+    rename(&mut world, "postgres", replicated("db:2", 1));
+    world.recreate_replica();
+    assert_eq!(world.state.volumes_of(&old), [VOLUME]);
+    assert!(world.running("shop/postgres").is_empty());
+
+    world.agents.get_mut(&old.node.unwrap()).unwrap().ignores_stop = false;
+    world.run_for(60_000);
+    assert_eq!(list_volumes_of(&world, "shop/postgres"), [VOLUME]);
+
+    // It keeps the volume across a removal, and gives it back with the old name.
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(60_000);
+    rename(&mut world, "postgres", replicated("db:2", 1));
+    assert_eq!(list_volumes_of(&world, "shop/postgres"), [VOLUME]);
+    rename(&mut world, "db", replicated("db:2", 1));
+    assert_eq!(list_volumes_of(&world, DB), [VOLUME]);
+}
+
+#[test]
+fn only_a_plain_rename_passes_a_volume_on() {
+    for (services, is_passed) in [
+        (vec![("one", replicated("other:1@same", 1))], true),
+        (vec![("one", replicated("other:1@different", 1))], false),
+        (vec![("one", replicated("db:1@same", 1)), ("two", replicated("db:1@same", 1))], false),
+    ] {
+        let mut world = start(replicated("db:1@same", 1));
+        write(&mut world, &["/data"]);
+        world.apply("shop", services).unwrap();
+        world.run_for(60_000);
+        assert_eq!(world.running("shop/one").len(), 1);
+        assert_eq!(!list_volumes_of(&world, "shop/one").is_empty(), is_passed);
+    }
+}
+
+#[test]
+fn a_renamed_service_keeps_its_anonymous_volumes_from_a_newcomer_with_its_old_name() {
+    let renamed = modify(with_anonymous_volume(2), |spec| {
+        spec.template.container.mounts[0].kind = volume_mount("shop_postgres_data-{{.Task.Slot}}").kind;
+    });
+    let mut world = start(with_anonymous_volume(2));
+    rename(&mut world, "postgres", renamed.clone());
+    let tasks = world.running("shop/postgres");
+    let mut volumes = list_volumes_of(&world, "shop/postgres");
+    volumes.sort();
+    assert_eq!(volumes, [VOLUME, "shop_db_data-2"]);
+
+    world.apply("shop", vec![("postgres", renamed), ("db", with_anonymous_volume(1))]).unwrap();
+    world.run_for(60_000);
+    assert_eq!(world.running("shop/postgres"), tasks);
+    assert_eq!(list_volumes_of(&world, DB), ["shop_db.2_data-1"]);
+}
+
+#[test]
+fn a_slot_takes_the_found_volume_of_its_usual_name() {
+    for (name, replicas, is_trusted, is_taken) in [
+        (VOLUME, 1, true, true),
+        ("shop_db_var_lib_my.5fdb-1", 1, true, true),
+        ("shop_db_data-2", 1, true, false),
+        ("shop_db_data-1.7", 1, true, false),
+        (VOLUME, 2, true, false),
+        (VOLUME, 1, false, false),
+    ] {
+        let mut world = World::at_newest_level(3);
+        let node = world.node(2);
+        if !is_trusted {
+            crate::trust::distrust(&mut world, node);
+        }
+        world.propose(Command::ReportVolumes { node, held: Some(vec![name.to_owned()]) }).unwrap();
+        apply(&mut world, replicated("db:1", replicas));
+        assert_eq!(list_volumes_of(&world, DB), Vec::from_iter(is_taken.then_some(name)), "{name}");
+        assert_eq!(world.running(DB)[0].node == Some(node), is_taken, "{name}");
+    }
+}
+
+#[test]
+fn after_a_restore_a_slot_waits_for_the_node_that_may_have_its_volume() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &[]);
+    let node = world.running(DB)[0].node.unwrap();
+    world.restore_backup(world.state.clone());
+    let nodes = Vec::from_iter(world.agents.keys().copied());
+    for other in nodes.into_iter().filter(|other| *other != node) {
+        world.return_node(other);
+        world.propose(Command::ReportVolumes { node: other, held: Some(Vec::new()) }).unwrap();
+    }
+    world.lose_node(node);
+    world.run_for(60_000);
+    let reason = world.unplaced_reason(DB);
+    assert!(reason.contains("not connected since the cluster was restored"), "{reason}");
+
+    world.return_node(node);
+    world.propose(Command::ReportVolumes { node, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    apply(&mut world, replicated("db:2", 1));
+    assert_eq!(list_volumes_of(&world, DB), [VOLUME]);
+}
+
+#[test]
+fn a_disposable_path_ties_no_task_to_its_node() {
+    let disposable = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.disposable_paths = ["/data".to_owned()].into()
+    });
+    assert_eq!(disposable.level(), Level::DISPOSABLE_PATHS);
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &["/data"]);
+    apply(&mut world, disposable);
+    // An older agent does not know the key.
+    write(&mut world, &["/data"]);
+    let task = world.running(DB).remove(0);
+    lose_node_of(&mut world, &task);
+    assert_ne!(world.running(DB)[0].node, task.node);
+    assert_eq!(list_volumes(&world), [VOLUME], "the earlier data stays");
+    assert!(world.state.services_using_volume(VOLUME).is_empty());
+}

@@ -269,3 +269,23 @@ fn a_user_is_not_the_author_of_what_an_admin_adds() {
     let networks = [("blog_default".to_owned(), Default::default())].into();
     assert!(!keeps_author(create_service(|container| container.networks = networks)));
 }
+
+#[test]
+fn a_user_follows_the_path_of_a_removed_stack_only_with_the_right_to_read_it() {
+    for (roles, follows) in [(USER, false), ("deploy:*", true)] {
+        let mut world = World::at_newest_level(2);
+        let create = || create_service(|container| container.mounts = vec![bind("/srv/db", false)]);
+        deploy(&mut world, "admin", create_stack("bank", create()));
+        let task = world.running("bank/web").remove(0);
+        let node = task.node.unwrap();
+        let report =
+            wharf_cluster::command::DirectoryReport { task: task.id, path: "/srv/db".into(), is_local: true };
+        world.propose(Command::ReportDirectories { node, reports: vec![report] }).unwrap();
+        world.request(Command::RemoveStack { stack: "bank".to_owned() }).unwrap();
+        world.run_for(60_000);
+        world.lose_node(node);
+        permit(&mut world, "shop", &["bind:/srv/db"]);
+        deploy_web(&mut world, roles, create());
+        assert_eq!(world.running("shop/web").is_empty(), follows, "{roles}");
+    }
+}
