@@ -64,7 +64,7 @@ async fn switch_services(
     }
     // A controller with a lower feature level would silently drop the settings that it does not know.
     visitor.client().check_stack_level(&changes).await?;
-    apply_changes(visitor, changes, stack.version).await
+    apply_changes(visitor, changes, stack.version, /* accepts_loss */ false).await
 }
 
 /// Stops or starts standalone containers concurrently, except for the containers of `docker compose run`.
