@@ -48,8 +48,7 @@ fn run(world: &mut World, command: Command) {
     let described = format!("{command:?}");
     world.request(command).unwrap_or_else(|refusal| panic!("{described}: {refusal}"));
     world.run_for(10_000);
-    for index in 0..world.state.node_count() {
-        let node = world.state.nodes().nth(index).map(|node| node.id).expect("the node was counted");
+    for node in [world.node(0), world.node(1)] {
         world.delete_volumes(node);
     }
     world.run_for(10_000);

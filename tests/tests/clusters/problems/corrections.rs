@@ -64,8 +64,8 @@ pub(super) fn correct_causes(
     expect_end(cluster, "image-update-failing:bad/follower", &retry);
     cluster.wait_for_output("get services bad/follower -o json", &["busybox:1.1"]);
     expect_end(cluster, "target-failing:gone", &test);
-    let visit = || cluster.fetch_route(0, "http://errors.test/etc/version", &[]);
-    wait_until("the route works", 90, visit, Result::is_ok);
+    let visit = || cluster.fetch_route(0, "http://errors.test/etc/version", &[]).err();
+    wait_until("the route works", 90, visit, Option::is_none);
     operator.expect_ends(
         cluster,
         &[
