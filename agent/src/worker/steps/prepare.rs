@@ -47,6 +47,9 @@ use crate::worker::{
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait for another task to release a port, if a user starts a container and waits for the result.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the clean-up of the previous task to release a fixed address. A failure would end the
+/// update, so this suffices for a busy node.
+const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Mounted root filesystem of a container.
 pub(in crate::worker) struct MountedRoot {
@@ -399,7 +402,11 @@ impl Worker {
             stack: &naming_stack,
             compose,
             blocks_metadata: task.blocks_metadata,
-            release_timeout: spec.lifecycle.is_some().then_some(PORT_RELEASE_TIMEOUT),
+            release_timeout: if task.own_addresses.is_empty() {
+                spec.lifecycle.is_some().then_some(PORT_RELEASE_TIMEOUT)
+            } else {
+                Some(ADDRESS_RELEASE_TIMEOUT)
+            },
         };
         self.components.network.attach(task.id, options).await.map(Some)
     }

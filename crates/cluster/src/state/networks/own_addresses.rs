@@ -10,7 +10,7 @@
 use crate::{
     ids::NodeId,
     level::Level,
-    model::{Mode, Network, NetworkDriver, Order, Service, ServiceSpec, Slot, Task},
+    model::{Mode, Network, Order, Service, ServiceSpec, Slot, Task},
     state::State,
 };
 use std::net::Ipv4Addr;
@@ -23,12 +23,10 @@ impl State {
     /// have its fixed addresses itself.
     #[must_use]
     pub fn can_own_addresses(&self, spec: &ServiceSpec) -> bool {
-        let container = &spec.template.container;
-        let writes_data = container.writes_data();
         self.level() >= Level::OWN_FIXED_ADDRESSES
             && matches!(spec.mode, Mode::Replicated { replicas: 0 | 1 })
             && spec.scale.is_none()
-            && (spec.update.order == Order::StopFirst || writes_data)
+            && (spec.update.order == Order::StopFirst || spec.template.container.writes_data())
     }
 
     /// Returns the fixed addresses that the container of a task gets, each with the name of its network.
@@ -46,7 +44,7 @@ impl State {
         addresses.collect()
     }
 
-    /// Returns the address that a task declares in an overlay network, unless it has become another one's.
+    /// Returns the address that a task declares in a network, unless another service or a node has it.
     /// After an update that changes the address, the previous task keeps its own until it ends.
     fn find_own_address(&self, task: &Task, network: &Network) -> Option<Ipv4Addr> {
         let address = self.template_of(task)?.container.networks.get(&*network.name)?.address?;
@@ -55,7 +53,7 @@ impl State {
                 && !network.nodes.values().any(|part| part.contains(address))
         };
         let is_free = network.services.get(&task.service) == Some(&address) || is_unused();
-        (network.spec.driver == NetworkDriver::Overlay && is_free).then_some(address)
+        is_free.then_some(address)
     }
 
     /// Returns the node whose task of `service` has reported a fixed address, and this address. If a lost
