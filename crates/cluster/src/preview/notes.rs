@@ -15,7 +15,7 @@ use crate::{
     routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
-    state::{Candidate, State, host_paths::PathKind, services::canaries::list_versions_to_compare},
+    state::{Candidate, State, services::canaries::list_versions_to_compare},
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_units::CommandLine;
@@ -222,7 +222,17 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
         .flat_map(|number| after.directories_of(&service.name, number))
         .find(|directory| sources.contains(&&*directory.key.source))?;
     let key = &directory.key;
-    if before.classify_paths(&service.name.stack).get(&key.source) == Some(&PathKind::Free) {
+    // The simulated nodes report nothing. A real one may have released the path, as a file or a network share.
+    let has_no_directory = |task: &Arc<Task>| {
+        let (Slot::Replica(slot), Some(template)) = (task.slot, before.template_of(task)) else {
+            return false;
+        };
+        task.is_wanted()
+            && task.node.is_some()
+            && template.container.data_directories().any(|source| *source == *key.source)
+            && before.directory(&DirectoryKey { slot, ..key.clone() }).is_none()
+    };
+    if before.tasks_of(service.id).any(has_no_directory) {
         return None;
     }
     let of_slots = slots.iter().filter_map(|slot| match slot {

@@ -185,12 +185,16 @@ impl State {
     }
 
     /// Returns whether others can wait until the node has prepared `task`. They do not wait for a task that
-    /// has failed before, or that an update is going to replace.
+    /// could not start before, or that an update is going to replace.
     fn is_about_to_report(&self, task: &Task) -> bool {
         let is_prepared = task.status.state > TaskState::Ready
             || (task.status.state == TaskState::Ready && task.desired == DesiredState::Ready);
-        let is_retry =
-            |other: &Arc<Task>| other.id < task.id && other.template_version == task.template_version;
+        let previous = self.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id).last();
+        let is_retry = previous.is_some_and(|previous| {
+            matches!(previous.status.state, TaskState::Failed | TaskState::Rejected)
+                && !previous.status.has_started()
+                && previous.template_version == task.template_version
+        });
         !is_prepared
             && matches!(task.slot, Slot::Replica(_))
             && task
@@ -200,7 +204,7 @@ impl State {
             && self
                 .service(task.service)
                 .is_some_and(|service| service.template_version == task.template_version)
-            && !self.slot_tasks(task.service, task.slot).any(is_retry)
+            && !is_retry
     }
 }
 

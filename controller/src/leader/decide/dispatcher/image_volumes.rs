@@ -46,7 +46,9 @@ fn is_spared(state: &State, service: &Service, task: &Task) -> bool {
     !service.removes_volumes
         && !is_scaled_away
         && state.find_image_volume_scope(service) != ImageVolumeScope::Task
-        && !state.slot_tasks(task.service, task.slot).any(|other| other.id > task.id && goes_on(other))
+        && !state
+            .slot_tasks(task.service, task.slot)
+            .any(|other| other.id > task.id && other.is_wanted() && goes_on(other))
 }
 
 /// Returns what the agent has to do with the paths.
