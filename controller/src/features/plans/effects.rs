@@ -122,7 +122,7 @@ pub(super) fn add_to_plan(
     for effect in select_effects(state, &is_readable, effects) {
         let service =
             if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
-        let text = effect.describe_for(state, &is_readable);
+        let text = effect.describe(state, &is_readable);
         // What the missing files have declared, the present ones cannot show.
         let is_shown_by_file = effect.is_shown_by_file && !(omission.is_some() && effect.is_loss());
         plan.has_unshown_loss |= !is_shown_by_file;

@@ -4,7 +4,7 @@ use super::{
     DataEffect, EffectKind,
     uses::{Comparison, Use, count_most_tasks, find_program, list_services},
 };
-use crate::model::{ContainerSpec, DataId, Service, ServiceName, Slot};
+use crate::model::{DataId, Service, ServiceName, Slot};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -16,6 +16,8 @@ struct Successors<'a> {
     by_root: BTreeMap<(&'a ServiceName, &'a str), Vec<&'a Use>>,
     /// Roots that a service begins to write.
     taken_over: BTreeSet<&'a str>,
+    /// Uses with which a service begins to write, by root and path.
+    heirs: BTreeMap<(&'a str, &'a str), &'a Use>,
     /// Services without a past, by the program of their image.
     new_programs: BTreeMap<&'a str, &'a ServiceName>,
     /// Their uses of unwritten data, by path.
@@ -32,6 +34,7 @@ impl<'a> Successors<'a> {
         let mut successors = Successors {
             by_root: BTreeMap::new(),
             taken_over: BTreeSet::new(),
+            heirs: BTreeMap::new(),
             new_programs: BTreeMap::new(),
             new_targets: BTreeMap::new(),
         };
@@ -39,6 +42,7 @@ impl<'a> Successors<'a> {
             successors.by_root.entry((&used.service, &*used.root)).or_default().push(used);
             if used.is_writable && !had.contains(&(&used.service, &*used.root)) {
                 successors.taken_over.insert(&*used.root);
+                successors.heirs.insert((&*used.root, &*used.target), used);
             }
             if used.is_writable && is_new(&used.service) && !comparison.before.may_be_written(&used.data) {
                 successors.new_targets.insert(&*used.target, used);
@@ -92,6 +96,16 @@ pub(super) fn list_deciding_images(comparison: &Comparison<'_>) -> BTreeSet<Stri
             images.extend(unkept.map(|previous| previous.spec.template.container.image.clone()));
         }
     }
+    // A service may get another name and another image at once.
+    let successors = Successors::new(comparison);
+    for past in comparison.past.iter().filter(|past| comparison.after.service_named(&past.service).is_none())
+    {
+        if let Some(heir) =
+            successors.heirs.get(&(&*past.root, &*past.target)).filter(|heir| heir.image != past.image)
+        {
+            images.extend([past.image.to_string(), heir.image.to_string()]);
+        }
+    }
     images
 }
 
@@ -127,11 +141,7 @@ fn compare_path<'a>(
         if declared.is_none() && !found.is_in_file {
             return create(EffectKind::UnreadImage { target }, true);
         }
-        // The mount stays, but the program has begun to look elsewhere.
-        let has_moved =
-            comparison.find_declared(&past.image)?.contains(&target) && !declared?.contains(&target);
-        let new_target = find_new_path(comparison, past, container).filter(|_| has_moved)?;
-        return create(EffectKind::VolumeMoved { target, new_target: Some(new_target) }, false);
+        return find_moved_volume(comparison, past, found);
     }
     let is_declared = declared.as_ref().map(|paths| paths.contains(&target));
     if !continuations.is_empty() {
@@ -148,7 +158,7 @@ fn compare_path<'a>(
     }
     if !past.is_in_file && !container.is_disposable(&target) {
         let kind = if is_declared == Some(false) {
-            EffectKind::VolumeMoved { target, new_target: find_new_path(comparison, past, container) }
+            EffectKind::VolumeMoved { target, new_target: find_new_path(comparison, past, service) }
         } else {
             EffectKind::OtherData { target, replacement: None }
         };
@@ -163,14 +173,27 @@ fn compare_path<'a>(
     }
 }
 
-/// Returns a path that only the new image declares, and at which the service starts empty.
-fn find_new_path(comparison: &Comparison<'_>, past: &Use, container: &ContainerSpec) -> Option<Arc<str>> {
+/// Returns an effect if the mount `found` stays where `past` was, but its program looks elsewhere now.
+fn find_moved_volume(comparison: &Comparison<'_>, past: &Use, found: &Use) -> Option<DataEffect> {
+    let has_moved = comparison.find_declared(&past.image)?.contains(&past.target)
+        && !comparison.find_declared(&found.image)?.contains(&past.target);
+    let new_target = find_new_path(comparison, past, comparison.after.service_named(&found.service)?);
+    let kind = EffectKind::VolumeMoved {
+        target: past.target.clone(),
+        new_target: Some(new_target.filter(|_| has_moved)?),
+    };
+    Some(DataEffect { is_shown_by_file: false, ..DataEffect::new(&found.service, &past.data, kind) })
+}
+
+/// Returns a path that only the new image of `service` declares, and at which it starts empty.
+fn find_new_path(comparison: &Comparison<'_>, past: &Use, service: &Service) -> Option<Arc<str>> {
+    let container = &service.spec.template.container;
     let old = comparison.find_declared(&past.image).unwrap_or_default();
     comparison.find_declared(&container.image)?.into_iter().find(|path| {
         !old.contains(path)
             && !container.has_mount_at(path)
             && !container.is_disposable(path)
-            && comparison.find_wanted(&past.service, path, past.slot).is_none()
+            && comparison.find_wanted(&service.name, path, past.slot).is_none()
     })
 }
 
@@ -184,6 +207,9 @@ fn find_left_data(
     // Earlier plans have named what earlier changes have left, but not what has changed since a `down`.
     if !is_removed_now && comparison.before.stack(comparison.stack).is_some() {
         return None;
+    }
+    if let Some(heir) = successors.heirs.get(&(&*past.root, &*past.target)) {
+        return find_moved_volume(comparison, past, heir);
     }
     if successors.taken_over.contains(&*past.root) || comparison.index_writers().contains_key(&past.root) {
         return None;

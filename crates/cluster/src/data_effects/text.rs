@@ -45,14 +45,9 @@ impl EffectKind {
 
 impl DataEffect {
     /// Returns the effect in words that follow the name of its service. `state` is that before the change.
+    /// Other services are named only if `is_readable` selects their stacks.
     #[must_use]
-    pub fn describe(&self, state: &State) -> String {
-        self.describe_for(state, &|_| true)
-    }
-
-    /// Returns the words for a reader who may only know the services of the stacks that `is_readable` selects.
-    #[must_use]
-    pub fn describe_for(&self, state: &State, is_readable: &dyn Fn(&str) -> bool) -> String {
+    pub fn describe(&self, state: &State, is_readable: &dyn Fn(&str) -> bool) -> String {
         let data = escape_value(&self.data.to_string());
         let target = escape_value(self.kind.find_target().unwrap_or_default());
         let behind = format!("its data in {target} stays behind in {data}");

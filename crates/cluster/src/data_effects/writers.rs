@@ -46,8 +46,7 @@ impl<'a> Predecessors<'a> {
     /// path.
     fn take_replaced(&mut self, used: &Use) -> Option<&'a Use> {
         let ending = self.ending.get_mut(&*used.root)?;
-        let same_program =
-            ending.iter().position(|old| find_program(&old.image) == find_program(&used.image));
+        let same_program = ending.iter().position(|old| is_same_program(&old.image, &used.image));
         let index = same_program.or_else(|| ending.iter().position(|old| old.target == used.target))?;
         Some(ending.swap_remove(index))
     }
@@ -65,7 +64,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         } else if before.may_be_written(&used.data) || predecessors.ending.contains_key(&*used.root) {
             let replaced = predecessors.take_replaced(used);
             let is_rename = replaced.is_some_and(|old| {
-                find_program(&old.image) == find_program(&used.image) && has_tasks(before, &old.service)
+                is_same_program(&old.image, &used.image) && has_tasks(before, &old.service)
             });
             (
                 replaced.map(|old| old.image.clone()).or_else(|| find_recorded_image(comparison, used)),
@@ -77,7 +76,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         } else {
             continue;
         };
-        if let Some(earlier) = earlier_image.filter(|earlier| *earlier != used.image) {
+        if let Some(earlier) = earlier_image.filter(|earlier| !is_same_image(earlier, &used.image)) {
             let kind = EffectKind::AnotherImage { before: earlier, after: used.image.clone() };
             effects.push(DataEffect::new(&used.service, &used.data, kind));
         }
@@ -89,6 +88,17 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         }
     }
     effects
+}
+
+/// Returns whether two names are one image. A build is named after its service, and keeps its digest when that
+/// is renamed.
+fn is_same_image(first: &str, second: &str) -> bool {
+    let digests = first.split_once('@').zip(second.split_once('@'));
+    first == second || digests.is_some_and(|((_, first), (_, second))| first == second)
+}
+
+fn is_same_program(first: &str, second: &str) -> bool {
+    find_program(first) == find_program(second) || is_same_image(first, second)
 }
 
 /// Returns whether a service exists, and is not scaled to zero for good.
@@ -108,9 +118,8 @@ fn find_recorded_image(comparison: &Comparison<'_>, used: &Use) -> Option<Arc<st
             || (!writer.is_run() && comparison.after.service_named(&writer.service).is_none())
     };
     let candidates = Vec::from_iter(list_recorded(comparison, used).iter().filter(is_candidate));
-    let is_same = |writer: &&&DataWriter| {
-        writer.service == used.service || find_program(&writer.image) == find_program(&used.image)
-    };
+    let is_same =
+        |writer: &&&DataWriter| writer.service == used.service || is_same_program(&writer.image, &used.image);
     let same = candidates.iter().rfind(is_same);
     let writer = same.or_else(|| candidates.iter().rfind(|writer| *writer.target == *used.target))?;
     Some(writer.image.clone())

@@ -208,6 +208,19 @@ fn no_file_shows_that_an_image_moves_its_volume() {
 }
 
 #[test]
+fn a_rename_does_not_hide_a_moved_volume() {
+    let named = (start(vec![("db", create_service("db:1", VOLUME))]), create_service("db:2", VOLUME));
+    for (world, renamed) in [named, (start_with_image_volume(), replicated("db:2", 1))] {
+        let spec = create_stack("shop", vec![("postgres", renamed)]);
+        let command = Command::ApplyStack { spec: spec.clone(), expected_version: None };
+        let after = apply_command(&world.state, &command).unwrap();
+        assert_eq!(Vec::from_iter(list_images_to_read(&world.state, &after, "shop")), ["db:1", "db:2"]);
+        let effects = predict_with(&world, spec, &[("db:1", "/data"), ("db:2", "/other")]);
+        assert!(effects[0].ends_with('!'), "{effects:?}");
+    }
+}
+
+#[test]
 fn the_volume_of_an_image_is_lost_unseen_only_if_its_program_goes_on() {
     let world = start_with_image_volume();
     assert_eq!(predict(&world, vec![("db", create_service("db:1", VOLUME))]), ["db other-data!"]);

@@ -118,7 +118,11 @@ fn list_warnings(world: &World, spec: ServiceSpec) -> String {
     let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
     let command = Command::ApplyStack { spec, expected_version: None };
     let effects = predict_data_effects(&world.state, &command, "shop", &DeclaredVolumes::new());
-    effects.expect("the spec is valid").iter().map(|effect| effect.describe(&world.state)).collect()
+    effects
+        .expect("the spec is valid")
+        .iter()
+        .map(|effect| effect.describe(&world.state, &|_| true))
+        .collect()
 }
 
 #[test]
