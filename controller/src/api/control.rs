@@ -139,7 +139,7 @@ implement_calls! {
         unlock_file(UnlockFileRequest) -> v1::UnlockFileResponse = sops_keys::unlock_file;
         remove_volume(RemoveVolumeRequest) -> WriteResponse = storage::remove_volume;
         use_volume(UseVolumeRequest) -> WriteResponse = storage::use_volume;
-        dismiss_notice(v1::DismissNoticeRequest) -> WriteResponse = storage::dismiss_notice;
+        dismiss_notice(DismissNoticeRequest) -> WriteResponse = storage::dismiss_notice;
         move_volume(MoveVolumeRequest) -> Self::MoveVolumeStream = volume_jobs::move_volume;
         run_volume_job(VolumeJobRequest) -> Self::RunVolumeJobStream = volume_jobs::start_job;
         run_backup_job(BackupJobRequest) -> Self::RunBackupJobStream = backup_jobs::start_job;
