@@ -73,3 +73,29 @@ pub(super) fn create_plan(state: &State, service: &Service, task: &Task) -> Imag
         is_spared: is_spared(state, service, task),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::Fixture;
+    use super::*;
+    use wharf_cluster::{command::Command, level::Level};
+
+    #[test]
+    fn data_is_spared_unless_the_stack_is_removed_with_it() {
+        let stack = || "shop".to_owned();
+        let removals = [
+            (Command::RemoveStack { stack: stack() }, true),
+            (Command::RemoveStackWithData { stack: stack() }, false),
+        ];
+        for (removal, expected) in removals {
+            let mut fixture = Fixture::new();
+            fixture.execute(Command::RaiseLevel { to: Level::NEWEST });
+            let task = fixture.place();
+            fixture.execute(removal);
+            fixture.desire(task, DesiredState::Remove);
+            let task = fixture.state.task(task).unwrap();
+            let service = fixture.state.service(task.service).unwrap();
+            assert_eq!(create_plan(&fixture.state, service, task).is_spared, expected);
+        }
+    }
+}
