@@ -203,7 +203,7 @@ pub fn find_data_obstacle(
     let mut effects = list_data_effects(state, after, stack, declared).into_iter();
     let effect = effects.find(|effect| !matches!(effect.kind, EffectKind::AnotherImage { .. }))?;
     // The users of this stack read the reason.
-    let text = effect.describe_for(state, &|other| other == stack);
+    let text = effect.describe(state, &|other| other == stack);
     let reason = format!("the update would change the data of {}: {text}", effect.service);
     Some(if state.level() >= Level::GUARDED_IMAGE_UPDATES {
         ImageCheckResult::Stopped(reason)
