@@ -50,6 +50,8 @@ use wharf_units::CommandLine;
 
 /// Shortest delay after a failed check, unless the policy's interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+/// Longest reason of a stopped update, in characters. It can have a path from an image.
+const MAX_OBSTACLE_LENGTH: usize = 700;
 /// Largest number of higher versions whose age the cluster tracks.
 const MAX_VERSIONS: usize = 8;
 
@@ -205,6 +207,7 @@ pub fn find_data_obstacle(
     // The users of this stack read the reason.
     let text = effect.describe(state, &|other| other == stack);
     let reason = format!("the update would change the data of {}: {text}", effect.service);
+    let reason = reason.chars().take(MAX_OBSTACLE_LENGTH).collect();
     Some(if state.level() >= Level::GUARDED_IMAGE_UPDATES {
         ImageCheckResult::Stopped(reason)
     } else {
