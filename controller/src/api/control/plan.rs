@@ -3,8 +3,12 @@
 use tonic::Status;
 
 use crate::{
-    access::Call,
-    features::plans::{self, Change, NodeImages},
+    access::{Call, audit::describe_command},
+    features::{
+        plans::{self, Change, NodeImages},
+        volume_jobs::check_deliveries,
+    },
+    leader::dispatcher::require_sessions,
 };
 use wharf_cluster::{command::Command, state::State};
 use wharf_proto::v1::{PlanStackRequest, PlanStackResponse, PlannedOmission};
@@ -33,4 +37,22 @@ pub(super) async fn check_losses(
     omission: Option<PlannedOmission>,
 ) -> Result<(), Status> {
     plans::check_losses(&call.to_requester(), &NodeImages::for_call(call), state, command, omission).await
+}
+
+/// Fails if a volume would ignore a changed file of the project, because a container has written it too.
+pub(super) async fn check_conflicts(
+    call: &Call,
+    state: &State,
+    application: &mut plans::StackApplication,
+) -> Result<(), Status> {
+    let deliveries = application.take_deliveries();
+    if deliveries.is_empty() {
+        return Ok(());
+    }
+    let command = Command::ApplyStack { spec: application.spec.clone(), expected_version: None };
+    let refuse = |status| call.record_failure(describe_command(state, &command), status);
+    // The nodes remember what they find, so only a user who may make this change gets to ask them.
+    application.check_before_upload(&call.to_requester(), state, &command).map_err(refuse)?;
+    let sessions = require_sessions(&call.core)?;
+    check_deliveries(&sessions, state, &deliveries).await.map_err(refuse)
 }

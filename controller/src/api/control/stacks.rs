@@ -2,15 +2,17 @@
 
 use tonic::Status;
 
-use super::{plan::check_losses, restart::check_not_a_container, stack_spec};
+use super::{
+    plan::{check_conflicts, check_losses},
+    restart::check_not_a_container,
+    stack_spec,
+};
 use crate::{
     access::{Call, audit, write_request::write},
     features::{
         plans::{describe_scaling, prepare_application},
         projects,
-        volume_jobs::check_deliveries,
     },
-    leader::dispatcher::require_sessions,
 };
 use wharf_cluster::{command::Command, model::ServiceName};
 use wharf_proto::v1::{
@@ -44,14 +46,7 @@ pub(super) async fn apply_stack(call: &Call, request: ApplyStackRequest) -> Resu
         checked.map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         return Ok(WriteResponse { missing_chunks, ..WriteResponse::default() });
     }
-    let deliveries = application.take_deliveries();
-    if !deliveries.is_empty() {
-        let command = Command::ApplyStack { spec: application.spec.clone(), expected_version };
-        let refuse = |status| call.record_failure(audit::describe_command(&state, &command), status);
-        // The nodes remember what they find, so only a user who may make this change gets to ask them.
-        application.check_before_upload(&requester, &state, &command).map_err(refuse)?;
-        check_deliveries(&*require_sessions(&call.core)?, &state, &deliveries).await.map_err(refuse)?;
-    }
+    check_conflicts(call, &state, &mut application).await?;
     for command in application.take_store_commands() {
         projects::store(call, command).await?;
     }

@@ -31,6 +31,15 @@ pub mod control {
             plans::check_losses(&call.to_requester(), &call.registry, state, command, omission).await
         }
 
+        /// The stand-ins of agents have no files that could conflict.
+        pub async fn check_conflicts(
+            _: &Call,
+            _: &State,
+            _: &mut plans::StackApplication,
+        ) -> Result<(), Status> {
+            Ok(())
+        }
+
         pub async fn plan_change(
             call: &Call,
             state: &State,
