@@ -214,7 +214,7 @@ fn find_stranded_volume<'a>(state: &'a State, task: &Task) -> Option<StrandedVol
         let homes = volumes().flat_map(|other| other.data.list_homes()).filter_map(|id| state.node(id));
         Some(StrandedVolume {
             name: &volume.name,
-            node: state.node(*id).map_or(&**recorded_name, |node| node.name.as_str()),
+            node: state.node(id).map_or(&**recorded_name, |node| node.name.as_str()),
             absence,
             last_backup: volume.backups.last_good.as_ref().map(|backup| backup.at),
             other_node: homes.chain(state.nodes()).find(is_usable).map(|node| node.name.as_str()),
