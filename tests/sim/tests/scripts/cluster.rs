@@ -6,11 +6,11 @@ use crate::{
 };
 use anyhow::{Context, Result, anyhow};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use wharf_cluster::{
     command::Command,
     handlers::derive_events,
-    ids::Timestamp,
+    ids::{NodeId, Timestamp},
     model::{NodeDescription, NodeState, Platform, ReleaseOutcome},
     routing::Routing,
     state::{Rejection, State},
@@ -89,6 +89,35 @@ impl Cluster {
 
     /// Adds a node with 4 processors, whose agent can do everything.
     pub fn add_node(&mut self, name: &str, memory: u64) -> Result<()> {
+        let node = self.register_node(name, memory)?;
+        self.machines.insert(name.to_owned(), Machine::new(node));
+        Ok(())
+    }
+
+    /// Replaces the state by an empty one. These machines are reset, and join it in this order.
+    pub fn start_anew(&mut self, nodes: &[String]) -> Result<()> {
+        let former = self.control.state();
+        let mut machines = mem::take(&mut self.machines);
+        *self.control.0.lock() = QuickCluster::without_machines();
+        *self = Cluster {
+            control: self.control.clone(),
+            registry: self.registry.clone(),
+            starts: mem::take(&mut self.starts),
+            ..Cluster::new()
+        };
+        // The handlers keep their key.
+        let id = former.cluster().context("the cluster was never founded")?.vault.clone();
+        self.control.execute(Command::SetVault { id })?;
+        for name in nodes {
+            let (machine, known) =
+                machines.remove(name).zip(former.find_node(name)).context("no such node")?;
+            let node = self.register_node(name, known.description.memory)?;
+            self.machines.insert(name.clone(), machine.reset(node));
+        }
+        Ok(())
+    }
+
+    fn register_node(&mut self, name: &str, memory: u64) -> Result<NodeId> {
         let description = NodeDescription {
             hostname: name.to_owned(),
             address: format!("192.0.2.{}", self.machines.len() + 1),
@@ -106,9 +135,8 @@ impl Cluster {
         anyhow::ensure!(!self.machines.contains_key(name), "node {name} exists already");
         self.control.execute(Command::RegisterNode { description })?;
         let node = self.control.state().find_node(name).context("the node has got another name")?.id;
-        self.machines.insert(name.to_owned(), Machine::new(node));
         self.seen.insert(format!("node {name}"), "ready".to_owned());
-        Ok(())
+        Ok(node)
     }
 
     pub fn find_machine(&mut self, name: &str) -> Result<&mut Machine> {

@@ -115,6 +115,11 @@ impl Disk {
         self.0.get(location).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns where a text was written.
+    pub fn find_text(&self, text: &str) -> Option<&Location> {
+        self.0.iter().find(|(_, writes)| writes.iter().any(|write| write == text)).map(|(found, _)| found)
+    }
+
     /// Returns whether something was written at or below a location.
     pub fn has_data(&self, outer: &Location) -> bool {
         self.0

@@ -2,7 +2,7 @@
 
 use crate::{
     stories::{Outcome, Story},
-    story_project::{Edit, StorageKind},
+    story_project::{Edit, NewBuild, StorageKind},
 };
 
 /// Starts the database with each kind of storage, and goes on with `tell`.
@@ -82,4 +82,23 @@ fn an_undo_across_a_rename_starts_no_second_writer() {
 #[test]
 fn a_database_waits_for_its_node_and_its_disk() {
     check_row(async |story| story.reboot("a1").await);
+}
+
+#[test]
+fn an_unattended_update_leaves_the_data_as_it_is() {
+    for build in NewBuild::ALL {
+        check_row(async |story| story.update_unattended(build).await);
+    }
+}
+
+#[test]
+fn data_follows_its_service_to_another_stack() {
+    for options in ["", " --detach"] {
+        check_row(async |story| story.split(options).await);
+    }
+}
+
+#[test]
+fn a_new_cluster_finds_the_data_on_its_nodes() {
+    check_row(async |story| story.replace_cluster(["a3", "a2", "a1"]).await);
 }

@@ -27,6 +27,8 @@ pub struct Consent {
     pub takes_other_data: bool,
     /// Tag that the applied file names.
     pub tag: Option<String>,
+    /// True if the file lets the service take later builds of its tag.
+    pub follows_tag: bool,
     /// True for an undo, which names the earlier image in its plan.
     pub takes_any_image: bool,
 }
@@ -51,6 +53,10 @@ impl Ledger {
         self.writes.len()
     }
 
+    pub fn find_last_text(&self) -> Option<&str> {
+        self.writes.last().map(|last| last.text.as_str())
+    }
+
     /// Records a start. Starts must come in their order.
     pub fn record(&mut self, start: Start, consent: &mut Consent) -> Result<(), (Breach, String)> {
         let Start { found, rivals, write } = start;
@@ -63,7 +69,11 @@ impl Ledger {
         }
         if let Some(earlier) = self.writes.iter().find(|earlier| Some(&earlier.text) == found.as_ref()) {
             let is_same = (&earlier.tag, earlier.build) == (&write.tag, write.build);
-            let is_asked = earlier.tag != write.tag && consent.tag.as_ref() == Some(&write.tag);
+            let is_asked = if earlier.tag == write.tag {
+                consent.follows_tag && earlier.build < write.build
+            } else {
+                consent.tag.as_ref() == Some(&write.tag)
+            };
             if !is_same && !is_asked && !consent.takes_any_image {
                 return Err((Breach::OtherImage, format!("{} on the data of {}", write.text, earlier.text)));
             }

@@ -118,6 +118,16 @@ impl Machine {
         }
     }
 
+    /// Returns the machine after `wharf-agent reset`, as `node` of another cluster.
+    pub fn reset(mut self, node: NodeId) -> Self {
+        for storage in self.disk.list_storages() {
+            if !matches!(storage, Storage::Volume(_) | Storage::Host) {
+                self.disk.delete(&storage);
+            }
+        }
+        Machine { disk: self.disk, ..Machine::new(node) }
+    }
+
     pub fn is_on(&self) -> bool {
         self.off_since.is_none()
     }

@@ -5,7 +5,7 @@
 //! * `cluster`: the control plane and its time; `machine`, `disk`, `registry`: stand-ins for an agent, its
 //!   data and the images
 //! * `api`, `calls`, `controller`: the controller's handlers of requests, without Raft and a network
-//! * `remedies`: turns the advice of problems into steps
+//! * `remedies`: turns the advice of problems into steps; `image_updates`: a round of automatic updates
 //! * `stories`, `story_project`: generate scripts about data; `ledger` judges them; `guards`: fixed ones
 //! * `text`: the layout of the output
 
@@ -16,6 +16,7 @@ mod deploy;
 mod disk;
 mod findings;
 mod guards;
+mod image_updates;
 mod ledger;
 mod machine;
 mod registry;

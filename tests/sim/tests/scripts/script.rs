@@ -128,6 +128,11 @@ pub enum Action {
         #[arg(long)]
         node: String,
     },
+    UpdateImages,
+    NewCluster {
+        #[arg(required = true)]
+        nodes: Vec<String>,
+    },
     Wait {
         #[arg(value_parser = wharf_units::parse_duration)]
         duration: Duration,

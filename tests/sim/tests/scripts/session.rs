@@ -10,7 +10,7 @@ use crate::{
     core::{Core, Vault},
     deploy,
     disk::{Location, Storage, list_mounts, locate},
-    remedies,
+    image_updates, remedies,
     script::{Action, Fault, Line, Step},
     text,
 };
@@ -207,6 +207,8 @@ impl Session {
                 let node = cluster.control.state().find_node(node).context("there is no such node")?.id;
                 cluster.control.execute(Command::AcceptPath { path: path.clone(), node })?;
             }
+            Action::UpdateImages => *output += &image_updates::update_all(cluster)?,
+            Action::NewCluster { nodes } => cluster.start_anew(nodes)?,
             Action::Wait { duration } => *output += &cluster.wait(*duration)?,
             Action::Show { lists } => {
                 output.extend(lists.iter().map(|list| text::format_list(cluster, *list)));

@@ -5,10 +5,10 @@ use crate::{
     ledger::{Breach, Consent, Ledger},
     script,
     session::Session,
-    story_project::{Edit, Project, StorageKind},
+    story_project::{Edit, NewBuild, Project, StorageKind},
 };
 use fastrand::Rng;
-use std::{collections::BTreeMap, env};
+use std::{collections::BTreeMap, env, mem};
 use wharf_proto::v1::PlannedNote;
 
 const DEFAULT_SEEDS: u64 = 24;
@@ -24,6 +24,8 @@ pub struct Story {
     ledger: Ledger,
     /// True if the files may name other data than the database has, as after an undo or a refusal.
     has_other_data_in_files: bool,
+    /// True in a new cluster, which cannot know the build that has written the data.
+    has_lost_images: bool,
 }
 
 impl Story {
@@ -34,12 +36,13 @@ impl Story {
             project: Project::new(kind),
             ledger: Ledger::default(),
             has_other_data_in_files: false,
+            has_lost_images: false,
         }
     }
 
     pub async fn begin(&mut self) -> Outcome {
         let nodes = NODES.map(|node| format!("node {node}\n")).concat();
-        let push = self.project.format_push();
+        let push = self.project.format_push(NewBuild::Good);
         self.run(&format!("{nodes}image web:good\nimage web:broken --exit 1\n{push}")).await;
         self.apply(/* has_failing_web */ false).await
     }
@@ -47,15 +50,29 @@ impl Story {
     async fn tell(&mut self) -> Outcome {
         self.begin().await?;
         for _ in 0..CHAPTERS {
-            match self.rng.u8(..10) {
+            match self.rng.u8(..13) {
                 0 => self.undo("").await?,
                 1 => self.remove_and_apply().await?,
                 2 => {
                     let node = NODES[self.rng.usize(..NODES.len())];
                     self.reboot(node).await?;
                 }
+                3 => {
+                    let build = NewBuild::ALL[self.rng.usize(..NewBuild::ALL.len())];
+                    self.update_unattended(build).await?;
+                }
+                4 => {
+                    let mut nodes = NODES;
+                    self.rng.shuffle(&mut nodes);
+                    self.replace_cluster(nodes).await?;
+                }
                 _ => self.edit_and_apply().await?,
             }
+        }
+        // The other chapters know only one stack, so a split comes last.
+        if self.rng.u8(..3) == 0 {
+            let options = if self.rng.bool() { " --detach" } else { "" };
+            self.split(options).await?;
         }
         Ok(())
     }
@@ -108,7 +125,8 @@ impl Story {
         let consent = Consent {
             takes_other_data: self.has_other_data_in_files && has_warned,
             tag: Some(self.project.format_tag()),
-            takes_any_image: false,
+            follows_tag: self.project.follows_tag,
+            takes_any_image: mem::take(&mut self.has_lost_images),
         };
         // A rollback may come before the database has started on the data that the files name.
         self.has_other_data_in_files &= self.project.has_failing_web;
@@ -119,7 +137,11 @@ impl Story {
     pub async fn undo(&mut self, options: &str) -> Outcome {
         self.run(&format!("undo {}{options}\n", self.project.stack)).await;
         self.has_other_data_in_files = true;
-        self.judge(Consent { takes_other_data: self.has_warned(), tag: None, takes_any_image: true })
+        self.judge(Consent {
+            takes_other_data: self.has_warned(),
+            takes_any_image: true,
+            ..Consent::default()
+        })
     }
 
     async fn remove_and_apply(&mut self) -> Outcome {
@@ -147,10 +169,52 @@ impl Story {
         self.judge(Consent::default())
     }
 
-    fn judge(&mut self, mut consent: Consent) -> Outcome {
-        for start in std::mem::take(&mut self.session.cluster.starts) {
-            self.ledger.record(start, &mut consent)?;
-        }
+    /// Lets the database follow its tag, under which `build` then appears. A good build follows, which the
+    /// user applies.
+    pub async fn update_unattended(&mut self, build: NewBuild) -> Outcome {
+        self.project.follows_tag = true;
+        self.apply(/* has_failing_web */ false).await?;
+        self.run(&format!("{}update-images\n", self.project.format_push(build))).await;
+        let must_stop = build == NewBuild::Moved && self.project.kind == StorageKind::Image;
+        let has_updated = !self.session.cluster.starts.is_empty();
+        self.record_starts(Consent { follows_tag: true, ..Consent::default() })?;
+        assert!(has_updated || must_stop, "a harmless update does not begin:\n{}", self.session.output);
+        self.run(&self.project.format_push(NewBuild::Good)).await;
+        self.apply(/* has_failing_web */ false).await?;
+        self.project.follows_tag = false;
+        Ok(())
+    }
+
+    /// Loses all controllers. The nodes join a new cluster in this order, and the user applies again.
+    pub async fn replace_cluster(&mut self, nodes: [&str; 3]) -> Outcome {
+        // The files are then all that names the data.
+        self.apply(/* has_failing_web */ false).await?;
+        self.run(&format!("new-cluster {}\nwait 10s\n", nodes.join(" "))).await;
+        self.has_lost_images = true;
+        self.apply(/* has_failing_web */ false).await
+    }
+
+    /// Gives the database a stack of its own, and then removes the first stack.
+    pub async fn split(&mut self, options: &str) -> Outcome {
+        self.apply(/* has_failing_web */ false).await?;
+        let text = self.ledger.find_last_text().expect("the database has started");
+        let mut machines = self.session.cluster.machines.values();
+        let location =
+            machines.find_map(|machine| machine.disk.find_text(text)).expect("a disk has the write");
+        let files = self.project.format_split(location);
+        self.run(&format!("{files}apply -f web.yaml --accept-loss{options}\napply -f data.yaml\n")).await;
+        assert!(!self.session.was_refused, "a split is refused:\n{}", self.session.output);
+        self.run(&format!("down {}\n", self.project.stack)).await;
+        self.judge(Consent { tag: Some(self.project.format_tag()), ..Consent::default() })
+    }
+
+    fn record_starts(&mut self, mut consent: Consent) -> Outcome {
+        let starts = mem::take(&mut self.session.cluster.starts);
+        starts.into_iter().try_for_each(|start| self.ledger.record(start, &mut consent))
+    }
+
+    fn judge(&mut self, consent: Consent) -> Outcome {
+        self.record_starts(consent)?;
         let machines = self.session.cluster.machines.values();
         let mut containers = machines.flat_map(|machine| machine.containers.values());
         if containers.any(|container| container.is_running() && container.image.writes.is_some()) {

@@ -1,5 +1,6 @@
 //! The project of a generated story: a database with one kind of storage, and a web server that may fail.
 
+use crate::disk::{Location, Storage};
 use fastrand::Rng;
 
 /// Names that the database has in turn.
@@ -40,6 +41,20 @@ impl Edit {
     }
 }
 
+/// Build that appears under the tag of a database with automatic updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewBuild {
+    Good,
+    /// It writes, and then exits.
+    Crashing,
+    /// It declares another `VOLUME`.
+    Moved,
+}
+
+impl NewBuild {
+    pub const ALL: [Self; 3] = [Self::Good, Self::Crashing, Self::Moved];
+}
+
 #[derive(Clone)]
 pub struct Project {
     pub kind: StorageKind,
@@ -51,6 +66,8 @@ pub struct Project {
     version: u32,
     replicas: u32,
     pub has_failing_web: bool,
+    /// True if the database has `x-wharf-update`.
+    pub follows_tag: bool,
 }
 
 impl Project {
@@ -65,6 +82,7 @@ impl Project {
             version: 1,
             replicas: 1,
             has_failing_web: false,
+            follows_tag: false,
         }
     }
 
@@ -76,13 +94,22 @@ impl Project {
         format!("postgres:{}", self.version)
     }
 
+    /// Returns the path at which the database's present image writes.
+    fn format_path(&self) -> String {
+        if self.kind == StorageKind::Image { format!("/data{}", self.mounts) } else { "/data".to_owned() }
+    }
+
     /// Returns the step that pushes a build of the database's present tag.
-    pub fn format_push(&self) -> String {
-        let (tag, path) = (self.format_tag(), format!("/data{}", self.mounts));
-        match self.kind {
-            StorageKind::Image => format!("image {tag} --volume {path} --writes {path} --stop-time 3s\n"),
-            _ => format!("image {tag} --writes /data --stop-time 3s\n"),
-        }
+    pub fn format_push(&self, build: NewBuild) -> String {
+        let (tag, path) = (self.format_tag(), self.format_path());
+        let paths = match (self.kind, build) {
+            (StorageKind::Image, NewBuild::Moved) => "--volume /moved --writes /moved".to_owned(),
+            (StorageKind::Image, _) => format!("--volume {path} --writes {path}"),
+            (_, NewBuild::Moved) => format!("--volume /moved --writes {path}"),
+            _ => format!("--writes {path}"),
+        };
+        let exit = if build == NewBuild::Crashing { " --exit 1" } else { "" };
+        format!("image {tag} {paths} --stop-time 3s{exit}\n")
     }
 
     /// Makes an edit, and returns the steps that push the images which it needs.
@@ -98,9 +125,9 @@ impl Project {
             Edit::ChangeMount => self.mounts += 1,
             Edit::Upgrade => {
                 self.version += 1;
-                return self.format_push();
+                return self.format_push(NewBuild::Good);
             }
-            Edit::MoveTag => return self.format_push(),
+            Edit::MoveTag => return self.format_push(NewBuild::Good),
             // Each replica has its own directory of the image, as under Docker.
             Edit::Replicas if has_only_image => {}
             Edit::Replicas => self.replicas = 3 - self.replicas,
@@ -122,15 +149,36 @@ impl Project {
         let (database, tag) = (self.get_database(), self.format_tag());
         let web = if self.has_failing_web { "web:broken" } else { "web:good" };
         let common = format!("restart: always, environment: {{REVISION: '{revision}'}}");
+        let update = if self.follows_tag { ", x-wharf-update: digest" } else { "" };
         let mut lines = vec![
             format!("name: {stack}"),
             "services:".to_owned(),
-            format!("  {database}: {{image: '{tag}', {common}, volumes: [{volumes}], scale: {replicas}}}"),
+            format!("  {database}:"),
+            format!("    {{image: '{tag}', {common}, volumes: [{volumes}], scale: {replicas}{update}}}"),
             format!("  web: {{image: '{web}', {common}, depends_on: [{database}]}}"),
         ];
         if self.kind == StorageKind::Named {
             lines.push(format!("volumes: {{data{number}: {{}}}}"));
         }
         format!("file compose.yaml\n  {}\n", lines.join("\n  "))
+    }
+
+    /// Returns the steps that write the files of a split: `web.yaml` without the database, and `data.yaml`
+    /// with a stack in which it mounts the data at `location`.
+    pub fn format_split(&self, location: &Location) -> String {
+        let (stack, tag, path) = (&self.stack, self.format_tag(), self.format_path());
+        let (source, declaration) = match &location.storage {
+            Storage::Volume(name) => ("kept".to_owned(), format!("kept: {{external: true, name: {name}}}")),
+            _ => (location.path.display().to_string(), String::new()),
+        };
+        let files = [
+            "file web.yaml".to_owned(),
+            format!("  {{name: {stack}, services: {{web: {{image: 'web:good', restart: always}}}}}}"),
+            "file data.yaml".to_owned(),
+            format!("  name: {stack}-data"),
+            format!("  services: {{db: {{image: '{tag}', restart: always, volumes: ['{source}:{path}']}}}}"),
+            format!("  volumes: {{{declaration}}}"),
+        ];
+        files.join("\n") + "\n"
     }
 }
