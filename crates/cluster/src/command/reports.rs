@@ -125,7 +125,7 @@ impl TaskReport {
             return Level::DATA_RECORDS;
         }
         if !is_default(hindrances) {
-            return Level::NINTH;
+            return Level::TASK_HINDRANCES;
         }
         if image_volumes.is_some() {
             return Level::IMAGE_VOLUMES;
@@ -152,7 +152,7 @@ impl TaskReport {
         if level < Level::DATA_RECORDS {
             self.data.clear();
         }
-        if level < Level::NINTH {
+        if level < Level::TASK_HINDRANCES {
             self.hindrances = Hindrances::default();
         }
         if level < Level::IMAGE_VOLUMES {

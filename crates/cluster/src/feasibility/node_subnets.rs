@@ -252,5 +252,5 @@ fn count_service_parts(network: &Network) -> usize {
 /// controllers must write the same text.
 pub(crate) fn advise_network_creation(state: &State, name: &str) -> String {
     let command = CommandLine::wharf(["network", "create", name]);
-    if state.level() >= Level::NINTH { command.to_string() } else { command.words().join(" ") }
+    if state.level() >= Level::QUOTED_ADVICE { command.to_string() } else { command.words().join(" ") }
 }

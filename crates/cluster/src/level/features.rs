@@ -321,6 +321,8 @@ impl Level {
     pub const RELEASE_BASELINES: Level = Level::NINTH;
     /// A rollback stores whether a user has accepted it.
     pub const RELEASE_ACCEPTANCE: Level = Level::NINTH;
+    /// An undo of what the cluster has rolled back already accepts that rollback, and makes no release.
+    pub const ACCEPTING_UNDOS: Level = Level::NINTH;
     /// A release stores the earlier settings of volumes, and the secrets of their backups stay with it.
     pub const EARLIER_VOLUMES: Level = Level::NINTH;
     /// The spec of a service names the base image of its build.
@@ -345,6 +347,10 @@ impl Level {
     pub const DELAY_CAUSES: Level = Level::NINTH;
     /// The result of a backup has its warnings apart from its message.
     pub const BACKUP_WARNINGS: Level = Level::NINTH;
+    /// The report of a task says what hinders it, apart from its message.
+    pub const TASK_HINDRANCES: Level = Level::NINTH;
+    /// A stored refusal quotes the words of its command for the shell.
+    pub const QUOTED_ADVICE: Level = Level::NINTH;
 }
 
 /// Features of level 9 with which data follows a change.

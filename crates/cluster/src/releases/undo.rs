@@ -56,7 +56,7 @@ pub fn plan_stack_acceptance(state: &State, name: &str, to: Option<u64>) -> Opti
 
 fn plan_no_change(state: &State, stack: &Stack) -> Option<Rollback> {
     // Below this level, the command would record an empty release.
-    (state.level() >= Level::NINTH).then(|| Rollback {
+    (state.level() >= Level::ACCEPTING_UNDOS).then(|| Rollback {
         spec: state.complete_spec(stack, state.list_declared_specs(&stack.name)),
         version: stack.version,
         ..Rollback::default()

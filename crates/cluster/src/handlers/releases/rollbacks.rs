@@ -78,7 +78,7 @@ fn check_rights(user: User, rollback: &Rollback) -> Result<(), Refusal> {
 pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResult {
     let stack = check_plan(state, rollback)?;
     // A user undoes what the cluster has rolled back already. That only accepts the rollback.
-    if state.level() >= Level::NINTH
+    if state.level() >= Level::ACCEPTING_UNDOS
         && rollback.failure.is_none()
         && rollback.undoes.is_empty()
         && rollback.spec.services == state.list_declared_specs(&stack.name)
