@@ -2,6 +2,7 @@
 
 use wharf_cluster::{
     access::{Action, Rights},
+    model::{DataId, NoticeKind},
     notices,
     state::State,
 };
@@ -18,7 +19,14 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
         };
         let word = id.to_string();
         let may_dismiss = rights.allows(Action::Deploy, &notice.stack);
+        let remedies = match &id.data {
+            DataId::Volume(name) if id.kind == NoticeKind::LeftBehind && may_dismiss => {
+                vec![advise("To delete it with its data:", &["volume", "rm", name])]
+            }
+            _ => Vec::new(),
+        };
         Notice {
+            remedies,
             kind: id.kind.name().to_owned(),
             dismissal: may_dismiss.then(|| advise("To dismiss this notice:", &["volume", "dismiss", &word])),
             id: word,

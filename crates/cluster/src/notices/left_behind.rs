@@ -70,7 +70,7 @@ fn describe(
     };
     match data {
         DataId::Volume(name) => format!(
-            "volume {name}{place} has data that no service mounts any more ({origin}); mount it again, or to delete it: wharf volume rm {name}"
+            "volume {name}{place} has data that no service mounts any more ({origin}); mount it again, unless it can go"
         ),
         DataId::Path(path) => format!(
             "no service mounts the directory {}{place} any more ({origin}); mount it again, unless you have moved its files",

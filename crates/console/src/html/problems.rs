@@ -71,7 +71,7 @@ pub(crate) fn render_notices(notices: &[wharf_proto::v1::Notice]) -> Markup {
                 @for notice in notices.iter().take(MAX_PROBLEMS) {
                     p data-key=(format!("{} {}", notice.kind, notice.id)) {
                         (clean_output(&notice.text))
-                        @if let Some(remedy) = &notice.dismissal {
+                        @for remedy in notice.remedies.iter().chain(&notice.dismissal) {
                             br; span .muted { (remedy.text) " " } (render_command(&remedy.command))
                         }
                     }

@@ -124,12 +124,8 @@ fn format_notices(list: &Problems, is_wide: bool) -> String {
     let notices = Vec::from_iter(list.notices.iter().filter(|notice| !notice.id.is_empty()));
     let shown = if is_wide { notices.len() } else { notices.len().min(MAX_NOTICES) };
     for notice in &notices[..shown] {
-        lines.push(style.wrap(
-            "notice: ",
-            2,
-            &[(Ink::Plain, &add_context(&clean_output_line(&notice.text)))],
-        ));
-        if let Some(remedy) = &notice.dismissal {
+        lines.push(style.wrap("notice: ", 2, &[(Ink::Plain, &clean_output_line(&notice.text))]));
+        for remedy in notice.remedies.iter().chain(&notice.dismissal) {
             let command = remedy.format_command(find_advice_context());
             lines.push(format!("  {} {}", remedy.text, style.paint(Ink::Cyan, &command)));
         }
