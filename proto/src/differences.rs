@@ -44,6 +44,28 @@ impl v1::Difference {
     }
 }
 
+impl v1::TemplateVersion {
+    /// Returns the values that a plan hides, because they may contain a variable's value.
+    pub fn list_sensitive_values(&mut self) -> Vec<&mut String> {
+        let Some(container) = self.template.as_mut().and_then(|template| template.container.as_mut()) else {
+            return Vec::new();
+        };
+        let hooks = container.hooks.iter_mut().flat_map(|hooks| {
+            hooks.post_start.iter_mut().chain(&mut hooks.pre_stop).chain(&mut hooks.pre_start)
+        });
+        let commands = container.entrypoint.iter_mut().chain(&mut container.command);
+        hooks
+            .flat_map(|hook| hook.environment.values_mut().chain(&mut hook.command))
+            .chain(commands.flat_map(|command| &mut command.items))
+            .chain(container.healthcheck.iter_mut().flat_map(|check| check.test.iter_mut().skip(1)))
+            .chain(container.logging.iter_mut().flat_map(|logging| logging.options.values_mut()))
+            .chain(container.environment.values_mut())
+            .chain(container.labels.values_mut())
+            .chain(container.annotations.values_mut())
+            .collect()
+    }
+}
+
 impl fmt::Display for v1::Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.builds, &self.after) {

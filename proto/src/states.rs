@@ -5,6 +5,7 @@
 //! still show it.
 
 use crate::{legacy, v1};
+use std::collections::BTreeSet;
 use wharf_cluster::{
     keywords::Keyword,
     model::{
@@ -90,6 +91,25 @@ impl v1::Release {
     #[must_use]
     pub fn outcome(&self) -> Option<ReleaseOutcome> {
         ReleaseOutcome::from_keyword(&self.outcome)
+    }
+
+    /// Returns the one of `releases` that has superseded this release in a selected service, with that change.
+    /// A restart does not count, because it keeps all settings.
+    pub fn find_successor<'a>(
+        &self,
+        releases: &'a [v1::Release],
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Option<(&'a v1::Release, &'a v1::ReleaseService)> {
+        if self.outcome() != Some(ReleaseOutcome::Superseded) {
+            return None;
+        }
+        let replaced = self.services.iter().filter(|change| change.superseded && is_selected(&change.name));
+        let replaced = BTreeSet::from_iter(replaced.map(|change| &change.name));
+        let later = releases.iter().filter(|later| later.number > self.number);
+        later.filter(|later| later.origin() != Some(ReleaseOrigin::Restart)).find_map(|later| {
+            let mut changes = later.services.iter().filter(|change| change.action != "configure");
+            Some((later, changes.find(|change| replaced.contains(&change.name))?))
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use crate::{Controllers, Error, Result, contexts::Contexts};
 use bytes::Bytes;
 use std::{sync::Arc, time::UNIX_EPOCH};
 use tonic::{Request, Response, Status};
+use wharf_cluster::level::Level;
 use wharf_identity::{Credentials, CredentialsCell};
 use wharf_proto::display::format_error;
 use wharf_proto::v1::{GetRequest, Object, control_api_client::ControlApiClient};
@@ -19,6 +20,11 @@ pub type Api = ControlApiClient<Transport>;
 /// Returns the generated client for a connection.
 pub fn create_api(transport: Transport) -> Api {
     ControlApiClient::new(transport).max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// Adds the client's feature level to a request, so that the controller does not adapt its answer.
+pub(crate) fn add_level(request: GetRequest) -> GetRequest {
+    GetRequest { level: Level::NEWEST.0.into(), ..request }
 }
 
 /// Returns a new request id, for one write and all its retries.
@@ -128,6 +134,7 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub async fn get(&self, request: &GetRequest) -> Result<Vec<Object>> {
+        let request = &add_level(request.clone());
         Ok(self.call(|mut api| async move { api.get(request.clone()).await }).await?.objects)
     }
 

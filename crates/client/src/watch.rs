@@ -1,7 +1,7 @@
 //! Watches objects: lists the existing ones, then reports every change. Continues at another controller if
 //! one fails. The new controller sends a complete list again, from which only the differences are reported.
 
-use crate::{Client, Error, Result, is_transient, retry_delays};
+use crate::{Client, Error, Result, client::add_level, is_transient, retry_delays};
 use backon::ExponentialBackoff;
 use futures::Stream;
 use std::{
@@ -42,7 +42,7 @@ pub struct Subscription {
 impl Subscription {
     /// Returns a subscription to the objects that `request` selects.
     pub fn new(client: &Client, request: GetRequest) -> Self {
-        let client = client.clone();
+        let (client, request) = (client.clone(), add_level(request));
         let delays = retry_delays(RETRY_DELAY);
         Subscription { client, request, stream: None, delays, interval: None, is_first_attempt: true }
     }

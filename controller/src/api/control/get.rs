@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status, metadata::MetadataMap, transport::Channel
 
 use super::{
     ApiResult,
+    legacy_readers::{hide_history_values, may_print_history},
     selection::{Reader, Selection},
 };
 use crate::{
@@ -19,7 +20,12 @@ pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<
         return leader.get(request).await;
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
-    read(core, request.into_inner(), reader).await
+    let hides_values = may_print_history(request.get_ref());
+    let mut response = read(core, request.into_inner(), reader).await?;
+    if hides_values {
+        response.get_mut().objects.iter_mut().for_each(hide_history_values);
+    }
+    Ok(response)
 }
 
 /// Returns the requested objects, as far as the reader may read them.

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::TryStreamExt;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -15,6 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{
     ApiResult,
     get::prepare_leader_request,
+    legacy_readers::{awaits_verdict, fail_superseded_releases},
     selection::{Reader, Selection},
 };
 use crate::{
@@ -48,7 +50,13 @@ pub(super) async fn watch(
         return Ok(responses.map(|stream| Box::pin(stream) as ResponseStream<WatchResponse>));
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
-    follow(core, request.into_inner(), reader).await
+    let is_adapted = awaits_verdict(request.get_ref());
+    let responses = follow(core, request.into_inner(), reader).await?;
+    if !is_adapted {
+        return Ok(responses);
+    }
+    Ok(responses
+        .map(|stream| Box::pin(stream.map_ok(fail_superseded_releases)) as ResponseStream<WatchResponse>))
 }
 
 /// Sends the requested objects and their changes, as far as the reader may read them.

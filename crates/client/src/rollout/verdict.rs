@@ -78,7 +78,7 @@ impl<'a> Verdicts<'a> {
         };
         for stack in stacks {
             if let Some(release) = earlier.find_own(stack)
-                && let Some(successor) = find_successor(stack, release, &is_selected)
+                && let Some(successor) = release.find_successor(&stack.releases, &is_selected)
             {
                 verdicts.superseded =
                     Some(FailedRelease { release, rollback: None, successor: Some(successor) });
@@ -150,25 +150,6 @@ impl<'a> Verdicts<'a> {
         });
         failed.or(self.superseded)
     }
-}
-
-/// Returns the release that has replaced a selected service of a superseded release, with that change. A
-/// restart does not count, because it keeps all settings.
-fn find_successor<'a>(
-    stack: &'a Stack,
-    release: &Release,
-    is_selected: impl Fn(&str) -> bool,
-) -> Option<(&'a Release, &'a ReleaseService)> {
-    if release.outcome() != Some(ReleaseOutcome::Superseded) {
-        return None;
-    }
-    let replaced = release.services.iter().filter(|change| change.superseded && is_selected(&change.name));
-    let replaced = std::collections::BTreeSet::from_iter(replaced.map(|change| &change.name));
-    let later = stack.releases.iter().filter(|later| later.number > release.number);
-    later.filter(|later| later.origin() != Some(ReleaseOrigin::Restart)).find_map(|later| {
-        let mut changes = later.services.iter().filter(|change| change.action != "configure");
-        Some((later, changes.find(|change| replaced.contains(&change.name))?))
-    })
 }
 
 impl FailedRelease<'_> {

@@ -156,36 +156,15 @@ async fn print_history(
         }
         Format::Json | Format::Yaml => {
             if disclosure != Disclosure::All {
-                service.history.iter_mut().for_each(mask_values);
+                for value in service.history.iter_mut().flat_map(TemplateVersion::list_sensitive_values) {
+                    MASK.clone_into(value);
+                }
             }
             output::print_value(&service.history, format)
         }
         Format::Name => {
             service.history.iter().try_for_each(|version| print_line(&version.version.to_string()))
         }
-    }
-}
-
-/// Masks the values of a version that a plan hides too, because they may contain a variable's value.
-fn mask_values(version: &mut TemplateVersion) {
-    let Some(container) = version.template.as_mut().and_then(|template| template.container.as_mut()) else {
-        return;
-    };
-    let hooks = container
-        .hooks
-        .iter_mut()
-        .flat_map(|hooks| hooks.post_start.iter_mut().chain(&mut hooks.pre_stop).chain(&mut hooks.pre_start));
-    let commands = container.entrypoint.iter_mut().chain(&mut container.command);
-    let values = hooks
-        .flat_map(|hook| hook.environment.values_mut().chain(&mut hook.command))
-        .chain(commands.flat_map(|command| &mut command.items))
-        .chain(container.healthcheck.iter_mut().flat_map(|check| check.test.iter_mut().skip(1)))
-        .chain(container.logging.iter_mut().flat_map(|logging| logging.options.values_mut()))
-        .chain(container.environment.values_mut())
-        .chain(container.labels.values_mut())
-        .chain(container.annotations.values_mut());
-    for value in values {
-        MASK.clone_into(value);
     }
 }
 
