@@ -33,7 +33,9 @@ impl ImageReader for Images {
     }
 
     async fn read_build(&self, image: &str) -> Option<String> {
-        let version = [('a', "17.2"), ('b', "17.4")].into_iter().find(|(letter, _)| image.ends_with(*letter));
+        let version = [('a', "17.2"), ('b', "17.4"), ('d', "17.2")]
+            .into_iter()
+            .find(|(letter, _)| image.ends_with(*letter));
         version.map(|(_, version)| version.to_owned())
     }
 }
@@ -80,9 +82,11 @@ async fn plan(state: &State, spec: StackSpec) -> PlanStackResponse {
 async fn the_difference_of_a_moved_tag_names_both_builds() {
     let mut state = create_state();
     execute(&mut state, Command::ApplyStack { spec: create_chain(1, "a"), expected_version: None });
-    for (letter, expected) in
-        [("b", "image: db:latest 17.2 -> 17.4"), ("c", "image: another build of db:latest")]
-    {
+    for (letter, expected) in [
+        ("b", "image: db:latest 17.2 -> 17.4"),
+        ("c", "image: db:latest 17.2 -> cccccccccccc"),
+        ("d", "image: db:latest 17.2 (aaaaaaaaaaaa) -> 17.2 (dddddddddddd)"),
+    ] {
         assert_eq!(plan(&state, create_chain(1, letter)).await.changes[0].differences, [expected]);
     }
 }

@@ -95,19 +95,21 @@ pub fn describe_images(earlier: &str, later: &str, builds: &Builds) -> String {
         return format!("{name} {} -> {}", old.tag, new.tag);
     }
     let find_build = |parts: &ImageParts<'_>| parts.digest.and_then(|digest| builds.get(digest));
-    let are_alike = find_build(&old) == find_build(&new);
-    let describe = |image: &str, build: Option<&String>| match (build, shorten_image_digest(image)) {
+    let [before, after] = tell_builds_apart([(earlier, find_build(&old)), (later, find_build(&new))]);
+    format!("{name}:{} {before} -> {after}", new.tag)
+}
+
+/// Names two images of one tag by their results of [`describe_build`], and by their digests where these do not
+/// differ.
+#[must_use]
+pub fn tell_builds_apart(images: [(&str, Option<&String>); 2]) -> [String; 2] {
+    let are_alike = images[0].1 == images[1].1;
+    images.map(|(image, build)| match (build, shorten_image_digest(image)) {
         (Some(build), _) if !are_alike => build.clone(),
         (Some(build), digest) => format!("{build} ({digest})"),
         (None, "") => "any build".to_owned(),
         (None, digest) => digest.to_owned(),
-    };
-    format!(
-        "{name}:{} {} -> {}",
-        new.tag,
-        describe(earlier, find_build(&old)),
-        describe(later, find_build(&new))
-    )
+    })
 }
 
 /// Returns the change of a service's image, unless the controller is too old to name the earlier one.

@@ -8,6 +8,7 @@ use std::{
 use futures::{FutureExt, StreamExt, stream};
 
 use super::ImageReader;
+use wharf_client::release_changes::tell_builds_apart;
 use wharf_cluster::{
     model::{ServiceName, StackSpec},
     state::State,
@@ -45,7 +46,7 @@ pub(super) fn list_moved_tags(state: &State, spec: &StackSpec) -> Vec<MovedTag> 
     moved.collect()
 }
 
-/// Adds the version labels and dates to the difference of each service whose two images differ in these.
+/// Adds the version labels and dates to the difference of each service, if one of its two images has them.
 pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], changes: &mut [PlannedChange]) {
     let mut images = BTreeSet::new();
     for tag in moved {
@@ -59,8 +60,10 @@ pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], ch
     let answers = answers.collect::<Vec<_>>().await;
     let versions: BTreeMap<String, String> = answers.into_iter().flatten().collect();
     let builds = moved.iter().filter_map(|tag| {
-        let (before, after) = (versions.get(&tag.present)?.clone(), versions.get(&tag.new)?.clone());
-        (before != after).then(|| (tag.service.to_string(), BuildChange { before, after }))
+        let images = [&tag.present, &tag.new].map(|image| (image.as_str(), versions.get(image)));
+        let is_known = images.iter().any(|(_, version)| version.is_some());
+        let [before, after] = tell_builds_apart(images);
+        is_known.then(|| (tag.service.to_string(), BuildChange { before, after }))
     });
     let mut builds = BTreeMap::from_iter(builds);
     for change in changes {

@@ -382,11 +382,23 @@ impl Attempt<'_> {
         let mut approved = approved.map_err(wharf_client::Error::from)?;
         // A leader of feature level 8 has stored only the texts of the differences.
         approved.disclose(Disclosure::All);
-        let list_changes = |plan: &PlanStackResponse| -> Vec<v1::PlannedChange> {
-            plan.changes.iter().map(|change| v1::PlannedChange { tasks: 0, ..change.clone() }).collect()
-        };
-        Ok(approved.objects == plan.objects && list_changes(&approved) == list_changes(plan))
+        Ok(approved.objects == plan.objects
+            && list_approved_changes(&approved) == list_approved_changes(plan))
     }
+}
+
+/// Returns what an approval of a plan's services is for. The names of builds are left out, because a plan has
+/// them only if the registry answers in time.
+fn list_approved_changes(plan: &PlanStackResponse) -> Vec<v1::PlannedChange> {
+    let mut changes = plan.changes.clone();
+    for change in &mut changes {
+        change.tasks = 0;
+        change.differences.clear();
+        for setting in &mut change.settings {
+            setting.builds = None;
+        }
+    }
+    changes
 }
 
 /// Returns a line for each change and note of a plan. A line names the changed settings, but not their
@@ -456,6 +468,18 @@ fn check_repetition(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_approval_does_not_depend_on_the_names_of_builds() {
+        let list = |setting: &str, builds| {
+            let settings = vec![v1::Difference { setting: setting.to_owned(), builds, ..Default::default() }];
+            let changes = vec![v1::PlannedChange { settings, ..Default::default() }];
+            list_approved_changes(&PlanStackResponse { changes, ..Default::default() })
+        };
+        let builds = v1::BuildChange { before: "17.2".to_owned(), after: "17.4".to_owned() };
+        assert_eq!(list("image", Some(builds)), list("image", None));
+        assert_ne!(list("image", None), list("command", None));
+    }
 
     #[test]
     fn a_failed_commit_is_repeated_only_on_request_or_with_another_result() {
