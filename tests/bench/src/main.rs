@@ -78,8 +78,8 @@ enum Benchmark {
     History,
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
-    /// Time of the plan for 100 and for 1,000 services: with volumes, in a chain of depends_on, with local
-    /// ports, and in a bridge network. Fails if the larger one takes over 15 times as long
+    /// Time of the plan for 100 and for 1,000 services: with volumes, host paths, a chain of depends_on, local
+    /// ports, and a bridge network; for a new stack and for an update. Fails if the larger one takes over 15 times as long
     Plan,
     /// Committed writes per second, compared with etcd 3.5. Wharf sets a node label of 100 bytes
     /// (SetNodeLabels), etcd puts a value of 100 bytes (Put); each client has its own node or key. Both run
@@ -174,7 +174,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Scrape => scrape::measure(&mut report),
         Benchmark::History => history::measure(&mut report),
         Benchmark::Console => console::measure(&mut report),
-        Benchmark::Plan => plan::measure(&mut report)?,
+        Benchmark::Plan => runtime()?.block_on(plan::measure(&mut report))?,
         Benchmark::Writes(args) => runtime()?.block_on(rates::writes(&args, &dir, &mut report))?,
         Benchmark::Reads(args) => runtime()?.block_on(rates::reads(&args, &dir, &mut report))?,
         Benchmark::Cluster(args) => runtime()?.block_on(cluster::measure(&args, &dir, &mut report))?,

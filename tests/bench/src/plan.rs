@@ -1,9 +1,11 @@
-//! Time of the plan for a new stack, by its size and shape. It needs no processes, because plans are pure.
+//! Time of the plan for a stack, by its size and shape. It needs no processes, only the function of the
+//! controller that makes all plans.
 
 use crate::report::{Report, Spread, report_times};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 use wharf_cluster::{
+    access::Rights,
     command::{Command, Envelope},
     ids::Timestamp,
     level::Level,
@@ -11,8 +13,12 @@ use wharf_cluster::{
         Condition, Dependency, Mount, MountKind, NetworkDriver, NetworkSpec, NodeDescription, NodeState,
         Port, PortMode, ServiceSpec, StackSpec, VolumeSpec,
     },
-    preview::preview,
     state::State,
+};
+use wharf_controller::{
+    access::Requester,
+    core::vault::Vault,
+    features::plans::{Change, ImageReader, plan_change},
 };
 
 /// Largest factor between the times for 100 and for 1,000 services.
@@ -22,18 +28,39 @@ const ROUNDS: usize = 3;
 /// Gives the service with this number, and its stack, the feature of a shape.
 type Shape = fn(u16, &mut ServiceSpec, &mut StackSpec);
 
-const SHAPES: [(&str, Shape); 4] = [
+const SHAPES: [(&str, Shape); 5] = [
     ("volumes", add_volume),
+    ("host paths", add_path),
     ("a chain", add_dependency),
     ("local ports", add_port),
     ("a bridge", add_bridge),
 ];
+
+/// Registry whose images declare no volumes.
+struct Images;
+
+#[tonic::async_trait]
+impl ImageReader for Images {
+    async fn read_volumes(&self, _: &str) -> Option<Vec<String>> {
+        Some(Vec::new())
+    }
+}
 
 fn add_volume(number: u16, service: &mut ServiceSpec, stack: &mut StackSpec) {
     let name = format!("shop_v{number}");
     let kind = MountKind::Volume { name: Some(name.clone()), nocopy: false, subpath: None };
     service.template.container.mounts.push(Mount { kind, target: "/data".to_owned(), read_only: false });
     stack.volumes.insert(name, VolumeSpec::default());
+}
+
+fn add_path(number: u16, service: &mut ServiceSpec, _: &mut StackSpec) {
+    let kind = MountKind::Bind {
+        source: format!("/srv/{number}"),
+        create_host_path: true,
+        propagation: None,
+        submounts: Default::default(),
+    };
+    service.template.container.mounts.push(Mount { kind, target: "/data".to_owned(), read_only: false });
 }
 
 fn add_dependency(number: u16, service: &mut ServiceSpec, _: &mut StackSpec) {
@@ -72,39 +99,64 @@ fn create_cluster() -> Result<State> {
     Ok(state)
 }
 
-fn time_plans(state: &State, shape: Shape, count: u16) -> Result<Vec<Duration>> {
+fn create_stack(shape: Shape, count: u16, image: &str) -> StackSpec {
     let mut stack = StackSpec { name: "shop".to_owned(), ..StackSpec::default() };
     for number in 0..count {
         let mut service = ServiceSpec::default();
-        "web:1".clone_into(&mut service.template.container.image);
+        image.clone_into(&mut service.template.container.image);
         shape(number, &mut service, &mut stack);
         stack.services.insert(format!("s{number}"), service);
     }
-    let time_plan = |_| {
-        let start = Instant::now();
-        let plan = preview(state, &stack)?;
-        ensure!(
-            plan.placements.len() == usize::from(count),
-            "tasks find no node: {:?}",
-            plan.unplaced.first()
-        );
-        Ok(start.elapsed())
-    };
-    (0..ROUNDS).map(time_plan).collect()
+    stack
 }
 
-/// Measures each shape with both sizes.
-pub fn measure(report: &mut Report) -> Result<()> {
-    let state = create_cluster()?;
+/// Returns a cluster that has a stack, with the data of its volumes on one node.
+fn create_cluster_with(stack: StackSpec) -> Result<State> {
+    let mut state = create_cluster()?;
+    let node = state.nodes().next().context("the cluster has no node")?.id;
+    let volumes = Vec::from_iter(stack.volumes.keys().cloned());
+    execute(&mut state, Command::ApplyStack { spec: stack, expected_version: None })?;
+    for name in volumes {
+        execute(&mut state, Command::UseVolume { name, node })?;
+    }
+    Ok(state)
+}
+
+async fn time_plans(vault: &Vault, shape: Shape, count: u16, is_update: bool) -> Result<Vec<Duration>> {
+    let state =
+        if is_update { create_cluster_with(create_stack(shape, count, "web:1"))? } else { create_cluster()? };
+    let requester = Requester { rights: &Rights::ADMIN, account: None, vault, now: Timestamp(1) };
+    let mut times = Vec::new();
+    for _ in 0..ROUNDS {
+        let change = Change::Stack(Box::new(create_stack(shape, count, "web:2")));
+        let start = Instant::now();
+        let plan = plan_change(&requester, &Images, &state, change, /* show_values */ false).await?;
+        times.push(start.elapsed());
+        ensure!(
+            plan.placements.len() == usize::from(count),
+            "{} of {count} tasks find a node",
+            plan.placements.len()
+        );
+    }
+    Ok(times)
+}
+
+/// Measures each shape with both sizes, for a new stack and for an update of all its images.
+pub async fn measure(report: &mut Report) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let vault = Vault::open_file(directory.path().join("vault.key"))?;
     let mut too_slow = Vec::new();
     for (name, shape) in SHAPES {
-        let (small, large) = (time_plans(&state, shape, 100)?, time_plans(&state, shape, 1000)?);
-        report_times(report, &format!("100 services with {name}"), &small);
-        report_times(report, &format!("1,000 services with {name}"), &large);
-        let factor = Spread::of_times(&large).min / Spread::of_times(&small).min;
-        println!("factor: {factor:.1}");
-        if factor > MAX_FACTOR {
-            too_slow.push(name);
+        for (age, is_update) in [("new", false), ("updated", true)] {
+            let small = time_plans(&vault, shape, 100, is_update).await?;
+            let large = time_plans(&vault, shape, 1000, is_update).await?;
+            report_times(report, &format!("100 {age} services with {name}"), &small);
+            report_times(report, &format!("1,000 {age} services with {name}"), &large);
+            let factor = Spread::of_times(&large).min / Spread::of_times(&small).min;
+            println!("factor: {factor:.1}");
+            if factor > MAX_FACTOR {
+                too_slow.push(format!("{name} ({age})"));
+            }
         }
     }
     ensure!(
