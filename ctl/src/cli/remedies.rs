@@ -1,8 +1,8 @@
-//! Checks that the commands which problems advise parse. Most problems need a whole cluster in a rare state,
-//! so the lists of words are taken from their source files.
+//! Checks that the commands which problems and refusals advise parse. Most of these need a whole cluster in a
+//! rare state, so the words are taken from their source files.
 
 use super::Cli;
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use std::{fs, path::Path};
 use wharf_cluster::{backup::SET_REPOSITORY_COMMAND, state::ACTIVATE_COMMAND};
 
@@ -69,4 +69,37 @@ fn each_remedy_for_the_client_parses() {
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     assert!(commands.len() >= 80, "only {} commands were found; has their form changed?", commands.len());
+}
+
+/// Returns the first word of a command that the client does not know. Other words may follow the command.
+fn find_unknown_word<'a>(root: &clap::Command, arguments: &'a str) -> Option<&'a str> {
+    let mut command = root;
+    let mut has_values = false;
+    for word in arguments.split([';', ',', ')', '`', ':', '.', '|']).next()?.split_whitespace() {
+        if let Some(option) = word.strip_prefix("--") {
+            let knows = |argument: &clap::Arg| argument.get_long() == Some(option);
+            if !command.get_arguments().chain(root.get_arguments()).any(knows) {
+                return Some(word);
+            }
+        } else if !has_values && let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+        } else if command.is_subcommand_required_set() {
+            return Some(word);
+        } else {
+            has_values = true;
+        }
+    }
+    None
+}
+
+#[test]
+fn each_message_advises_commands_and_options_that_exist() {
+    let root = Cli::command();
+    assert_eq!(find_unknown_word(&root, "volume delete data"), Some("delete"));
+    assert_eq!(find_unknown_word(&root, "volume rm data --to a1"), Some("--to"));
+    let entries =
+        include_str!("../output/advice.txt").lines().filter_map(|entry| entry.split_once("[wharf]"));
+    let faults =
+        Vec::from_iter(entries.filter(|(_, arguments)| find_unknown_word(&root, arguments).is_some()));
+    assert!(faults.is_empty(), "{faults:#?}");
 }

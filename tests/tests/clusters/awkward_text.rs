@@ -2,7 +2,11 @@
 //! terminal, begins no line, and runs no command when advice is pasted.
 
 use serde_json::{Value, json};
-use std::process::{Command, Stdio};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
 use wharf_tests::{Cluster, Options, import_busybox, wait_until};
 use wharf_units::{CommandLine, text::quote_word};
 
@@ -273,5 +277,67 @@ fn pasted_advice_names_the_chosen_context() {
     for line in ["get tasks --all odd/once", "describe task odd/once.1"] {
         let text = wait_until("the task waits", 60, || read(&cluster, line), |text| text.contains("anyway:"));
         assert_advised(&text, &["restart", "odd/once.1"]);
+    }
+}
+
+#[test]
+fn the_advice_about_data_has_its_exact_path_and_ends_the_trouble() {
+    let text = create_text(&mut create_random());
+    let (cluster, image) = start_cluster();
+    let (path, other) = (cluster.path(&text), cluster.path("other"));
+    let apply = |source: &str, volume: &str| {
+        let volumes =
+            json!([{"type": "bind", "source": source, "target": "/TEXT"}, format!("{volume}:/rows")]);
+        let command = ["sh", "-c", "touch \"/$$0/row\" /rows/row; sleep 1h", "TEXT"];
+        let db = json!({"image": image, "init": true, "restart": "always", "command": command, "volumes": volumes});
+        let file = write_stack(&cluster, &json!({"db": db}), &text);
+        let mut stack: Value = serde_json::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
+        stack["volumes"] = json!({volume: {}});
+        fs::write(&file, stack.to_string()).unwrap();
+        run_checked(&cluster, &["apply", "--yes", "-f", &file])
+    };
+    let wait_for_row =
+        || wait_until("the task writes", 60, || Path::new(&path).join("row").exists(), |is| *is);
+    let wait_for_advice = |reader: &[&str], words: &[&str]| {
+        let is_advised = |text: &String| find_advice(text).any(|advice| paste("bash", advice) == words);
+        wait_until(
+            &format!("{reader:?} advises {words:?}"),
+            60,
+            || run_checked(&cluster, reader),
+            is_advised,
+        );
+    };
+    for directory in [&path, &other] {
+        fs::create_dir(directory).unwrap();
+    }
+    apply(&cluster.path("TEXT"), "first");
+    wait_for_row();
+
+    fs::rename(&path, cluster.path("away")).unwrap();
+    cluster.run_ok(&["restart", "odd/db", "--detach"]);
+    let accept = ["volume", "use", path.as_str(), "--node", "a1"];
+    wait_for_advice(&["status"], &accept);
+    wait_for_advice(&["get", "tasks", "odd/db"], &accept);
+    run_checked(&cluster, &["status", "-o", "name"]);
+    run_checked(&cluster, &accept);
+    wait_for_row();
+    cluster.wait_for_running("odd/db", 1, 60);
+
+    let applied = apply(&other, "second");
+    assert!(applied.contains("stays behind") && applied.contains(r"\u{202e}"), "{applied}");
+    let id = format!("left-behind:{path}");
+    wait_for_advice(&["status"], &["volume", "dismiss", &id]);
+    run_checked(&cluster, &["volume", "dismiss", &id]);
+    wait_for_advice(&["status"], &["volume", "rm", "odd_first"]);
+    cluster.run_line("volume rm odd_first --yes");
+    wait_until(
+        "the notices end",
+        60,
+        || run_checked(&cluster, &["status"]),
+        |text| !text.contains("notice:"),
+    );
+    run_checked(&cluster, &["events"]);
+    for member in ["a1", "c1"] {
+        assert_harmless(member, &cluster.read_log(member));
     }
 }

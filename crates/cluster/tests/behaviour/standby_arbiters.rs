@@ -93,11 +93,14 @@ fn an_arbiter_stays_while_it_and_the_writer_may_only_be_cut_off() {
 #[test]
 fn the_key_of_a_standby_cannot_be_removed_at_the_cost_of_the_failover() {
     let apply = |copied: &[&str]| Command::ApplyStack { spec: create_stack(copied), expected_version: None };
-    let (mut world, writer, _) = start();
+    let (mut world, writer, standby) = start();
     world.lose_node(writer);
     let refusal = world.request(apply(&[LOGS])).unwrap_err().to_string();
     assert!(refusal.contains("wharf volume use shop_data --node"), "{refusal}");
     world.request(apply(&[DATA, LOGS])).unwrap();
+    world.request(Command::UseVolume { name: DATA.to_owned(), node: standby }).unwrap();
+    (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+    world.request(apply(&[LOGS])).expect("the advice has ended the refusal");
 
     // The cluster has not noticed the loss yet.
     let (mut world, writer, standby) = start();
