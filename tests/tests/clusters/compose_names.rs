@@ -200,7 +200,7 @@ fn check_fixed_source(cluster: &Cluster, image: &str) {
         cluster.run_line("exec --detach fixed/webmail -- httpd -f -p 172.28.0.248:81 -h /etc");
         for (client, server) in [("fixed/near", "near"), ("fixed/far", "far")] {
             let ask = || cluster.fetch_from_task(client, "172.28.0.248:81/hostname");
-            wait_until("it listens at its address", 30, ask, |answer| answer.is_some());
+            wait_until("it listens at its address", 30, ask, Option::is_some);
             wait_for_answer(cluster, "fixed/webmail", server, &format!("{server}-1 172.28.0.248"));
         }
     };

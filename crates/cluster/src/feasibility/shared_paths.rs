@@ -36,6 +36,8 @@ type Users = BTreeMap<Arc<str>, DirectoriesByNode>;
 /// Directories of a stack, by their path.
 type StackPaths = BTreeMap<Arc<str>, Users>;
 
+type PathKinds = BTreeMap<Arc<str>, PathKind>;
+
 /// Directories in the state, and the directories that the placements accepted so far will add.
 #[derive(Clone, Debug)]
 pub(super) struct SharedPaths<'a> {
@@ -43,7 +45,7 @@ pub(super) struct SharedPaths<'a> {
     /// Stacks are added when a task needs them.
     stacks: RefCell<BTreeMap<Arc<str>, StackPaths>>,
     /// Results of `State::classify_paths`, by stack.
-    kinds: RefCell<BTreeMap<Arc<str>, BTreeMap<Arc<str>, PathKind>>>,
+    kinds: RefCell<BTreeMap<Arc<str>, PathKinds>>,
     /// Results of `State::list_left_directories`.
     left: RefCell<BTreeMap<DirectoryKey, Vec<Arc<SlotDirectory>>>>,
 }

@@ -95,7 +95,7 @@ impl<'a> Group<'a> {
             let waiting: Vec<&Task> = self.tasks().collect();
             // Earlier feature levels cannot store that tasks only wait.
             let is_wait = self.state.level() >= Level::DEPENDENCY_WAITS;
-            let unplaced = self.describe_unplaced(&waiting, reason.into());
+            let unplaced = self.describe_unplaced(&waiting, &reason);
             decisions.unplaced.push(UnplacedGroup { is_wait, ..unplaced });
             return GroupResult::Waiting;
         }
@@ -105,7 +105,7 @@ impl<'a> Group<'a> {
                 Hold::PreviousTasks => self.free_capacity(view, &held, decisions),
                 Hold::Node(reason) => reason.into(),
             };
-            decisions.unplaced.push(self.describe_unplaced(&held, reason));
+            decisions.unplaced.push(self.describe_unplaced(&held, &reason));
             return GroupResult::Unplaced;
         }
         // If the service wakes from zero tasks, it may use the capacity that was reserved for that.
@@ -122,7 +122,7 @@ impl<'a> Group<'a> {
         }
         let reason = self.free_capacity(view, &unplaced_tasks, decisions);
         sleepers::reserve_capacity(view, [own_capacity, borrowed_capacity].concat());
-        decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, reason));
+        decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, &reason));
         GroupResult::Unplaced
     }
 
@@ -436,10 +436,10 @@ impl<'a> Group<'a> {
     }
 
     /// Describes tasks that have no node.
-    fn describe_unplaced(&self, unplaced_tasks: &[&Task], reason: Arc<str>) -> UnplacedGroup {
+    fn describe_unplaced(&self, unplaced_tasks: &[&Task], reason: &str) -> UnplacedGroup {
         // The reason quotes values, such as a constraint. It gets into events, plans and the reasons of other
         // objects, which are cleaned like the output of a program, and would lose what is invisible.
-        let reason: Arc<str> = escape_value(&reason).into();
+        let reason: Arc<str> = escape_value(reason).into();
         let is_known = self.service.unplaced.get(&self.version) == Some(&reason);
         UnplacedGroup {
             service: self.service.id,

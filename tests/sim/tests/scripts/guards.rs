@@ -6,7 +6,7 @@ use crate::{
 };
 
 /// Starts the database with each kind of storage, and goes on with `tell`.
-fn check_row(tell: impl AsyncFn(&mut Story) -> Outcome) {
+fn check_row(tell: &impl AsyncFn(&mut Story) -> Outcome) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("it needs no I/O");
     for kind in StorageKind::ALL {
@@ -22,7 +22,7 @@ fn check_row(tell: impl AsyncFn(&mut Story) -> Outcome) {
 /// Checks edits in a release that succeeds, and in one whose web server fails.
 fn check_edits(edits: &[Edit]) {
     for has_failing_web in [false, true] {
-        check_row(async |story| {
+        check_row(&async |story| {
             story.edit(edits).await;
             story.apply(has_failing_web).await
         });
@@ -60,7 +60,7 @@ fn data_keeps_its_image_when_the_tag_has_moved() {
 #[test]
 fn data_and_its_image_outlast_their_stack() {
     for edits in [[Edit::MoveTag], [Edit::RenameService]] {
-        check_row(async |story| {
+        check_row(&async |story| {
             story.run("down shop --detach\n").await;
             story.edit(&edits).await;
             story.apply(/* has_failing_web */ false).await
@@ -70,7 +70,7 @@ fn data_and_its_image_outlast_their_stack() {
 
 #[test]
 fn an_undo_across_a_rename_starts_no_second_writer() {
-    check_row(async |story| {
+    check_row(&async |story| {
         for edit in [Edit::RenameService, Edit::Upgrade] {
             story.edit(&[edit]).await;
             story.apply(/* has_failing_web */ false).await?;
@@ -81,24 +81,24 @@ fn an_undo_across_a_rename_starts_no_second_writer() {
 
 #[test]
 fn a_database_waits_for_its_node_and_its_disk() {
-    check_row(async |story| story.reboot("a1").await);
+    check_row(&async |story| story.reboot("a1").await);
 }
 
 #[test]
 fn an_unattended_update_leaves_the_data_as_it_is() {
     for build in NewBuild::ALL {
-        check_row(async |story| story.update_unattended(build).await);
+        check_row(&async |story| story.update_unattended(build).await);
     }
 }
 
 #[test]
 fn data_follows_its_service_to_another_stack() {
     for options in ["", " --detach"] {
-        check_row(async |story| story.split(options).await);
+        check_row(&async |story| story.split(options).await);
     }
 }
 
 #[test]
 fn a_new_cluster_finds_the_data_on_its_nodes() {
-    check_row(async |story| story.replace_cluster(["a3", "a2", "a1"]).await);
+    check_row(&async |story| story.replace_cluster(["a3", "a2", "a1"]).await);
 }

@@ -57,7 +57,7 @@ impl DispatcherState {
             }
             // Writers of shared storage wait for this on their nodes.
             Event::ClusterActivated => {
-                state.services().for_each(|service| self.mark_tasks_changed(state, service.id))
+                state.services().for_each(|service| self.mark_tasks_changed(state, service.id));
             }
             Event::VolumeRemoving { name } => {
                 let homes = state.volume(name).into_iter().flat_map(|volume| volume.data.list_homes());

@@ -26,7 +26,7 @@ pub(super) fn take(state: &State, task: &Task, candidate: Candidate<'_>) -> Vec<
         return events;
     }
     let stack = &service.name.stack;
-    let known = service.image_volumes.get(&task.slot).map_or(0, |volumes| volumes.len());
+    let known = service.image_volumes.get(&task.slot).map_or(0, std::collections::BTreeMap::len);
     let named = state.list_volumes_with_prefix(&format!("{stack}_{}_", service.name.service));
     let waiting = named.filter_map(|volume| Some((volume, find_path(state, service, candidate, volume)?)));
     for (volume, path) in waiting.take(MAX_IMAGE_VOLUMES.saturating_sub(known)) {

@@ -25,7 +25,7 @@ impl Domain for Data {
             }
             Event::NoticeDismissed { id } => {
                 state.change_data(&id.data, |record| {
-                    record.set_dismissed(id.kind, /* is_dismissed */ true)
+                    record.set_dismissed(id.kind, /* is_dismissed */ true);
                 });
             }
             _ => {}
