@@ -12,11 +12,12 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
 use rustix::io::Errno;
+use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree, visit_tree};
 use wharf_proto::project::CONTENT_NAME;
 
-use super::{JobFiles, check_free_space};
+use super::{JobFiles, NodePath, check_free_space};
 use crate::volumes::mirror::{Replica, Scanner};
 use crate::worker::storage::mounted_volumes::mount_without_links;
 use crate::worker::storage::named_volumes::{IncomingVolume, list_mounts_below};
@@ -49,15 +50,27 @@ impl JobFiles {
         Ok(has_files(FileHandle::open_local(&self.find_data()?, /* follow */ false)?))
     }
 
-    /// Creates the directory of a project for a restore, because a new machine lacks the project. Any other
-    /// directory has to exist: it may be missing because its disk is not mounted.
-    pub(super) fn create_project_directory(&self) -> io::Result<()> {
-        let Some(node_path) = self.node_path.as_ref().filter(|found| found.is_in_place) else {
-            return Ok(());
-        };
-        let path = &node_path.path;
+    /// Creates a missing directory for a restore, if its disk is mounted, as after the exchange of a disk. If
+    /// the node has never seen the path, it cannot tell. It then creates only that of a project, which a new
+    /// machine lacks.
+    pub(super) fn create_missing_directory(&self) -> io::Result<()> {
+        let Some(NodePath { path, is_in_place }) = &self.node_path else { return Ok(()) };
         if if_exists(fs::symlink_metadata(path))?.is_some() {
             return Ok(());
+        }
+        let id = DataId::Volume(self.name.as_str().into());
+        let (now, seen) = self.worker.data_memory.change_here(&id, |memory| {
+            memory.look_at(Path::new(path)).map(|look| (look.sighting, memory.sighting.clone()))
+        })?;
+        match seen {
+            Some(seen) if !now.mount_point.starts_with(&seen.mount_point) => {
+                return Err(io::Error::other(format!(
+                    "{path} is missing, and nothing is mounted at {}; mount a disk there, or create the directory",
+                    seen.mount_point.display()
+                )));
+            }
+            None if !is_in_place => return Ok(()),
+            Some(_) | None => {}
         }
         create_without_links(Path::new(path)).map_err(|error| {
             io::Error::other(format!("cannot create {path}: {error}; create it on the node"))

@@ -33,7 +33,7 @@ impl JobFiles {
     pub(in crate::worker) fn keep_restore(&mut self, snapshot: &str) -> io::Result<()> {
         let _restoring = RESTORING.lock();
         let copy = self.take_copy()?;
-        self.create_project_directory()?;
+        self.create_missing_directory()?;
         self.check_is_directory()?;
         if self.node_path.is_some() {
             self.check_rewrite(&copy.directory().join("_data"))?;
