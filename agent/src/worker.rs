@@ -98,6 +98,7 @@ pub(crate) use requests::{
 pub use slot_writer::SlotWriter;
 pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room, measure_room};
 use storage::data_memory::DataMemory;
+pub(crate) use storage::data_memory::find_lasting_memory;
 pub use storage::directories::TaskDirectories;
 use storage::image_directories::DirectoryLock;
 pub(crate) use storage::named_volumes::unmount_all;

@@ -23,7 +23,7 @@ use crate::spec::volume_data_dir;
 use crate::tasks::secrets;
 use crate::volumes::snapshots::Snapshots;
 use crate::volumes::standby;
-use crate::worker::{AssignmentChange, list_volumes_with_data, unmount_all};
+use crate::worker::{AssignmentChange, find_lasting_memory, list_volumes_with_data, unmount_all};
 
 /// Time for containers to stop. It is independent of their own grace periods, which may be long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -160,7 +160,8 @@ fn remove_run_dir(run_dir: &Path) -> Result<()> {
     remove_dir(run_dir, /* kept */ None)
 }
 
-/// Removes the content of the data directory. Volumes with data stay, unless `delete_volumes` is set.
+/// Removes the content of the data directory. Volumes with data stay, and so does the memory of written host
+/// paths, unless `delete_volumes` is set.
 fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     let volumes = data_dir.join("volumes");
     // The content of mounted volumes does not belong to the agent, and must not be deleted.
@@ -171,11 +172,12 @@ fn remove_data_dir(data_dir: &Path, delete_volumes: bool) -> Result<()> {
     // The volumes are checked again, because containers may have written data since the user was asked.
     let kept =
         list_volumes_with_data(&volumes).with_context(|| format!("cannot read {}", volumes.display()))?;
-    if kept.is_empty() {
-        return remove_dir(data_dir, /* kept */ None);
+    let mut entries = BTreeSet::from_iter(find_lasting_memory(data_dir).map(str::to_owned));
+    if !kept.is_empty() {
+        remove_dir(&volumes, Some(&kept))?;
+        entries.insert("volumes".to_owned());
     }
-    remove_dir(&volumes, Some(&kept))?;
-    remove_dir(data_dir, Some(&["volumes".to_owned()].into()))?;
+    remove_dir(data_dir, (!entries.is_empty()).then_some(&entries))?;
     kept.iter().try_for_each(|name| print_kept_data(&volumes, name))
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use wharf_cluster::model::{DataFinding, DataId, Mount, MountKind};
+use wharf_cluster::model::{DataFinding, DataId, Mount, MountKind, RUN_STACK};
 
 use super::task::TaskAssignment;
 
@@ -90,6 +90,11 @@ impl DataFindings {
 }
 
 impl TaskAssignment {
+    /// Returns whether the task is a container of `wharf run` or `docker run`.
+    pub(crate) fn is_run(&self) -> bool {
+        self.service.split_once('/').is_some_and(|(stack, _)| stack == RUN_STACK)
+    }
+
     /// Returns the task's volumes, and the paths of the node that it may write to. System directories and
     /// sockets are no data.
     pub(crate) fn list_data(&self) -> Vec<TaskData> {

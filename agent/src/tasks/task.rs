@@ -71,8 +71,8 @@ pub struct TaskAssignment {
     pub standby_volumes: Vec<String>,
     /// Volumes of which this node has had data, so that it must not create them.
     pub existing_volumes: Vec<String>,
-    /// For the targets of mounts: the number of the last time that a user accepted what this node has in place
-    /// of their data. May change later. `None` if the controllers keep no records of data.
+    /// For the targets of mounts: the number of the last time that a user accepted what this node has in
+    /// place of their data. May change later. `None` if the controllers keep no records of data.
     pub accepted_data: Option<BTreeMap<String, u64>>,
     /// Treatment of the paths that only the image declares. Older controllers do not send it.
     pub image_volumes: Option<ImageVolumePlan>,

@@ -9,8 +9,8 @@
 //! * `project_mounts`, `project_directories`: read-only and writable mounts of a Compose project's files
 //! * `image_volumes`, `image_directories`: the data at paths that only an image declares
 //! * `directories`: bind mounts whose data only this node has
-//! * `data_check`: the data that was there is there, before each start and backup. `presence` decides that for
-//!   a path of the node, from `sightings` and the `data_memory`
+//! * `data_check`: the data that was there is there, before each start and backup. `presence` decides that
+//!   for a path of the node, from `sightings` and the `data_memory`
 //! * `data_writes`: finds out which mounts are written
 //! * `shared_writers`: keeps a silent cluster from writing to paths that other machines share
 //! * `volume_job`: moves, copies or restores a volume, with the help of `paused_writers` and

@@ -84,7 +84,7 @@ fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Times
     // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
     let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
     let is_done = volume.backups.last_good.is_some() && planted_bugs::is_active(Bug::BackupMadeOnce);
-    if !volume.data.is_used() || volume.data.is_missing() || is_busy || is_done {
+    if !volume.data.is_used() || volume.data.is_displaced() || is_busy || is_done {
         return None;
     }
     volume.backups.find_due_time(schedule, now)

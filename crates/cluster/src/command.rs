@@ -12,6 +12,7 @@
 //! * A *project* is the directory of a Compose file, whose files are stored with the stack.
 
 mod envelope;
+mod found_directory;
 mod new_task;
 mod preemption;
 mod release_changes;
@@ -19,6 +20,7 @@ mod reports;
 mod source_changes;
 
 pub use envelope::Envelope;
+pub use found_directory::FoundDirectory;
 pub use new_task::NewTask;
 pub use preemption::Preemption;
 pub use release_changes::{Failure, ProgressReport, Rollback, UnstartedImage};
@@ -533,6 +535,9 @@ pub enum Command {
         /// Reports about directories. A directory without a report is unchanged.
         reports: Vec<DirectoryReport>,
     },
+    /// Proposed by the dispatcher: directories that a node brings into a new or restored cluster. (Since
+    /// feature level 9.)
+    ReportFoundDirectories { node: NodeId, directories: Vec<FoundDirectory> },
     /// Proposed by orchestrators: new tasks in slots.
     CreateTasks { tasks: Vec<NewTask> },
     /// Proposed by the scheduler: nodes for tasks. Placements that are no longer feasible are ignored, the

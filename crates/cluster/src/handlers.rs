@@ -27,6 +27,7 @@ mod data;
 mod directories;
 mod dispatch;
 mod files;
+mod found_directories;
 mod legacy;
 mod networks;
 mod nodes;

@@ -92,7 +92,7 @@ fn find_bound_service(state: &State, users: &VolumeUsers<'_>, volume: &Volume) -
     let mount = volume.image_mount.as_deref()?;
     let service = state.service_named(&mount.service).filter(|service| !service.spec.mode.is_global())?;
     let container = &service.spec.template.container;
-    let node = volume.data.list_homes().next()?;
+    let (node, node_name) = volume.data.list_named_homes().next()?;
     let is_bound_by_file = || {
         let mounts = state.list_data_mounts(&service.name, container, mount.slot);
         mounts.iter().filter(|other| container.has_mount_at(&other.target)).any(|other| {
@@ -107,10 +107,9 @@ fn find_bound_service(state: &State, users: &VolumeUsers<'_>, volume: &Volume) -
         return None;
     }
     let text = format!(
-        "{} is bound to {}, because it has written to {}, which its image declares as a volume: it waits if that \
+        "{} is bound to {node_name}, because it has written to {}, which its image declares as a volume: it waits if that \
          node is lost, and stops before each update; if the data can go, list the path in x-wharf-disposable",
         service.name,
-        state.node_name(node),
         quote_word(&mount.path)
     );
     Some(create_finding(NoticeKind::BoundToNode, volume, users.list_services(&volume.name), text))

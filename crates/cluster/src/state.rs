@@ -13,7 +13,8 @@
 //! * `history`: events as text for users; `requests`: stored responses, which make requests idempotent
 //! * `load`, `device_needs`, `dependents`: indexes
 //! * `eligibility`: nodes that could run a task; `affinities`: services that are near or far from others
-//! * `slot_claims`, `replaced_writers`: tasks of a slot, or with the same data, that must not run at the same time
+//! * `slot_claims`, `replaced_writers`: tasks of a slot, or with the same data, that must not run at the same
+//!   time
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
 //! * [`dependency`]: unmet conditions of `depends_on`
 

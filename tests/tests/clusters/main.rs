@@ -68,6 +68,7 @@ mod lost_registry;
 mod machines;
 mod mass_loss;
 mod metrics;
+mod missing_data;
 mod move_refusals;
 mod network_faults;
 mod network_repair;

@@ -4,7 +4,7 @@ use crate::{
     programs::{TIMEOUT, find_previous, list_containers, replace_agent, start_previous, upgrade_controllers},
     shop::{read_file, write_file, write_project},
 };
-use wharf_tests::{Cluster, import_busybox, program_directory};
+use wharf_tests::{Cluster, directory_contains, import_busybox, program_directory, wait_until};
 
 const SERVICES: [&str; 5] = ["forum/web", "forum/cache", "forum/seed", "forum/db", "forum/admin"];
 
@@ -53,6 +53,43 @@ fn new_defaults_restart_nothing_and_keep_the_data_of_an_image_volume() {
     cluster.run_line("update forum/cache --env VERSION=2 --yes");
     assert!(cluster.run_line("exec forum/cache.2 env").contains("VERSION=2"));
     assert_eq!(read_file(&cluster, "forum/cache.2", "/state/rows"), "cached");
+}
+
+#[test]
+fn existing_data_gets_its_record_and_its_check_without_a_restart() {
+    let mut cluster = start_previous(1, 1);
+    let image = import_busybox(&cluster, "1");
+    let (path, away) = (cluster.path("uploads"), cluster.path("away"));
+    cluster.apply(&format!(
+        "name: shop
+services:
+  db: {{image: '{image}', command: [sleep, 1h], stop_signal: SIGKILL, volumes: ['data:/data', '{path}:/uploads']}}
+volumes:
+  data:
+"
+    ));
+    write_file(&cluster, "shop/db", "/data/rows", "precious");
+    write_file(&cluster, "shop/db", "/uploads/logo", "precious");
+    let containers = list_containers(&cluster, &["shop/db"]);
+
+    upgrade_controllers(&mut cluster);
+    replace_agent(&mut cluster, 0, program_directory());
+    cluster.wait_for_output("describe volume shop_data", &["shop/db at /data"]);
+    assert_eq!(list_containers(&cluster, &["shop/db"]), containers, "the container was restarted");
+
+    let memories = cluster.agent_dirs(0).1.join("seen-data");
+    wait_until(
+        "the node has seen the path",
+        60,
+        || memories.exists() && directory_contains(&memories, "logo"),
+        |has| *has,
+    );
+    std::fs::rename(&path, &away).expect("move the directory");
+    cluster.run_line("restart shop/db --detach");
+    cluster.wait_for_exit("status shop", 1, &["is missing on a1"]);
+    std::fs::rename(&away, &path).expect("move the directory");
+    cluster.wait_for_output("status shop", &[]);
+    assert_eq!(read_file(&cluster, "shop/db", "/uploads/logo"), "precious");
 }
 
 /// Applies the unchanged file with both clients, of which the present one stays in use.

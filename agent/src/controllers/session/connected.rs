@@ -76,13 +76,15 @@ impl Session {
         let generation = self.worker.generation();
         let mut description = self.description.clone();
         self.worker.refresh_volumes().await;
+        let remembered = self.worker.list_written_directories().await;
         let mut volumes = self.worker.stored_volumes();
+        let held = build_volumes_held(&volumes.borrow_and_update());
         let hello = Hello {
             description: Some(description.borrow_and_update().clone()),
             // The default generation means that this agent has never had an assignment.
             held: (generation != Generation::default()).then_some(generation),
             process: PROCESS_ID.clone(),
-            volumes: Some(build_volumes_held(&volumes.borrow_and_update())),
+            volumes: Some(VolumesHeld { directories: remembered, ..held }),
             // This agent understands two compact forms of network updates that older agents do not.
             takes_peer_changes: true,
             takes_packed_lists: true,
@@ -149,7 +151,7 @@ impl Session {
 }
 
 fn build_volumes_held(volumes: &BTreeSet<String>) -> VolumesHeld {
-    VolumesHeld { names: volumes.iter().cloned().collect() }
+    VolumesHeld { names: volumes.iter().cloned().collect(), directories: Vec::new() }
 }
 
 fn build_used_directories(tasks: &BTreeMap<TaskId, TaskDirectories>) -> UsedDirectories {

@@ -48,6 +48,9 @@ fn describe_loss(loss: &Loss, path: &Path) -> String {
     let format = |path: &Path| escape_value(&path.to_string_lossy());
     match loss {
         Loss::Unmounted(disk) => format!("nothing is mounted at {}", format(disk)),
+        Loss::Covered(disk) => {
+            format!("the disk with the older data is back at {}, and hides it", format(disk))
+        }
         Loss::Vanished => format!("{} does not exist", format(path)),
         Loss::Replaced => format!("{} is now another directory, without files", format(path)),
     }
@@ -60,7 +63,12 @@ fn check_path(
     visitor: &Visitor,
     precision: Precision,
 ) -> io::Result<Option<Loss>> {
-    let look = memory.look_at(path)?;
+    let look = match memory.look_at(path) {
+        Ok(look) => look,
+        // There is nothing to lose, and the use of the path reports what is wrong with it.
+        Err(_) if memory.sighting.is_none() => return Ok(None),
+        Err(error) => return Err(error),
+    };
     let loss = memory.check(look, visitor, precision);
     // The mount of a volume outlives that of its disk.
     Ok(if loss.is_some() && bound.is_some_and(|bound| keeps_files_of(bound, path)) { None } else { loss })
@@ -91,6 +99,7 @@ impl Worker {
     ) -> Option<io::Result<Option<Loss>>> {
         let (worker, path, bound) = (self.clone(), path.to_owned(), self.locate_volume(&data.id));
         let (service, is_standalone) = (task.service_id.clone(), task.lifecycle().is_some());
+        let is_run = task.is_run();
         let acceptance = task.accepted_data.as_ref().and_then(|all| all.get(&data.target).copied());
         let visit = move |memory: &mut Memory| {
             if let Some(number) = acceptance {
@@ -103,10 +112,8 @@ impl Worker {
                 let is_known = memory.services.contains(&service);
                 let mut others = if is_known { Vec::new() } else { worker.assignments() };
                 others.retain(|other| worker.status(other.id).is_none_or(|status| !status.state.is_final()));
-                Visitor::Task {
-                    service,
-                    active: others.iter().map(|other| other.service_id.clone()).collect(),
-                }
+                let active = others.iter().map(|other| other.service_id.clone()).collect();
+                if is_run { Visitor::Run { active } } else { Visitor::Task { service, active } }
             };
             check_path(memory, (&path, bound.as_deref()), &visitor, precision)
         };
@@ -155,7 +162,13 @@ impl Worker {
             check_path(memory, (path, bound.as_deref()), &Visitor::Copy, Precision::Rough)
         };
         match self.data_memory.change_here(&id, check)? {
-            Some(loss) => Err(io::Error::other(self.describe_missing(&id, &describe_loss(&loss, path)))),
+            // Only a task that waits can get an acceptance.
+            Some(loss) => Err(io::Error::other(format!(
+                "the data of {id} is missing on {}: {}; bring it back, or restart a service that mounts it, and \
+                 then see the choices: wharf status",
+                self.components.node_config.name,
+                describe_loss(&loss, path)
+            ))),
             None => Ok(()),
         }
     }
@@ -163,8 +176,13 @@ impl Worker {
     /// Remembers the files that a restore has written to the `path` of a volume as its data. Blocks.
     pub(super) fn remember_restore(&self, volume: &str, path: &Path) -> io::Result<()> {
         self.data_memory.change_here(&DataId::Volume(volume.into()), |memory| {
-            memory.sighting = Some(memory.look_at(path)?.sighting);
-            memory.is_written = true;
+            let restored = memory.look_at(path)?.sighting;
+            // The undo of a failed restore brings back the empty directory that was there in place of the
+            // data.
+            if restored.has_files {
+                memory.replace_data(Some(restored));
+                memory.is_written = true;
+            }
             Ok(())
         })
     }
@@ -175,8 +193,9 @@ impl Runner {
     pub(in crate::worker) async fn check_data(&mut self, task: &TaskAssignment) -> Option<String> {
         let mut first = None;
         self.data.reported.retain(|_, finding| *finding != DataFinding::Missing);
+        let has_run = self.is_restarting && !self.never_started;
         for data in task.list_data() {
-            let reason = match self.worker.find_obstacle(task, &data, self.is_restarting).await {
+            let reason = match self.worker.find_obstacle(task, &data, has_run).await {
                 Some(Obstacle::Missing(reason)) => {
                     self.data.reported.insert(data.target, DataFinding::Missing);
                     reason

@@ -1,6 +1,7 @@
 //! Stores what the node remembers of each path and volume, as one small file each in the agent's directory.
 //! All work on a user's path goes through here, so that a file server that hangs occupies only one thread.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -11,9 +12,11 @@ use std::time::Duration;
 
 use wharf_cluster::model::DataId;
 use wharf_files::{Durability, if_exists, write_atomically};
+use wharf_proto::v1::FoundDirectory;
 
 use super::presence::{Look, Memory};
 use super::sightings::look_at;
+use crate::worker::Worker;
 
 /// Name of the directory in the agent's data. It is stored on the disks of nodes, so it stays the same in
 /// all versions.
@@ -22,6 +25,8 @@ const DIRECTORY: &str = "seen-data";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of files that an agent keeps at its start. Containers can use a new temporary path each time.
 const MAX_FILES: usize = 10_000;
+/// Largest number of directories that a node names to its controllers.
+const MAX_REPORTED: usize = 1000;
 
 type Turn = tokio::sync::Mutex<()>;
 
@@ -93,16 +98,55 @@ impl DataMemory {
     }
 }
 
+/// Returns the directories that slots have written, the latest first. Blocks, but looks at none of them.
+fn list_written(directory: &Path) -> Vec<FoundDirectory> {
+    let mut found = Vec::new();
+    for file in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let Memory { path, sighting, slots, is_written, .. } = read_file(&file.path());
+        // A single file has no names.
+        if is_written && sighting.is_some_and(|seen| seen.has_files && !seen.names.is_empty()) {
+            found.extend(slots.into_iter().map(|used| FoundDirectory {
+                service: used.service,
+                slot: used.slot,
+                path: path.to_string_lossy().into_owned(),
+                used: used.at.0,
+            }));
+        }
+    }
+    found.sort_by_key(|found| Reverse(found.used));
+    found.truncate(MAX_REPORTED);
+    found
+}
+
+/// Returns the entry of the agent's data that has to outlive a reset, so that slots find their paths again.
+/// Blocks.
+pub(crate) fn find_lasting_memory(data_dir: &Path) -> Option<&'static str> {
+    (!list_written(&data_dir.join(DIRECTORY)).is_empty()).then_some(DIRECTORY)
+}
+
+impl Worker {
+    /// Returns the directories of the node that slots have written.
+    pub(crate) async fn list_written_directories(&self) -> Vec<FoundDirectory> {
+        let directory = self.data_memory.directory.clone();
+        // Fails only when the agent exits.
+        tokio::task::spawn_blocking(move || list_written(&directory)).await.unwrap_or_default()
+    }
+}
+
+fn read_file(file: &Path) -> Memory {
+    fs::read(file).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+}
+
 fn change_file<T>(file: &Path, work: impl FnOnce(&mut Memory) -> T) -> T {
-    let stored = fs::read(file).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let before: Memory = stored.unwrap_or_default();
+    let before = read_file(file);
     let mut memory = before.clone();
     let result = work(&mut memory);
     let save = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(wharf_files::parent(file))?;
         write_atomically(file, &serde_json::to_vec(&memory)?, 0o600, Durability::Full)
     };
-    // A full disk of the agent must not stop a service whose data is on another one. The next look tries again.
+    // A full disk of the agent must not stop a service whose data is on another one. The next look tries
+    // again.
     if memory != before
         && let Err(error) = save()
     {

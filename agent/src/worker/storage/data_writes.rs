@@ -16,18 +16,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use wharf_cluster::model::DataFinding;
+use wharf_cluster::model::{DataFinding, DataId};
 use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::file_copy::FileHandle;
 
 use super::directories::is_on_network;
 use super::image_directories::hash_files;
 use super::mounts::open_image_directory;
-use super::presence::{Memory, Precision};
+use super::presence::{Memory, Precision, SlotUse};
 use super::sightings::{has_files, is_small};
 use crate::tasks::data::{Baseline, Moment, Storage, TaskData};
 use crate::tasks::next_step::ObservedContainer;
-use crate::tasks::task::TaskAssignment;
+use crate::tasks::task::{TaskAssignment, now};
 use crate::worker::Worker;
 use crate::worker::runner::Runner;
 
@@ -189,8 +189,17 @@ impl Runner {
             }
             Storage::NodePath(path) => {
                 let examination = self.plan_examination(path.clone(), target, moment);
+                let is_replica = task.slot > 0 && !task.is_run() && matches!(data.id, DataId::Path(_));
+                let slot_use = (is_replica && examination.baseline.is_none()).then(|| SlotUse {
+                    service: task.service.clone(),
+                    slot: task.slot,
+                    at: now(),
+                });
                 let examine = move |memory: &mut Memory| {
                     memory.select_path(&examination.source);
+                    if let Some(slot_use) = slot_use {
+                        memory.add_use(slot_use);
+                    }
                     examination.examine_path(memory)
                 };
                 memory.change(&data.id, examine).await
@@ -218,8 +227,8 @@ impl Runner {
         }
     }
 
-    /// Examines the data of a running task, and reports the result. `age` is the time for which this agent has
-    /// monitored it. Returns the time until the next examination.
+    /// Examines the data of a running task, and reports the result. `age` is the time for which this agent
+    /// has monitored it. Returns the time until the next examination.
     pub(in crate::worker) async fn report_data(&mut self, age: Duration) -> Duration {
         let start = Instant::now();
         self.examine_data(Moment::Running).await;

@@ -88,12 +88,16 @@ pub(in crate::worker) fn mount_all(
 
 /// Mounts the node's directory `path` at the `directory` of a volume for a snapshot, backup or restore,
 /// unless it is mounted for tasks already. A container may have put a link into the path, so none is
-/// followed. Blocks.
-pub(super) fn mount_without_links(path: &str, directory: &Path) -> io::Result<()> {
+/// followed. If the volume `is_used` by a task, a disk that was mounted later does not replace what the task
+/// writes to. Blocks.
+pub(super) fn mount_without_links(path: &str, directory: &Path, is_used: bool) -> io::Result<()> {
     let options = [("o", "bind"), ("device", path)].map(|(key, value)| (key.to_owned(), value.to_owned()));
     let _remounting = REMOUNTING.lock();
     let has_mount = is_mounted(directory)?;
-    if has_mount && !is_replaced(directory, &BTreeMap::from(options)) {
+    let find_device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    let is_covered =
+        is_used && find_device(Path::new(path)).is_some_and(|now| Some(now) != find_device(directory));
+    if has_mount && (is_covered || !is_replaced(directory, &BTreeMap::from(options))) {
         return Ok(());
     }
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -119,11 +123,16 @@ fn is_replaced(directory: &Path, options: &BTreeMap<String, String>) -> bool {
 }
 
 /// Returns whether a volume binds a directory that was deleted since, or whose `path` now has another
-/// directory. An empty one on another file system does not count, because a disk may only have been unmounted.
+/// directory. An empty one on another file system does not replace files, because a disk may only have been
+/// unmounted.
 fn is_outdated(directory: &Path, path: &Path) -> bool {
     fs::metadata(directory).is_ok_and(|bound| {
         let is_other = |now: fs::Metadata| {
-            if now.dev() == bound.dev() { now.ino() != bound.ino() } else { has_files(path) }
+            if now.dev() == bound.dev() {
+                now.ino() != bound.ino()
+            } else {
+                has_files(path) || !has_files(directory)
+            }
         };
         bound.nlink() == 0 || fs::metadata(path).is_ok_and(is_other)
     })
@@ -203,7 +212,7 @@ impl MountCall {
         let (reason, is_permanent) = match (error, self.server) {
             (Errno::ENOENT, None) => {
                 // A new directory would let the service start without its data.
-                let hint = "if it was renamed, or its disk is not mounted, bring it back with its files";
+                let hint = "if it had data, mount its disk or bring it back; otherwise create it on the node";
                 (format!("{device} does not exist (driver_opts.device): {hint}"), true)
             }
             (Errno::ENOENT, Some(server)) => (format!("the server {server} does not have {device}"), true),
@@ -388,8 +397,8 @@ mod tests {
         let missing = fail(&[("type", "none"), ("o", "bind"), ("device", "/srv/not-there")]);
         assert_eq!(
             missing,
-            "node a1: volume v: /srv/not-there does not exist (driver_opts.device): if it was renamed, or its disk \
-             is not mounted, bring it back with its files"
+            "node a1: volume v: /srv/not-there does not exist (driver_opts.device): if it had data, mount its \
+             disk or bring it back; otherwise create it on the node"
         );
         let unknown = fail(&[("type", "nosuchfs"), ("device", "/dev/null")]);
         assert!(unknown.contains("the kernel does not support the file system nosuchfs"), "{unknown}");

@@ -8,16 +8,19 @@
 //! | has files | present | present if they are a copy of the last ones |
 //! | is the same directory, without files | present: it was emptied | missing |
 //! | is another directory without files, or is gone | missing if it had files | missing |
+//!
+//! A disk that a user has given up may come back. It then hides what was written since, which is missing too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use wharf_cluster::ids::Timestamp;
 
 /// Number of acceptances that are remembered. Tasks may still carry the ones before the latest.
 const MAX_ACCEPTANCES: usize = 8;
-/// Number of remembered users of a path from which a standalone container displaces another one.
+/// Number of users of a path that are remembered.
 const MAX_USERS: usize = 64;
 /// Seconds by which the files of a running task may get newer before the node writes its memory again.
 const MAX_TIME_LAG: i64 = 600;
@@ -43,6 +46,8 @@ pub(super) struct Sighting {
     pub(super) names: Vec<String>,
     /// Latest modification of these entries, in seconds since 1970.
     pub(super) modified: Option<i64>,
+    /// Time since which the path is known to be at `mount_point`, in seconds since 1970.
+    pub(super) since: Option<i64>,
     /// For a path on a tmpfs or in `/tmp`: a value that changes when the machine clears that place.
     pub(super) scratch: Option<String>,
 }
@@ -53,6 +58,8 @@ pub(super) struct Look {
     pub(super) sighting: Sighting,
     /// Latest modification of the entries that the last sighting names. `None` if all of them are gone.
     pub(super) known_modified: Option<i64>,
+    /// Latest change of their inodes. A copy cannot preserve this time.
+    pub(super) known_changed: Option<i64>,
 }
 
 /// Reason why data counts as missing.
@@ -60,10 +67,21 @@ pub(super) struct Look {
 pub(super) enum Loss {
     /// The data was on a file system at this mount point.
     Unmounted(PathBuf),
+    /// A file system that a user has given up is back at this mount point, above the later data.
+    Covered(PathBuf),
     /// The path does not exist.
     Vanished,
     /// The path is another directory, which has no files.
     Replaced,
+}
+
+/// Last start of a replica with a writable bind mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SlotUse {
+    /// Full name of the service.
+    pub(super) service: String,
+    pub(super) slot: u32,
+    pub(super) at: Timestamp,
 }
 
 /// What a node remembers of some data. It is stored on the disks of nodes, so its fields keep their names.
@@ -73,8 +91,16 @@ pub(super) struct Memory {
     /// Path that `sighting` is about. A volume can be created again with another one.
     pub(super) path: PathBuf,
     pub(super) sighting: Option<Sighting>,
-    /// Ids of the services that use the path.
+    /// Data that was missing when a user chose other data.
+    pub(super) abandoned: Option<Sighting>,
+    /// Ids of the services that have used the path. They may be stopped, or gone.
     pub(super) services: BTreeSet<String>,
+    /// Slots that a new cluster has to bring back to the path, the latest last.
+    pub(super) slots: Vec<SlotUse>,
+    /// Set while a service has found the data missing. A new name or `wharf down` does not end its wait.
+    pub(super) is_missed: bool,
+    /// Set once the data was saved. The backups of a new beginning would push out the good ones.
+    pub(super) is_saved: bool,
     /// Numbers of the latest acceptances. Each counts once, so a later loss is noticed again.
     pub(super) acceptances: Vec<u64>,
     /// Set once a write to the path has been seen.
@@ -92,6 +118,11 @@ pub(super) enum Visitor {
         /// Services that have a task on the node which has not ended.
         active: BTreeSet<String>,
     },
+    /// A task of `wharf run`.
+    Run {
+        /// As for a task of a service.
+        active: BTreeSet<String>,
+    },
     /// A standalone container, by the id of its service.
     Container(String),
     /// A backup or a snapshot.
@@ -106,13 +137,22 @@ pub(super) enum Precision {
 }
 
 /// Returns why the data of `seen` is no longer there, or `None` if it is.
-fn find_loss(seen: &Sighting, look: &Look) -> Option<Loss> {
+fn find_loss(seen: &Sighting, abandoned: Option<&Sighting>, look: &Look) -> Option<Loss> {
     let now = &look.sighting;
+    // The user may have copied the data to the other disk. But files that were there all the time are other
+    // ones, or older, or were last changed before the data came to its present disk.
+    let is_recent = look.known_modified >= seen.modified && look.known_changed >= seen.since;
     if !now.mount_point.starts_with(&seen.mount_point) {
-        // The user may have copied the data to the disk above. But the files that a mount had covered are
-        // other ones, or older.
-        let is_copy = now.has_files && (!seen.has_files || look.known_modified >= seen.modified);
+        let is_copy = now.has_files && (!seen.has_files || is_recent);
         return (!is_copy).then(|| Loss::Unmounted(seen.mount_point.clone()));
+    }
+    let is_abandoned = |old: &Sighting| old.mount_point == now.mount_point && old.identity == now.identity;
+    if now.mount_point != seen.mount_point
+        && abandoned.is_some_and(is_abandoned)
+        && seen.has_files
+        && !is_recent
+    {
+        return Some(Loss::Covered(now.mount_point.clone()));
     }
     let was_cleared = seen.scratch.is_some() && now.scratch != seen.scratch;
     let was_emptied = now.identity == seen.identity && now.mount_point == seen.mount_point;
@@ -132,33 +172,52 @@ impl Memory {
             self.acceptances.remove(0);
         }
         self.acceptances.push(number);
-        self.sighting = None;
+        self.replace_data(/* sighting */ None);
+        self.is_saved = false;
+    }
+
+    /// Takes other files for the data, because a user wants that.
+    pub(super) fn replace_data(&mut self, sighting: Option<Sighting>) {
+        let previous = std::mem::replace(&mut self.sighting, sighting);
+        if std::mem::take(&mut self.is_missed) {
+            self.abandoned = previous;
+        }
+    }
+
+    /// Remembers the start of a replica.
+    pub(super) fn add_use(&mut self, latest: SlotUse) {
+        self.slots.retain(|other| (&other.service, other.slot) != (&latest.service, latest.slot));
+        if self.slots.len() >= MAX_USERS {
+            self.slots.remove(0);
+        }
+        self.slots.push(latest);
     }
 
     /// Returns why `visitor` must not use the path now. If the data is there, remembers its present state.
     pub(super) fn check(&mut self, look: Look, visitor: &Visitor, precision: Precision) -> Option<Loss> {
-        let Some(loss) = self.sighting.as_ref().and_then(|seen| find_loss(seen, &look)) else {
+        let Some(loss) =
+            self.sighting.as_ref().and_then(|seen| find_loss(seen, self.abandoned.as_ref(), &look))
+        else {
             self.remember(look, visitor, precision);
             return None;
         };
         let is_unmounted = matches!(loss, Loss::Unmounted(_));
+        let is_needed = is_unmounted || matches!(loss, Loss::Covered(_)) || self.is_missed || self.is_saved;
         match visitor {
             Visitor::Copy => Some(loss),
-            // As in Docker, a new container takes the path as it is, and so does one whose user has deleted it.
-            // The memory stays for the services.
+            // As in Docker, a new container takes the path as it is, and so does one whose user has deleted
+            // it. The memory stays for the services.
             Visitor::Container(id) => (is_unmounted && self.services.contains(id)).then_some(loss),
+            Visitor::Run { active } => (is_needed || !self.services.is_disjoint(active)).then_some(loss),
             Visitor::Task { service, active } => {
-                let is_in_use = self.services.contains(service) || !self.services.is_disjoint(active);
-                if is_unmounted || is_in_use {
-                    // The service goes on waiting when the one that it replaces is gone.
-                    if is_in_use {
-                        self.services.insert(service.clone());
-                    }
+                if is_needed || self.services.contains(service) || !self.services.is_disjoint(active) {
+                    self.is_missed = true;
                     return Some(loss);
                 }
                 // The user has removed the services, and then deleted their files to begin anew.
                 self.is_written = false;
                 self.sighting = None;
+                self.services.clear();
                 self.remember(look, visitor, precision);
                 None
             }
@@ -166,21 +225,22 @@ impl Memory {
     }
 
     fn remember(&mut self, look: Look, visitor: &Visitor, precision: Precision) {
+        self.is_missed = false;
         match visitor {
-            Visitor::Task { service, active } if !self.services.contains(service) => {
-                self.services.retain(|other| active.contains(other));
-                self.services.insert(service.clone());
-            }
-            Visitor::Container(id) => {
-                // The ids of removed containers would pile up until a service comes.
+            Visitor::Task { service: id, .. } | Visitor::Container(id) => {
+                // The ids of removed services and containers would pile up.
                 if self.services.len() >= MAX_USERS && !self.services.contains(id) {
                     self.services.pop_first();
                 }
                 self.services.insert(id.clone());
             }
-            Visitor::Task { .. } | Visitor::Copy => {}
+            Visitor::Copy => self.is_saved = true,
+            Visitor::Run { .. } => {}
         }
-        let now = look.sighting;
+        let mut now = look.sighting;
+        if let Some(seen) = self.sighting.as_ref().filter(|seen| seen.mount_point == now.mount_point) {
+            now.since = seen.since.min(now.since);
+        }
         let is_current = |seen: &Sighting| {
             let lag = if precision == Precision::Exact { 0 } else { MAX_TIME_LAG };
             let is_recent = match (seen.modified, look.known_modified) {
@@ -202,8 +262,8 @@ impl Memory {
 mod tests {
     use super::*;
 
-    /// Returns a directory with the inode `inode` on the file system at `mount_point`. With `modified`, it has
-    /// the file `rows`.
+    /// Returns a directory with the inode `inode` on the file system at `mount_point`. With `modified`, it
+    /// has the file `rows`. The time is 50, and the file was changed at 60.
     fn look(mount_point: &str, inode: u64, modified: Option<i64>) -> Look {
         let sighting = Sighting {
             mount_point: mount_point.into(),
@@ -211,14 +271,15 @@ mod tests {
             has_files: modified.is_some(),
             names: modified.iter().map(|_| "rows".to_owned()).collect(),
             modified,
+            since: Some(50),
             scratch: None,
         };
-        Look { sighting, known_modified: modified }
+        Look { sighting, known_modified: modified, known_changed: modified.map(|_| 60) }
     }
 
     fn look_at_nothing(mount_point: &str) -> Look {
         let sighting = Sighting { mount_point: mount_point.into(), ..Sighting::default() };
-        Look { sighting, known_modified: None }
+        Look { sighting, ..Look::default() }
     }
 
     fn task(service: &str, others: &[&str]) -> Visitor {
@@ -249,6 +310,11 @@ mod tests {
             ("no disk", look_at_nothing("/"), unmounted.clone()),
             ("an empty mount point", look("/", 5, None), unmounted.clone()),
             ("older files below the mount", look("/", 9, Some(99)), unmounted.clone()),
+            (
+                "the source of the copy below the mount",
+                Look { known_changed: Some(49), ..look("/", 9, Some(100)) },
+                unmounted.clone(),
+            ),
             ("other files below it", Look { known_modified: None, ..look("/", 9, Some(200)) }, unmounted),
             ("moved away", look_at_nothing("/mnt"), Some(Loss::Vanished)),
             ("a new directory", look("/mnt", 9, None), Some(Loss::Replaced)),
@@ -293,6 +359,29 @@ mod tests {
     }
 
     #[test]
+    fn a_new_service_does_not_replace_data_that_was_missed_or_saved() {
+        let (present, gone) = (|| look("/mnt", 5, Some(1)), || look_at_nothing("/mnt"));
+        let mut missed = remember(present());
+        assert!(check(&mut missed, gone(), &task("1", &[])).is_some());
+        assert!(check(&mut missed, gone(), &task("2", &[])).is_some());
+        assert_eq!(check(&mut missed, present(), &task("2", &[])), None);
+        assert_eq!(check(&mut missed, gone(), &task("3", &[])), None, "it was back in between");
+
+        let mut saved = remember(present());
+        assert_eq!(check(&mut saved, present(), &Visitor::Copy), None);
+        assert!(check(&mut saved, gone(), &task("2", &[])).is_some());
+    }
+
+    #[test]
+    fn a_stopped_service_misses_its_data_after_other_visitors() {
+        let mut memory = remember(look("/mnt", 5, Some(1)));
+        assert_eq!(check(&mut memory, look("/mnt", 5, Some(1)), &task("2", &[])), None);
+        let run = Visitor::Run { active: BTreeSet::new() };
+        assert_eq!(check(&mut memory, look_at_nothing("/mnt"), &run), None);
+        assert_eq!(check(&mut memory, look("/mnt", 9, None), &task("1", &[])), Some(Loss::Replaced));
+    }
+
+    #[test]
     fn a_standalone_container_misses_only_its_own_disk() {
         let [own, new] = ["1", "2"].map(|id| Visitor::Container(id.to_owned()));
         let mut memory = remember(look("/mnt", 5, Some(1)));
@@ -309,6 +398,24 @@ mod tests {
         assert_eq!(check(&mut memory, look("/", 9, Some(2)), &task("1", &[])), None);
         memory.accept(7);
         assert_eq!(check(&mut memory, look_at_nothing("/"), &task("1", &[])), Some(Loss::Vanished));
+    }
+
+    #[test]
+    fn a_disk_that_was_given_up_does_not_hide_later_data() {
+        let disk = |modified| look("/mnt", 5, Some(modified));
+        let give_up = |later: Option<i64>| {
+            let mut memory = remember(disk(100));
+            assert!(check(&mut memory, look("/", 9, None), &task("1", &[])).is_some());
+            memory.accept(7);
+            assert_eq!(check(&mut memory, look("/", 9, later), &task("1", &[])), None);
+            memory
+        };
+        assert_eq!(check(&mut give_up(None), disk(100), &task("1", &[])), None, "nothing was written");
+        assert_eq!(check(&mut give_up(Some(200)), disk(200), &task("1", &[])), None, "it was copied");
+        let mut memory = give_up(Some(200));
+        assert_eq!(check(&mut memory, disk(100), &task("1", &[])), Some(Loss::Covered("/mnt".into())));
+        memory.accept(8);
+        assert_eq!(check(&mut memory, disk(100), &task("1", &[])), None);
     }
 
     #[test]

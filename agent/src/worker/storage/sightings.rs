@@ -5,6 +5,7 @@ use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
@@ -21,7 +22,8 @@ const TEMPORARY_DIRECTORY: &str = "/tmp";
 
 /// Returns the state of a path. `known` are the names of its last sighting.
 pub(super) fn look_at(path: &Path, known: &[String]) -> io::Result<Look> {
-    // The trailing dot makes the kernel mount a file system that it mounts on demand. An error shows again below.
+    // The trailing dot makes the kernel mount a file system that it mounts on demand. An error shows again
+    // below.
     let _ = fs::metadata(path.join("."));
     let (nearest, is_found) = find_nearest(path)?;
     let found = fs::metadata(&nearest)?;
@@ -29,27 +31,38 @@ pub(super) fn look_at(path: &Path, known: &[String]) -> io::Result<Look> {
     let directory = if found.is_dir() { nearest.as_path() } else { wharf_files::parent(&nearest) };
     let mount_point = find_mount_point(directory)?;
     let scratch = describe_scratch(&nearest, &mount_point);
-    let mut sighting = Sighting { mount_point, scratch, ..Sighting::default() };
+    // The times of files lag behind the clock by a tick.
+    let since = UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs().cast_signed() - 1);
+    let mut sighting = Sighting { mount_point, since, scratch, ..Sighting::default() };
     // Sockets, pipes and devices come and go with their programs.
     if !is_found || !(found.is_dir() || found.is_file()) {
-        return Ok(Look { sighting, known_modified: None });
+        return Ok(Look { sighting, ..Look::default() });
     }
     sighting.identity = Some(identify(&found));
     if found.is_file() {
         sighting.has_files = true;
         sighting.modified = Some(found.mtime());
-        return Ok(Look { sighting, known_modified: Some(found.mtime()) });
+        return Ok(Look {
+            sighting,
+            known_modified: Some(found.mtime()),
+            known_changed: Some(found.ctime()),
+        });
     }
     sighting.has_files = has_files(&nearest);
     // A file server may deny the node a directory that the container's user can read.
     let entries = fs::read_dir(&nearest).into_iter().flatten().map_while(Result::ok).take(MAX_ENTRIES);
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     sighting.names = names.filter(|name| name != LOST_AND_FOUND).take(MAX_NAMES).collect();
-    let find_latest = |names: &[String]| {
-        names.iter().filter_map(|name| Some(fs::symlink_metadata(nearest.join(name)).ok()?.mtime())).max()
+    let read = |names: &[String]| {
+        Vec::from_iter(names.iter().filter_map(|name| fs::symlink_metadata(nearest.join(name)).ok()))
     };
-    sighting.modified = find_latest(&sighting.names);
-    Ok(Look { sighting, known_modified: find_latest(known) })
+    sighting.modified = read(&sighting.names).iter().map(Metadata::mtime).max();
+    let known = read(known);
+    Ok(Look {
+        sighting,
+        known_modified: known.iter().map(Metadata::mtime).max(),
+        known_changed: known.iter().map(Metadata::ctime).max(),
+    })
 }
 
 /// Returns the path without links and true, or else its nearest parent that exists and false.
@@ -74,7 +87,7 @@ fn find_mount_point(directory: &Path) -> io::Result<PathBuf> {
 
 fn identify(file: &Metadata) -> Identity {
     // Times before 1970 cannot be stored.
-    let created = file.created().ok().filter(|time| *time >= std::time::UNIX_EPOCH);
+    let created = file.created().ok().filter(|time| *time >= UNIX_EPOCH);
     Identity { inode: file.ino(), created }
 }
 
@@ -91,7 +104,7 @@ fn describe_scratch(path: &Path, mount_point: &Path) -> Option<String> {
     };
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let Identity { inode, created } = identify(&fs::metadata(top).ok()?);
-    let created = created.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     Some(format!("{} {inode} {}", boot.trim(), created.unwrap_or_default().as_nanos()))
 }
 

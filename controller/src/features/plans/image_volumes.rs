@@ -97,31 +97,33 @@ pub(super) struct NewImage {
     image: String,
     /// Image that the service has now.
     present: Option<String>,
-    mount_targets: Vec<String>,
+    /// Paths at which it mounts something, or that it declares disposable.
+    settled_paths: Vec<String>,
 }
 
 pub(super) fn list_new_images(state: &State, spec: &StackSpec, services: &[ServiceName]) -> Vec<NewImage> {
     let images = services.iter().filter_map(|name| {
         let container = &spec.services.get(&*name.service)?.template.container;
+        let targets = container.mounts.iter().map(|mount| &mount.target);
         Some(NewImage {
             service: name.clone(),
             image: container.image.clone(),
             present: state.service_named(name).map(|service| service.spec.template.container.image.clone()),
-            mount_targets: container.mounts.iter().map(|mount| mount.target.clone()).collect(),
+            settled_paths: targets.chain(&container.disposable_paths).cloned().collect(),
         })
     });
     images.collect()
 }
 
-/// Returns a note for each path that a new image declares, unless the service mounts something there, or its
-/// present image declares it too.
+/// Returns a note for each path that a new image declares, unless the service has settled what happens there,
+/// or its present image declares it too.
 pub(super) async fn describe_new_volumes(reader: &dyn ImageReader, images: &[NewImage]) -> Vec<PlannedNote> {
     let declared = read_all(reader, list_pinned(images)).await;
     let mut notes = Vec::new();
     for new in images {
         let earlier = new.present.as_ref().and_then(|present| declared.get(present));
         let known =
-            Vec::from_iter(new.mount_targets.iter().chain(earlier.into_iter().flatten()).map(Path::new));
+            Vec::from_iter(new.settled_paths.iter().chain(earlier.into_iter().flatten()).map(Path::new));
         for path in declared.get(&new.image).into_iter().flatten() {
             if !known.contains(&Path::new(path)) {
                 notes.push(PlannedNote::note(NoteKind::Data, &new.service, describe_image_volume(path)));

@@ -48,6 +48,7 @@ fn starts_empty_instead(
         }
         None => {
             volume.image_mount.is_some()
+                && !service.spec.template.container.is_disposable(&writer.target)
                 && find_program(&writer.image) == find_program(&service.spec.template.container.image)
         }
     }

@@ -1,7 +1,7 @@
 //! Finds the handler of each command.
 
 use super::{
-    access, audit, certificates, cluster, directories, files,
+    access, audit, certificates, cluster, directories, files, found_directories,
     networks::{self, connections},
     nodes, proxy, registries, releases,
     rules::Handler,
@@ -154,6 +154,9 @@ impl Command {
                 volumes::project_directories::report_conflicts(*node, conflicts)
             }
             Command::ReportDirectories { node, reports } => directories::report(*node, reports),
+            Command::ReportFoundDirectories { node, directories } => {
+                found_directories::report(*node, directories)
+            }
 
             Command::CreateNetwork { name, spec } => networks::create(name, spec),
             Command::RemoveNetwork { name } => networks::remove(name),

@@ -7,7 +7,7 @@ mod legacy;
 mod observation;
 
 use super::{NoticeKind, RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
-use crate::ids::{NodeId, TaskId};
+use crate::ids::{NodeId, TaskId, Timestamp};
 pub(super) use legacy::StoredVolume;
 pub use observation::DataObservation;
 use serde::{Deserialize, Serialize};
@@ -128,6 +128,8 @@ enum CopyState {
     Present,
     /// Nothing has been written.
     Unwritten,
+    /// The node has brought it into this cluster, and no task has had it since this time.
+    Found(Timestamp),
     /// This task has found other data or none, and waits on the node until it is back.
     Missing(TaskId),
     /// The agent no longer lists the volume's directory. No task is placed there until it does.
@@ -179,6 +181,9 @@ pub struct DataRecord {
     /// In the order of their tasks. Tasks that have found the data unwritten are left out.
     #[serde(skip_serializing_if = "is_default")]
     writers: Vec<DataWriter>,
+    /// Set once a writer has taken the place of an earlier one.
+    #[serde(skip_serializing_if = "is_default")]
+    has_earlier_writers: bool,
     /// Notices about the data that a person has dismissed.
     #[serde(skip_serializing_if = "is_default")]
     dismissed: BTreeSet<NoticeKind>,
@@ -247,7 +252,13 @@ impl DataRecord {
         self.copies.get(&node).is_some_and(NodeCopy::is_missing)
     }
 
-    /// Returns whether a node lacks the data that it had. A backup would then save what is in its place.
+    /// Returns whether a task has found other files in place of the data, which a backup would save.
+    #[must_use]
+    pub fn is_displaced(&self) -> bool {
+        self.copies.values().any(|copy| matches!(copy.state, CopyState::Missing(_)))
+    }
+
+    /// Returns whether a node lacks the data that it had.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         self.copies.values().any(NodeCopy::is_missing)
@@ -318,7 +329,7 @@ impl DataRecord {
     pub fn find_waiting_task(&self, node: NodeId) -> Option<TaskId> {
         match self.copies.get(&node)?.state {
             CopyState::Missing(task) => Some(task),
-            CopyState::Present | CopyState::Unwritten | CopyState::Vanished => None,
+            CopyState::Present | CopyState::Unwritten | CopyState::Found(_) | CopyState::Vanished => None,
         }
     }
 

@@ -81,8 +81,8 @@ impl VolumeSpec {
         super::is_directory_volume(&self.driver, &self.options)
     }
 
-    /// Returns whether tasks can leave lasting data in the volume. They cannot if it is in memory or read-only,
-    /// or mounts a system directory.
+    /// Returns whether tasks can leave lasting data in the volume. They cannot if it is in memory or
+    /// read-only, or mounts a system directory.
     #[must_use]
     pub fn can_hold_data(&self) -> bool {
         let option = |name: &str| self.options.get(name).map_or("", String::as_str);

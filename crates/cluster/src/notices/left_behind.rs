@@ -19,7 +19,7 @@ use wharf_units::text::quote_word;
 
 /// Returns the data that was left behind.
 pub(super) fn list(state: &State, users: &VolumeUsers<'_>, rights: &Rights) -> Vec<Finding> {
-    let paths = list_mounted_paths(state);
+    let paths = MountedPaths::of(state);
     let successors = index_successors(state);
     let mut findings = Vec::new();
     for (data, record) in state.list_data() {
@@ -33,7 +33,7 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>, rights: &Rights) -> V
             });
         let is_mounted = || {
             volume.is_some_and(|volume| !users.list_services(&volume.name).is_empty())
-                || state.find_data_path(&data).is_some_and(|path| overlaps(&paths, Path::new(path)))
+                || state.find_data_path(&data).is_some_and(|path| paths.covers(Path::new(path)))
                 || (volume.is_none() && may_expand_to_its_path(state, writer))
         };
         let is_disposable = || {
@@ -79,22 +79,33 @@ fn describe(
     }
 }
 
-/// Returns the directories of nodes that services can write to, also through volumes.
-fn list_mounted_paths(state: &State) -> BTreeSet<PathBuf> {
-    let mut paths = BTreeSet::new();
-    for service in state.services().filter(|service| !service.removing) {
-        let mounts =
-            state.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
-        let writable = mounts.iter().filter(|mount| mount.is_writable);
-        paths.extend(writable.filter_map(|mount| state.find_data_path(&mount.data)).map(PathBuf::from));
-    }
-    paths
+/// Directories of nodes that services mount, also through volumes.
+#[derive(Default)]
+struct MountedPaths {
+    writable: BTreeSet<PathBuf>,
+    read_only: BTreeSet<PathBuf>,
 }
 
-/// Returns whether one of `paths` is `path`, or lies around or within it.
-fn overlaps(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
-    path.ancestors().any(|outer| paths.contains(outer))
-        || paths.range(path.to_owned()..).next().is_some_and(|inner| inner.starts_with(path))
+impl MountedPaths {
+    fn of(state: &State) -> Self {
+        let mut paths = MountedPaths::default();
+        for service in state.services().filter(|service| !service.removing) {
+            let container = &service.spec.template.container;
+            for mount in state.list_data_mounts(&service.name, container, Slot::Replica(1)) {
+                let set = if mount.is_writable { &mut paths.writable } else { &mut paths.read_only };
+                set.extend(state.find_data_path(&mount.data).map(PathBuf::from));
+            }
+        }
+        paths
+    }
+
+    /// Returns whether a service mounts `path`, or can write around or within it. Monitors and programs for
+    /// backups read whole disks, so that says nothing.
+    fn covers(&self, path: &Path) -> bool {
+        self.read_only.contains(path)
+            || path.ancestors().any(|outer| self.writable.contains(outer))
+            || self.writable.range(path.to_owned()..).next().is_some_and(|inner| inner.starts_with(path))
+    }
 }
 
 /// Returns whether the writer's service has a path with placeholders at the writer's target. Each of its

@@ -99,8 +99,8 @@ impl State {
         }
     }
 
-    /// Returns a task that waits on `node` because the data is missing there. The last one that has said so may
-    /// have ended, while others go on waiting.
+    /// Returns a task that waits on `node` because the data is missing there. The last one that has said so
+    /// may have ended, while others go on waiting.
     #[must_use]
     pub fn find_task_waiting_for(&self, id: &DataId, node: NodeId) -> Option<&Arc<Task>> {
         let last = self.task(self.find_data(id)?.find_waiting_task(node)?);

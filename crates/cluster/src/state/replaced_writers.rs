@@ -81,7 +81,8 @@ impl State {
         list_writable(self.list_task_data(task)).iter().any(|other| self.is_same_data(other, data))
     }
 
-    /// Returns whether `task` is the last one of its slot with `data`, and ends without the help of `waiting`.
+    /// Returns whether `task` is the last one of its slot with `data`, and ends without the help of
+    /// `waiting`.
     fn is_leaving_data(&self, (service, task): (&Service, &Task), data: &DataId, waiting: &Service) -> bool {
         if service.removing || task.desired == DesiredState::Remove {
             return true;

@@ -1,18 +1,20 @@
-//! The record of data: what the reports of nodes change in it, for each kind of storage, and what they cannot.
+//! The record of data: what the reports of nodes change in it, for each kind of storage, and what they
+//! cannot.
 
 use crate::{
     access::refuse,
+    trust::distrust,
     volume_backups::{self, create_world, find_due},
     world::{World, spec::replicated},
 };
 use wharf_cluster::{
-    command::{Command, ImageVolumeReport, TaskReport},
+    command::{Command, FoundDirectory, ImageVolumeReport, TaskReport},
     event::Event,
-    ids::NodeId,
+    ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        DataFinding, DataId, DataRecord, MAX_DATA_WRITERS, Mount, MountKind, ServiceSpec, StackSpec, Task,
-        TaskState, VolumeSpec,
+        DataFinding, DataId, DataRecord, DirectoryKey, MAX_DATA_WRITERS, Mount, MountKind, ServiceSpec,
+        StackSpec, Task, TaskState, VolumeSpec,
     },
     state::apply as apply_event,
 };
@@ -150,6 +152,16 @@ fn a_directory_that_was_not_watched_from_its_start_may_be_written() {
 }
 
 #[test]
+fn a_file_of_settings_is_no_data_once_an_upgraded_agent_has_looked_at_it() {
+    let mut world = World::at_newest_level(1);
+    apply(&mut world, create_service("db:1", PATH));
+    assert!(world.state.may_be_written(&DataId::parse(PATH)));
+    let task = world.running(DB).remove(0);
+    report(&mut world, &task, TaskState::Running, DataFinding::Unwritten);
+    assert!(!world.state.may_be_written(&DataId::parse(PATH)));
+}
+
+#[test]
 fn writers_outlive_their_stack_and_go_with_their_volume() {
     let mut world = World::at_newest_level(2);
     apply(&mut world, create_service("db:1", VOLUME));
@@ -253,6 +265,46 @@ fn only_missing_data_of_ones_own_stacks_can_be_accepted() {
     world.run_for(60_000);
     assert!(!unknown.is_empty() && refuse(&world, &command) == unknown, "the refusal reveals nothing");
     assert!(world.request(command).unwrap_err().to_string().contains("no task waits"));
+}
+
+/// Lets a node say that `shop/db.1` has last used the path there at the time `used`.
+fn report_found(world: &mut World, node: NodeId, used: u64) {
+    let key = DirectoryKey { service: DB.parse().unwrap(), slot: 1, source: PATH.into() };
+    let directories = vec![FoundDirectory { key, used: Timestamp(used) }];
+    world.propose(Command::ReportFoundDirectories { node, directories }).unwrap();
+}
+
+#[test]
+fn a_slot_returns_to_the_node_that_has_last_had_its_path_in_an_earlier_cluster() {
+    for uses in [[(1, 5), (2, 9)], [(2, 9), (1, 5)]] {
+        let mut world = World::at_newest_level(3);
+        for (index, used) in uses {
+            let node = world.node(index);
+            report_found(&mut world, node, used);
+        }
+        world.recreate_replica();
+        assert!(world.state.may_be_written(&DataId::parse(PATH)));
+        apply(&mut world, create_service("db:1", PATH));
+        let (other, home) = (world.node(0), world.node(2));
+        assert_eq!(world.running(DB)[0].node, Some(home));
+
+        world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+        world.run_for(60_000);
+        report_found(&mut world, other, 20);
+        assert!(find_record(&world, PATH).list_homes().eq([home]), "this cluster has used the path");
+    }
+}
+
+#[test]
+fn only_the_first_report_of_a_trusted_node_brings_a_path() {
+    let mut world = World::at_newest_level(2);
+    let [known, untrusted] = [world.node(0), world.node(1)];
+    world.propose(Command::ReportVolumes { node: known, held: Some(Vec::new()) }).unwrap();
+    distrust(&mut world, untrusted);
+    for node in [known, untrusted] {
+        report_found(&mut world, node, 5);
+    }
+    assert!(world.state.find_data(&DataId::parse(PATH)).is_none());
 }
 
 #[test]

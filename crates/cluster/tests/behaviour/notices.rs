@@ -56,6 +56,19 @@ fn data_that_was_left_behind_is_a_notice_until_it_is_dismissed() {
 }
 
 #[test]
+fn data_that_a_service_only_reads_is_not_left_behind() {
+    for (written, read, is_left) in [(VOLUME, VOLUME, false), (PATH, PATH, false), (PATH, "/srv", true)] {
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, "shop", "db", create_service("db:1", written));
+        write(&mut world, DB);
+        let mut reader = create_service("db:1", read);
+        reader.template.container.mounts[0].read_only = true;
+        apply(&mut world, "shop", "db", reader);
+        assert_eq!(list_ids(&world).len(), usize::from(is_left), "{written}, then {read}");
+    }
+}
+
+#[test]
 fn the_data_of_a_removed_stack_is_a_notice_only_beside_a_successor() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, "shop", "db", create_service("db:1", VOLUME));

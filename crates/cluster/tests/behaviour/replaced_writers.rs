@@ -102,6 +102,27 @@ fn a_service_that_hands_its_volume_over_is_waited_for_unless_it_needs_the_new_on
 }
 
 #[test]
+fn services_that_swap_their_volumes_both_start() {
+    let create = |first, second| vec![("a", create_writer(first, 1)), ("b", create_writer(second, 1))];
+    let mut world = start_shop(create("shop_one", "shop_two"));
+    let old = ["shop/a", "shop/b"].map(|service| world.running(service)[0].id);
+    ignore_stops(&mut world, false);
+    world.apply("shop", create("shop_two", "shop_one")).unwrap();
+    world.run_for(MINUTE);
+    for service in ["shop/a", "shop/b"] {
+        assert!(!old.contains(&world.running(service)[0].id), "{service} is not updated");
+    }
+}
+
+#[test]
+fn a_dependent_that_follows_a_rename_does_not_hold_it_up() {
+    let web = |name| add_dependency(replicated("web:1", 1), name);
+    let mut world = start_shop(vec![("db", create_writer("shop_data", 1)), ("web", web("db"))]);
+    world.apply("shop", vec![("postgres", create_writer("shop_data", 1)), ("web", web("postgres"))]).unwrap();
+    assert!(waits(world, "shop/postgres"));
+}
+
+#[test]
 fn services_that_share_a_volume_do_not_wait_for_each_other() {
     let writer = || create_writer("shop_uploads", 1);
     let mut world = start_shop(vec![("web", writer()), ("worker", writer())]);

@@ -3,8 +3,9 @@
 use crate::disk::{Disk, Location, MountPoint, Storage};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
-    ids::NodeId,
-    model::{DataFinding, DataId},
+    command::FoundDirectory,
+    ids::{NodeId, Timestamp},
+    model::{DataFinding, DataId, DirectoryKey, Slot, Task},
     state::State,
 };
 
@@ -14,6 +15,8 @@ pub struct KnownPaths {
     written: BTreeSet<Location>,
     /// Last number with which a person has accepted the present files.
     acceptances: BTreeMap<Location, u64>,
+    /// Last start of each slot with a path.
+    uses: BTreeMap<DirectoryKey, Timestamp>,
 }
 
 impl KnownPaths {
@@ -32,6 +35,26 @@ impl KnownPaths {
                 self.written.insert(source.clone());
             }
         }
+    }
+
+    /// Remembers the start of a task.
+    pub fn add_use(&mut self, state: &State, task: &Task, mounts: &[MountPoint], now: Timestamp) {
+        let (Some(service), Slot::Replica(slot)) = (state.service(task.service), task.slot) else { return };
+        for mount in mounts.iter().filter(|mount| mount.source.storage == Storage::Host) {
+            let source = mount.source.path.to_string_lossy().into();
+            self.uses.insert(DirectoryKey { service: service.name.clone(), slot, source }, now);
+        }
+    }
+
+    /// Returns the paths that slots have written.
+    pub fn list_written(&self) -> Vec<FoundDirectory> {
+        let mut found = Vec::new();
+        for (key, used) in &self.uses {
+            if self.written.contains(&Location { storage: Storage::Host, path: (&*key.source).into() }) {
+                found.push(FoundDirectory { key: key.clone(), used: *used });
+            }
+        }
+        found
     }
 
     pub fn is_missing(&self, disk: &Disk, mount: &MountPoint) -> bool {

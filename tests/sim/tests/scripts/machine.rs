@@ -125,7 +125,7 @@ impl Machine {
                 self.disk.delete(&storage);
             }
         }
-        Machine { disk: self.disk, ..Machine::new(node) }
+        Machine { disk: self.disk, known_paths: self.known_paths, ..Machine::new(node) }
     }
 
     pub fn is_on(&self) -> bool {
@@ -220,6 +220,7 @@ impl Machine {
                 self.volumes.insert(name);
             }
         }
+        self.known_paths.add_use(state, task, &data, now);
         let has_text = |text: &String| data.iter().any(|mount| self.disk.read(&mount.source).contains(text));
         let has_unreadable_data = container.image.rejects.as_ref().is_some_and(has_text);
         let container = self.containers.get_mut(&task.id)?;
@@ -298,6 +299,10 @@ impl Machine {
             if let Storage::Volume(name) = storage {
                 self.volumes.insert(name);
             }
+        }
+        let directories = self.known_paths.list_written();
+        if state.are_found_directories_new(node, &directories) {
+            commands.push(Command::ReportFoundDirectories { node, directories });
         }
         let held = Vec::from_iter(self.volumes.iter().cloned());
         if state.is_volume_report_new(node, Some(&held)) {

@@ -9,15 +9,15 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::returning_nodes::ReturningNodes;
 use wharf_cluster::{
-    command::{Command, DirectoryReport},
-    ids::{NodeId, TaskId},
+    command::{Command, DirectoryReport, FoundDirectory},
+    ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{Node, NodeDescription, NodeState},
+    model::{DirectoryKey, Node, NodeDescription, NodeState},
     state::State,
 };
 use wharf_proto::{
-    convert::check_stored_volume_name,
-    v1::{DirectoryConflicts, UsedDirectories, UsedDirectory, VolumesHeld},
+    convert::{check_service_name, check_stored_volume_name},
+    v1::{self, DirectoryConflicts, UsedDirectories, UsedDirectory, VolumesHeld},
 };
 
 /// Largest number of updates in one proposal.
@@ -26,6 +26,9 @@ const MAX_UPDATES: usize = 256;
 const MAX_STORED_VOLUMES: usize = 100_000;
 /// Largest number of directories of which a node can report the use.
 const MAX_DIRECTORIES: usize = 100_000;
+/// Largest number of directories that a node can bring into a cluster, and the largest length of their paths.
+const MAX_FOUND_DIRECTORIES: usize = 1000;
+const MAX_FOUND_PATH_BYTES: usize = 512;
 /// Largest number of conflicts of a volume that the state keeps, and the largest length of their paths in
 /// characters.
 const MAX_CONFLICTS: usize = 10;
@@ -50,6 +53,8 @@ pub(super) struct NodeUpdates {
     /// All volumes of which a node has data, if its agent has reported them anew. `None` for agents that
     /// cannot report their volumes.
     stored_volumes: BTreeMap<NodeId, Option<Vec<String>>>,
+    /// Directories that a node remembers. They are proposed with its entry in `stored_volumes`.
+    found_directories: BTreeMap<NodeId, Vec<FoundDirectory>>,
     /// True if the cluster's feature level supports the reports in `stored_volumes`. Otherwise, they wait
     /// until it does.
     supports_volume_reports: bool,
@@ -64,6 +69,16 @@ pub(super) struct NodeUpdates {
     interrupted_jobs: Vec<Command>,
     /// True while a proposal has not been applied yet.
     is_pending: bool,
+}
+
+/// Returns a directory that a node remembers, or `None` if the message is invalid.
+fn parse_found_directory(message: &v1::FoundDirectory) -> Option<FoundDirectory> {
+    let v1::FoundDirectory { service, slot, path, used } = message;
+    let key = DirectoryKey { service: service.parse().ok()?, slot: *slot, source: path.as_str().into() };
+    let is_path =
+        path.starts_with('/') && path.len() <= MAX_FOUND_PATH_BYTES && !path.contains(char::is_control);
+    let is_valid = is_path && *slot > 0 && check_service_name(&key.service).is_ok();
+    is_valid.then_some(FoundDirectory { key, used: Timestamp(*used) })
 }
 
 impl NodeUpdates {
@@ -96,6 +111,11 @@ impl NodeUpdates {
     /// Records that a node has data of exactly these volumes. `None` means that its agent is too old to
     /// report them.
     pub(super) fn set_stored_volumes(&mut self, node: NodeId, volumes: Option<VolumesHeld>) {
+        let found = volumes.iter().flat_map(|volumes| &volumes.directories).take(MAX_FOUND_DIRECTORIES);
+        let found = Vec::from_iter(found.filter_map(parse_found_directory));
+        if !found.is_empty() {
+            self.found_directories.insert(node, found);
+        }
         let names = volumes.map(|volumes| volumes.names.into_iter().take(MAX_STORED_VOLUMES));
         let names = names.map(|names| names.filter(|name| check_stored_volume_name(name).is_ok()).collect());
         self.stored_volumes.insert(node, names);
@@ -187,6 +207,11 @@ impl NodeUpdates {
             && commands.len() < MAX_UPDATES
             && let Some((node, mut volumes)) = self.stored_volumes.pop_first()
         {
+            if let Some(directories) = self.found_directories.remove(&node)
+                && state.are_found_directories_new(node, &directories)
+            {
+                commands.push(Command::ReportFoundDirectories { node, directories });
+            }
             if let Some(names) = &mut volumes {
                 let waiting = self.responding.get(&node).and_then(Option::as_ref);
                 omit_unwritten_directories(state, node, waiting, names);

@@ -148,8 +148,7 @@ impl Reporter<'_> {
     /// directory of the user it only sees the writes of this task, so it must have watched all earlier ones.
     fn can_know_unwritten(&self, mount: &DataMount, record: &DataRecord) -> bool {
         let node = self.report.node;
-        let is_first =
-            || record.list_writers().iter().all(|writer| writer.node != node || writer.task == self.task.id);
+        let is_first = || record.has_no_writer_but(node, self.task.id);
         if record.is_written() {
             return false;
         }

@@ -1,13 +1,15 @@
 //! Transitions of a record for what nodes observe, and for what makes their observations obsolete.
 
 use super::{CopyState, DataRecord, DataWriter, MAX_DATA_WRITERS, NoticeKind};
-use crate::ids::{NodeId, TaskId};
+use crate::ids::{NodeId, TaskId, Timestamp};
 
-/// What the report of a task says about the copy on its node.
+/// What a node says about its copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataObservation {
     /// This task waits, because the data that was there is not there.
     Missing(TaskId),
+    /// The node remembers written data from before this cluster, with its last use.
+    Found(Timestamp),
     /// The missing data is back.
     Returned,
     /// A task has started with the data, and nothing has been written.
@@ -27,6 +29,19 @@ impl DataRecord {
         self.copies.get(&node).is_some_and(|copy| copy.state == CopyState::Unwritten)
     }
 
+    /// Returns whether no task other than `task` may have written to the copy on `node`.
+    pub(crate) fn has_no_writer_but(&self, node: NodeId, task: TaskId) -> bool {
+        !self.has_earlier_writers
+            && self.writers.iter().all(|writer| writer.node != node || writer.task == task)
+    }
+
+    /// Returns the last use of data that `node` has brought into this cluster, unless a task has had it
+    /// since.
+    pub(crate) fn find_earlier_use(&self, node: NodeId) -> Option<Timestamp> {
+        let CopyState::Found(used) = self.copies.get(&node)?.state else { return None };
+        Some(used)
+    }
+
     /// Records an observation of `node`. None of them undoes a known write, or changes a home.
     pub(crate) fn observe(&mut self, node: NodeId, observation: &DataObservation) {
         let state = self.copies.get(&node).map_or(CopyState::Present, |copy| copy.state);
@@ -34,18 +49,26 @@ impl DataRecord {
             (DataObservation::Missing(task), CopyState::Missing(earlier)) => {
                 CopyState::Missing(earlier.max(*task))
             }
-            (DataObservation::Missing(task), CopyState::Present | CopyState::Unwritten) => {
-                CopyState::Missing(*task)
-            }
+            (
+                DataObservation::Missing(task),
+                CopyState::Present | CopyState::Unwritten | CopyState::Found(_),
+            ) => CopyState::Missing(*task),
             (DataObservation::Unwritten, CopyState::Present) if !self.is_written => {
                 self.writers.retain(|writer| writer.node != node);
                 CopyState::Unwritten
             }
+            (DataObservation::Found(used), CopyState::Found(other)) => CopyState::Found(other.max(*used)),
+            (DataObservation::Found(used), CopyState::Present | CopyState::Unwritten) => {
+                CopyState::Found(*used)
+            }
             (DataObservation::Returned, CopyState::Missing(_))
-            | (DataObservation::Writer { .. }, CopyState::Unwritten) => CopyState::Present,
+            | (DataObservation::Writer { .. }, CopyState::Unwritten | CopyState::Found(_)) => {
+                CopyState::Present
+            }
             _ => state,
         };
         self.change_copy(node, |copy| copy.state = next);
+        self.is_written |= matches!(observation, DataObservation::Found(_));
         if let DataObservation::Writer { writer, is_written } = observation {
             self.is_written |= is_written;
             self.add_writer(writer);
@@ -64,6 +87,7 @@ impl DataRecord {
         if self.writers.iter().any(|known| is_replaced(known) && known.task >= writer.task) {
             return;
         }
+        self.has_earlier_writers |= self.writers.iter().any(is_replaced);
         self.writers.retain(|known| !is_replaced(known));
         let position = self.writers.partition_point(|known| known.task <= writer.task);
         self.writers.insert(position, writer.clone());

@@ -10,8 +10,8 @@ use crate::{
 use std::sync::Arc;
 
 impl State {
-    /// Returns the services that are being removed and have a project volume of `service`. Below feature level
-    /// 9, these are the only ones of another name for whose tasks it waits.
+    /// Returns the services that are being removed and have a project volume of `service`. Below feature
+    /// level 9, these are the only ones of another name for whose tasks it waits.
     pub(crate) fn list_removed_with_directory<'a>(
         &'a self,
         service: &Service,

@@ -1,6 +1,6 @@
-//! Applies events about volumes. The homes in `Volume::data` are the nodes that a volume is on, which limit where its
-//! tasks run. `Node::volumes` is the data that a node has, according to its agent. The two can differ: a
-//! volume may have left a node that still has its data.
+//! Applies events about volumes. The homes in `Volume::data` are the nodes that a volume is on, which limit
+//! where its tasks run. `Node::volumes` is the data that a node has, according to its agent. The two can
+//! differ: a volume may have left a node that still has its data.
 //!
 //! A volume may have a *standby*, a second node to which its *writer* node sends copies. After the state was
 //! restored from a backup, `expects_data` marks such a volume until it is known which node has its data.

@@ -26,7 +26,8 @@ impl JobFiles {
     /// Makes sure that the volume's `_data` is the directory `path`.
     pub(super) fn mount_node_path(&self, path: &str) -> io::Result<()> {
         let data = self.data_dir();
-        mount_without_links(path, &data)?;
+        let is_used = self.worker.volume_users.find_user(&self.name).is_some();
+        mount_without_links(path, &data, is_used)?;
         // A copy would contain itself, and a restore would delete its own source.
         let mounted = fs::metadata(&data)?;
         let is_same = |other: &Path| {
@@ -208,8 +209,8 @@ mod tests {
         let [path, inner, disk, data] = ["media", "media/films", "disk", "data"].map(|name| root.join(name));
         fs::create_dir_all(&inner).unwrap();
         fs::create_dir(&disk).unwrap();
-        mount_without_links(disk.to_str().unwrap(), &inner).unwrap();
-        mount_without_links(path.to_str().unwrap(), &data).unwrap();
+        mount_without_links(disk.to_str().unwrap(), &inner, /* is_used */ false).unwrap();
+        mount_without_links(path.to_str().unwrap(), &data, /* is_used */ false).unwrap();
         let with_mount = check_no_inner_mounts(&path, &data);
         umount2(&inner, MntFlags::MNT_DETACH).unwrap();
         let without_mount = check_no_inner_mounts(&path, &data);

@@ -1,0 +1,13 @@
+//! Report of a host path that a node brings into a cluster.
+
+use crate::{ids::Timestamp, model::DirectoryKey};
+use serde::{Deserialize, Serialize};
+
+/// Directory that a slot has written, as its node remembers. (Since feature level 9.)
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundDirectory {
+    /// Slot and path.
+    pub key: DirectoryKey,
+    /// Last start of the slot with the directory, by the node's clock.
+    pub used: Timestamp,
+}
