@@ -1,11 +1,11 @@
 //! Places a task where the data of its absolute paths is, if its slot has no directory for them yet.
 //!
 //! The state records each written path as a *directory* of a slot, with its node. A `DirectoryKey` names it:
-//! service, slot and path (`source`). Two paths *overlap* if they are equal, or one contains the other. A task
-//! goes to the first of these that its placement rules allow:
+//! service, slot and path (`source`). Two paths *overlap* if they are equal, or one contains the other. A
+//! task goes to the first of these that its placement rules allow:
 //!
-//! 1. the other services of its stack that write an overlapping path. If `app` writes to `/srv/media` and `web`
-//!    mounts `/srv/media/public`, both mean the same files
+//! 1. the other services of its stack that write an overlapping path. If `app` writes to `/srv/media` and
+//!    `web` mounts `/srv/media/public`, both mean the same files
 //! 2. the data that the same slot has left under another name of service or stack
 //! 3. the other replicas of its service, or the data that they have left
 //! 4. the node on which the slot had other paths, which the user may have moved there
@@ -15,6 +15,7 @@
 
 use super::{Candidate, Reason, check_placement_rules};
 use crate::{
+    access::may_author_read,
     directories::list_outer_paths,
     ids::NodeId,
     level::Level,
@@ -55,8 +56,8 @@ impl<'a> SharedPaths<'a> {
         SharedPaths { state, stacks: RefCell::default(), kinds: RefCell::default(), left: RefCell::default() }
     }
 
-    /// Rejects `node` if the data of a path of `candidate` is on other nodes. This applies to the paths that the
-    /// task only reads, and to written paths for which its slot has no directory yet.
+    /// Rejects `node` if the data of a path of `candidate` is on other nodes. This applies to the paths that
+    /// the task only reads, and to written paths for which its slot has no directory yet.
     pub(super) fn check(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
         let state = self.state;
         let written = self.list_new_keys(candidate).into_iter().map(|key| (key, true));
@@ -79,7 +80,8 @@ impl<'a> SharedPaths<'a> {
             }
             let homes = self.list_own_homes(&key, candidate, is_writer);
             if let Some(home) = homes.first().filter(|_| homes.iter().all(|home| home.node != node.id)) {
-                // Those who see the reason need not know the other stack, and choose a node for their own slot.
+                // Those who see the reason need not know the other stack, and choose a node for their own
+                // slot.
                 let is_replica = home.key.service == key.service && home.key.source == key.source;
                 let key = if is_replica || !is_writer && home.key.service.stack == key.service.stack {
                     home.key.clone()
@@ -266,6 +268,16 @@ pub struct SplitPath<'a> {
 }
 
 impl State {
+    /// Returns the unused directories with the data of `key`'s path that the author of `candidate` may know
+    /// about.
+    pub(crate) fn list_left_directories(
+        &self,
+        key: &DirectoryKey,
+        candidate: Candidate<'_>,
+    ) -> Vec<Arc<SlotDirectory>> {
+        self.list_unused_directories(key, |stack| may_author_read(self, candidate, stack))
+    }
+
     /// Returns a path that a service mounts, while another service of its stack writes to an overlapping path
     /// only on other nodes. The service then does not see these files.
     #[must_use]

@@ -92,11 +92,14 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
         if state.level() >= Level::PATH_HOMES {
             keys.extend(list_companions(state, service, slot, node.is_some()));
         }
+        let slots = BTreeSet::from_iter(keys.iter().map(|key| Slot::Replica(key.slot)));
+        if state.level() >= Level::PATH_HOMES {
+            keys.extend(list_under_earlier_names(state, service, slot));
+        }
         if keys.is_empty() {
             return Err(Rejection::not_found(format!("no node has a directory of {name}")));
         }
         let target = node.map(|node| find_node(state, node)).transpose()?;
-        let slots = BTreeSet::from_iter(keys.iter().map(|key| Slot::Replica(key.slot)));
         let tasks = state
             .list_namesakes(service)
             .flat_map(|service| slots.iter().flat_map(move |slot| state.slot_tasks(service.id, *slot)));
@@ -158,4 +161,24 @@ fn list_companions(state: &State, service: &ServiceName, slot: u32, has_node: bo
         );
     }
     keys.into_iter().collect()
+}
+
+/// Returns the directories in which renamed or removed services of the stack have left the data of a slot.
+/// They go where the slot's go. Otherwise they would lead it back, or an earlier name would return to an old
+/// copy.
+fn list_under_earlier_names(state: &State, service: &ServiceName, slot: u32) -> Vec<DirectoryKey> {
+    let is_left = |key: &&DirectoryKey| {
+        let has_path = state.is_writing_path(service, &key.source)
+            || state.directories_of(service, slot).any(|own| own.key.source == key.source);
+        key.service != *service
+            && has_path
+            && !expand::has_placeholder(&key.source)
+            && !state.is_writing_path(&key.service, &key.source)
+    };
+    let left = state.directories_of_stack(&service.stack).filter(is_left);
+    let left = Vec::from_iter(left.filter_map(|key| state.directory(key)));
+    let of_slot = left.iter().copied().filter(|found| found.key.slot == slot);
+    let nodes =
+        BTreeSet::from_iter(state.directories_of(service, slot).chain(of_slot).map(|found| found.node));
+    left.iter().filter(|found| nodes.contains(&found.node)).map(|found| found.key.clone()).collect()
 }

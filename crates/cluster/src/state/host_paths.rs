@@ -3,8 +3,6 @@
 
 use super::{Candidate, State};
 use crate::{
-    access::may_author_read,
-    directories::list_outer_paths,
     ids::NodeId,
     level::Level,
     model::{
@@ -13,7 +11,9 @@ use crate::{
     },
 };
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::Arc,
 };
 
@@ -44,13 +44,13 @@ impl State {
         let prefix = format!("{path}/");
         let inner = self.path_directories.range(create_first_entry(&prefix)..);
         let inner = inner.take_while(move |(other, _)| other.starts_with(prefix.as_str()));
-        list_outer_paths(path)
+        std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0))
             .flat_map(|outer| self.list_directories_at(outer))
             .chain(inner.filter_map(|(_, key)| self.directory(key)))
     }
 
-    /// Makes the record of a path say whether slots use it on `node`. A path with placeholders has a record for
-    /// each of its values, which only gets writers.
+    /// Makes the record of a path say whether slots use it on `node`. A path with placeholders has a record
+    /// for each of its values, which only gets writers.
     pub(super) fn update_path_home(&mut self, key: &DirectoryKey, node: NodeId) {
         if self.level() < Level::PATH_HOMES || has_placeholder(&key.source) || !key.source.starts_with('/') {
             return;
@@ -75,16 +75,48 @@ impl State {
             || self.is_using(service, |template| mounts(&template.container))
     }
 
+    /// Returns the nodes on which a service of any stack can write to exactly this normalized path.
+    fn list_writing_nodes(&self, path: &str) -> BTreeSet<NodeId> {
+        let is_used =
+            |found: &&Arc<SlotDirectory>| self.is_writing_path(&found.key.service, &found.key.source);
+        let mut nodes =
+            BTreeSet::from_iter(self.list_directories_at(path).filter(is_used).map(|found| found.node));
+        // Global services, single containers and volumes with `o: bind` have no directories.
+        for writer in self.paths.get(path).into_iter().flat_map(|record| record.list_writers()) {
+            if self.is_writing_path(&writer.service, path) {
+                nodes.insert(writer.node);
+            }
+        }
+        for volume in self.volumes() {
+            let is_at_path =
+                volume.spec.find_node_path().is_some_and(|own| Path::new(own) == Path::new(path));
+            if is_at_path && !self.services_using_volume(&volume.name).is_empty() {
+                nodes.extend(volume.data.list_homes());
+            }
+        }
+        nodes
+    }
+
+    /// Returns whether a stack goes on writing at, around or within a path, with any kind of mount.
+    fn is_written_by_stack(&self, stack: &str, path: &Arc<str>) -> bool {
+        let path = DataId::Path(path.clone());
+        self.services_of(stack).filter(|service| !service.removing).any(|service| {
+            let mounts =
+                self.list_data_mounts(&service.name, &service.spec.template.container, Slot::Replica(1));
+            mounts.iter().any(|mount| mount.is_writable && self.is_same_data(&mount.data, &path))
+        })
+    }
+
     /// Returns the directories with the data of `key`'s path that no service writes any more, because it was
     /// renamed or removed, or mounts something else.
     ///
-    /// Those of other stacks count only if the own stack has none, and the author of `candidate` may know
-    /// about them. Data that another stack still writes is not offered, because the candidate may belong to a
-    /// copy of that stack for tests.
-    pub(crate) fn list_left_directories(
+    /// Those of other stacks count only if the own stack has none, and `may_read` selects their stack. Data
+    /// that another stack still writes is not offered, because `key` may belong to a copy of that stack for
+    /// tests.
+    pub(crate) fn list_unused_directories(
         &self,
         key: &DirectoryKey,
-        candidate: Candidate<'_>,
+        may_read: impl Fn(&str) -> bool,
     ) -> Vec<Arc<SlotDirectory>> {
         let (stack, path) = (&key.service.stack, key.normalize_source());
         let is_used = |found: &SlotDirectory| self.is_writing_path(&found.key.service, &found.key.source);
@@ -97,15 +129,14 @@ impl State {
             .cloned()
             .collect();
         if left.is_empty() {
-            let used = self.list_directories_at(&path).filter(|found| is_used(found)).map(|found| found.node);
-            // Global services and single containers have no directories.
-            let writing = writers.iter().filter(|writer| self.is_writing_path(&writer.service, &path));
-            let taken: BTreeSet<NodeId> = used.chain(writing.map(|writer| writer.node)).collect();
+            let taken = OnceCell::new();
             let is_offered = |found: &&Arc<SlotDirectory>| {
                 found.evidence == DirectoryEvidence::Confirmed
-                    && !taken.contains(&found.node)
+                    && found.key.service.stack != *stack
                     && self.node(found.node).is_some()
-                    && may_author_read(self, candidate, &found.key.service.stack)
+                    && may_read(&found.key.service.stack)
+                    && !taken.get_or_init(|| self.list_writing_nodes(&path)).contains(&found.node)
+                    && !self.is_written_by_stack(&found.key.service.stack, &path)
             };
             left.extend(self.list_directories_at(&path).filter(is_offered).cloned());
         }
@@ -117,8 +148,8 @@ impl State {
         left
     }
 
-    /// Returns the directories that a slot has used before it got other paths. The user has probably moved the
-    /// directory on that node. If the node takes no tasks, the new path is rather the way to leave it.
+    /// Returns the directories that a slot has used before it got other paths. The user has probably moved
+    /// the directory on that node. If the node takes no tasks, the new path is rather the way to leave it.
     pub(crate) fn list_former_directories(
         &self,
         key: &DirectoryKey,
@@ -129,11 +160,23 @@ impl State {
             if container.data_directories().any(|source| *source == *directory.key.source) {
                 return Vec::new();
             }
-            let is_usable = self.node(directory.node).is_some_and(|node| node.is_schedulable());
-            if is_usable && directory.evidence == DirectoryEvidence::Confirmed {
+            if directory.evidence == DirectoryEvidence::Confirmed {
                 former.push(directory.clone());
             }
         }
+        // The slot may have left still earlier paths on other nodes.
+        let find_last_task = |directory: &Arc<SlotDirectory>| {
+            let writers = self.paths.get(&directory.key.normalize_source())?.list_writers();
+            let own = writers
+                .iter()
+                .rfind(|writer| writer.service == key.service && writer.slot == Slot::Replica(key.slot));
+            own.map(|writer| writer.task)
+        };
+        let last = former.iter().filter_map(find_last_task).max();
+        former.retain(|directory| {
+            find_last_task(directory) == last
+                && self.node(directory.node).is_some_and(|node| node.is_schedulable())
+        });
         former
     }
 
@@ -149,8 +192,8 @@ impl State {
         !is_spread && self.service(candidate.service).is_some_and(|service| self.follows_compose(service))
     }
 
-    /// Returns what is known about the paths that the replicas of a stack write. A missing path has yet to get
-    /// its first task.
+    /// Returns what is known about the paths that the replicas of a stack write. A missing path has yet to
+    /// get its first task.
     pub(crate) fn classify_paths(&self, stack: &str) -> BTreeMap<Arc<str>, PathKind> {
         let mut kinds: BTreeMap<Arc<str>, PathKind> = BTreeMap::new();
         let mut add = |source: &Arc<str>, kind: PathKind| {
@@ -172,7 +215,8 @@ impl State {
             }
             let Some(template) = self.template_of(task) else { continue };
             for key in self.data_directories(Candidate { template, service: task.service, slot: task.slot }) {
-                // Each placement assigns the directory, so only the report of the task's node has released it.
+                // Each placement assigns the directory, so only the report of the task's node has released
+                // it.
                 let kind = match self.directory(&key) {
                     None => PathKind::Free,
                     Some(_) if self.is_about_to_report(task) => PathKind::Awaited,

@@ -2,13 +2,16 @@
 
 use crate::world::{
     World,
-    spec::{global, modify, replicated},
+    spec::{global, modify, replicated, volume_mount},
 };
 use wharf_cluster::{
     command::{Command, DirectoryReport},
     ids::NodeId,
     level::Level,
-    model::{DataId, Mount, MountKind, ServiceName, ServiceSpec, StackSpec, Submounts, Task},
+    model::{
+        DataId, DataRecord, Mount, MountKind, ServiceName, ServiceSpec, StackSpec, Submounts, Task,
+        VolumeSpec,
+    },
     preview::preview,
 };
 
@@ -250,7 +253,7 @@ fn find_node(world: &World, service: &str) -> NodeId {
 }
 
 fn list_homes(world: &World) -> Vec<NodeId> {
-    world.state.find_data(&DataId::parse(PATH)).into_iter().flat_map(|data| data.list_homes()).collect()
+    world.state.find_data(&DataId::parse(PATH)).into_iter().flat_map(DataRecord::list_homes).collect()
 }
 
 #[test]
@@ -266,6 +269,59 @@ fn another_stack_follows_a_path_only_if_nobody_writes_it() {
         world.run_until_idle();
         assert_eq!(find_node(&world, "store/postgres") == node, is_removed);
     }
+}
+
+#[test]
+fn another_stack_does_not_follow_a_path_that_is_still_written_through_another_mount() {
+    let options = [("type", "none"), ("o", "bind"), ("device", PATH)];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let volume = VolumeSpec { options, ..VolumeSpec::default() };
+    let with_volume = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.mounts = vec![volume_mount("shop_data")];
+    });
+    for spec in [with_volume, with_directory(replicated("db:1", 1), "/srv/db/pgdata", false)] {
+        let (mut world, node) = start_with_data(1);
+        let services = [("db".to_owned(), spec)].into();
+        let volumes = [("shop_data".to_owned(), volume.clone())].into();
+        let spec = StackSpec { name: "shop".to_owned(), services, volumes, ..StackSpec::default() };
+        world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+        world.run_until_idle();
+        assert_eq!(list_nodes(&world), [node]);
+        world.apply("staging", vec![("db", db(1, 1))]).unwrap();
+        world.run_until_idle();
+        assert_ne!(find_node(&world, "staging/db"), node);
+    }
+}
+
+#[test]
+fn the_choice_of_a_node_also_holds_for_the_earlier_name_of_a_service() {
+    let choose =
+        |node| Command::UseDirectories { service: ServiceName::new("shop", "postgres"), slot: 1, node };
+    let rename = |world: &mut World, replicas| {
+        world.apply("shop", vec![("postgres", db(1, replicas))]).unwrap();
+        world.run_until_idle();
+    };
+    // The user gives the data up, with a rename before or after the loss of the node.
+    for is_renamed_first in [true, false] {
+        let (mut world, node) = start_with_data(1);
+        if is_renamed_first {
+            rename(&mut world, 1);
+        }
+        world.lose_node(node);
+        rename(&mut world, 1);
+        world.request(choose(None)).unwrap();
+        world.run_until_idle();
+        let tasks = world.tasks("shop/postgres");
+        assert!(tasks.iter().any(|task| task.node.is_some_and(|other| other != node)), "{tasks:?}");
+    }
+
+    let (mut world, node) = start_with_data(1);
+    let other = world.state.nodes().map(|node| node.id).find(|id| *id != node).unwrap();
+    rename(&mut world, 1);
+    rename(&mut world, 0);
+    world.request(choose(Some(other))).unwrap();
+    apply(&mut world, db(1, 1));
+    assert_eq!(list_nodes(&world), [other]);
 }
 
 #[test]
