@@ -58,6 +58,9 @@ pub const MAX_PLACEMENTS: usize = 10_000;
 pub struct Decisions {
     /// Tasks with their nodes.
     pub placed: Vec<(TaskId, NodeId)>,
+    /// Tasks whose placement only gives their slots a restored or found volume. The next call places them
+    /// with it.
+    pub taking_volumes: Vec<(TaskId, NodeId)>,
     /// Running tasks that have to stop first, because their successors need their resources.
     pub stopped: Vec<TaskId>,
     /// Tasks that wait for capacity which other tasks release, by node. An entry has no victims if enough
@@ -95,7 +98,10 @@ impl Decisions {
     /// Returns the commands to propose. Reasons that the state already contains are omitted.
     #[must_use]
     pub fn commands(&self) -> Vec<Command> {
-        let placed = self.placed.chunks(MAX_TASKS_PER_COMMAND);
+        let placed = self
+            .placed
+            .chunks(MAX_TASKS_PER_COMMAND)
+            .chain(self.taking_volumes.chunks(MAX_TASKS_PER_COMMAND));
         let mut commands =
             Vec::from_iter(placed.map(|placed| Command::PlaceTasks { placements: placed.to_vec() }));
         let preemptions = self.preemptions.values().filter(|preemption| !preemption.victims.is_empty());
@@ -178,6 +184,8 @@ pub fn schedule(state: &State) -> Decisions {
     sleepers::reserve_all_capacity(&mut view);
     let mut decisions = order::place_groups(&view, &groups);
     defer_for_pre_start(state, &groups, &mut decisions.placed);
+    decisions.taking_volumes =
+        decisions.placed.extract_if(.., |(task, _)| state.has_waiting_volumes(*task)).collect();
     obsolete_reasons.extend(decisions.obsolete_reasons.drain(..));
     decisions.obsolete_reasons = obsolete_reasons.into_iter().collect();
     decisions

@@ -140,6 +140,7 @@ impl SpecRequest {
         let inactive_notes = keep_inactive_services(state, &mut spec, &inactive_services);
         // The state has image names with their registry, so `spec` needs the same form for the next step.
         state.qualify_images(&mut spec);
+        state.name_anonymous_volumes(&mut spec);
         // A whole Compose file may still name an image that an automatic update has replaced, and must not
         // undo that update. `changes` are based on the stored spec, so an image in them is the user's choice.
         let followed_images = if has_full_spec { keep_followed_images(state, &mut spec) } else { Vec::new() };

@@ -4,7 +4,8 @@ use super::DeclaredVolumes;
 use crate::{
     ids::TaskId,
     model::{
-        ContainerSpec, DataId, Mode, Mount, MountKind, Service, ServiceName, Slot, expand::has_placeholder,
+        ContainerSpec, DataId, DataRecord, DataWriter, Mode, Mount, MountKind, Service, ServiceName, Slot,
+        expand::has_placeholder,
     },
     state::State,
 };
@@ -160,7 +161,7 @@ impl<'a> Comparison<'a> {
                     *task = writer.task;
                     uses.clear();
                 }
-                if writer.task == *task {
+                if writer.task == *task && !has_heir(self.before, &data, writer) {
                     uses.push(Use {
                         service: writer.service.clone(),
                         slot: Some(writer.slot),
@@ -280,6 +281,19 @@ fn has_slot(service: &Service, slot: Slot) -> bool {
                 && count_most_tasks(service).is_none_or(|most| number <= most.max(1))
         }
     }
+}
+
+/// Returns whether data has gone from `writer` to a service with another name. A newcomer with the name of
+/// `writer` has not lost it, and must not be advised to write it too.
+fn has_heir(state: &State, data: &DataId, writer: &DataWriter) -> bool {
+    if let Some(mount) = state.volume(data.as_str()).and_then(|volume| volume.image_mount.as_deref()) {
+        return mount.service != writer.service;
+    }
+    // Services and tasks get their ids from one counter.
+    let is_newer =
+        |name: &ServiceName| state.service_named(name).is_some_and(|heir| heir.id.0 > writer.task.0);
+    let mut writers = state.find_data(data).into_iter().flat_map(DataRecord::list_writers);
+    writers.any(|other| other.target == writer.target && !other.is_run() && is_newer(&other.service))
 }
 
 fn is_image_volume(state: &State, data: &DataId) -> bool {

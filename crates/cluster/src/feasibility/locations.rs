@@ -87,7 +87,7 @@ impl<'a> Locations<'a> {
     /// or a network has no free address or cannot be on the node.
     pub fn check(&self, candidate: Candidate<'_>, node: &Node, load: &NodeLoad) -> Result<(), Reason> {
         self.check_volumes(candidate, node)?;
-        if let Some(unreported) = self.state.find_unreported_image_node(candidate) {
+        if let Some(unreported) = self.state.find_unreported_image_node(candidate, self.list_unreported()) {
             let name = &unreported.name;
             return Err(Reason::Volume(format!(
                 "the data of its image's volumes may be on {name}, not connected since the cluster was restored (if the \

@@ -9,7 +9,7 @@ use crate::{
     ids::Millis,
     model::{
         Comparison, Constraint, ContainerSpec, HealthCheck, HealthTest, Hooks, Mount, MountKind, Node,
-        NodeProperty, ROLE_LABEL, Reservation, Service, ServiceName, Slot, TaskTemplate,
+        NodeProperty, ROLE_LABEL, Reservation, Service, Slot, TaskTemplate,
         expand::{self, TaskContext},
     },
 };
@@ -52,7 +52,7 @@ impl State {
         }
         let first_task = self.find_first_slot(service, &requested.placement.constraints);
         let (slot, node) = first_task.map_or((Slot::Replica(1), None), |(slot, node)| (slot, Some(node)));
-        remove_identity(name, &mut template.container);
+        remove_identity(service, &mut template.container);
         // Placeholders get the values of the service, so that they name the same volumes.
         let context = TaskContext::new(service, slot, node);
         let original_environment = &service.spec.template.container.environment;
@@ -109,8 +109,8 @@ impl State {
     }
 }
 
-/// Removes what belongs to the tasks of the service `name` alone.
-fn remove_identity(name: &ServiceName, container: &mut ContainerSpec) {
+/// Removes what belongs to the tasks of `service` alone.
+fn remove_identity(service: &Service, container: &mut ContainerSpec) {
     // Other labels declare routes and jobs, also to programs that read them through Docker's socket.
     container.labels.retain(|label, _| label == ROLE_LABEL);
     container.hostname = None;
@@ -124,10 +124,16 @@ fn remove_identity(name: &ServiceName, container: &mut ContainerSpec) {
         network.address = None;
     }
     // As in Docker Compose, each container has its own anonymous volumes. Those of a service have such names.
-    let prefix = format!("{}_{}_", name.stack, name.service);
+    // After a rename, they keep those of the earlier service.
+    let prefix = format!("{}_{}", service.name.stack, service.name.service);
+    let is_own = |start: &str| {
+        let mut inherited = service.image_volumes.values().flat_map(|volumes| volumes.keys());
+        start.strip_prefix(&prefix).is_some_and(|rest| rest.starts_with('_') || rest.starts_with(".2_"))
+            || inherited.any(|name| name.rsplit_once('-').is_some_and(|(other, _)| other == start))
+    };
     for mount in &mut container.mounts {
         if let MountKind::Volume { name: volume, .. } = &mut mount.kind {
-            volume.take_if(|volume| volume.starts_with(&prefix) && volume.ends_with("-{{.Task.Slot}}"));
+            volume.take_if(|volume| volume.strip_suffix("-{{.Task.Slot}}").is_some_and(is_own));
         }
     }
 }

@@ -4,13 +4,15 @@ use crate::world::{
     World,
     spec::{job, modify, replicated, volume_mount},
 };
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 use wharf_cluster::{
     command::{Command, ImageVolumeReport, TaskReport},
     data_effects::{DeclaredVolumes, predict_data_effects},
     intent::list_data_images,
     level::Level,
-    model::{Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, StackSpec, Task},
+    model::{
+        Availability, MAX_IMAGE_VOLUMES, Mount, MountKind, Order, ServiceSpec, StackSpec, Task, TaskTemplate,
+    },
 };
 
 const DB: &str = "shop/db";
@@ -348,7 +350,7 @@ fn rename(world: &mut World, name: &str, spec: ServiceSpec) {
 
 fn list_volumes_of(world: &World, service: &str) -> Vec<String> {
     let tasks = world.running(service);
-    tasks.iter().flat_map(|task| world.state.volumes_of(task)).map(|name| name.into_owned()).collect()
+    tasks.iter().flat_map(|task| world.state.volumes_of(task)).map(Cow::into_owned).collect()
 }
 
 #[test]
@@ -373,6 +375,48 @@ fn a_renamed_service_gets_its_volume_when_the_old_task_has_ended() {
     assert_eq!(list_volumes_of(&world, "shop/postgres"), [VOLUME]);
     rename(&mut world, "db", replicated("db:2", 1));
     assert_eq!(list_volumes_of(&world, DB), [VOLUME]);
+
+    // The rename may also come while the stack is down.
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(60_000);
+    rename(&mut world, "store", replicated("db:2", 1));
+    assert_eq!(list_volumes_of(&world, "shop/store"), [VOLUME]);
+}
+
+#[test]
+fn the_settings_tell_the_renamed_services_of_one_image_apart() {
+    let cache = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.mounts = vec![volume_mount("shop_cache")];
+    });
+    let mut world = World::at_newest_level(3);
+    for (db, other) in [("db", "cache"), ("postgres", "redis")] {
+        world.apply("shop", vec![(db, replicated("db:1", 1)), (other, cache.clone())]).unwrap();
+        world.run_for(60_000);
+        if db == "db" {
+            write(&mut world, &["/data"]);
+        }
+    }
+    assert_eq!(list_volumes_of(&world, "shop/postgres"), [VOLUME]);
+}
+
+#[test]
+fn a_newcomer_with_the_earlier_name_of_a_service_has_lost_no_data() {
+    let with_volume = |name: &str| {
+        let mut spec = replicated("db:1", 1);
+        spec.template.container.mounts.push(volume_mount(name));
+        spec
+    };
+    let plain = replicated("db:1", 1);
+    for (first, newcomer) in [(plain.clone(), plain), (with_volume("shop_one"), with_volume("shop_two"))] {
+        let mut world = start(first.clone());
+        write(&mut world, &["/data"]);
+        rename(&mut world, "postgres", first.clone());
+        let services = [("postgres".to_owned(), first), ("db".to_owned(), newcomer)].into();
+        let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        let command = Command::ApplyStack { spec, expected_version: None };
+        let effects = predict_data_effects(&world.state, &command, "shop", &DeclaredVolumes::new()).unwrap();
+        assert!(effects.is_empty(), "{effects:?}");
+    }
 }
 
 #[test]
@@ -403,10 +447,19 @@ fn a_renamed_service_keeps_its_anonymous_volumes_from_a_newcomer_with_its_old_na
     volumes.sort();
     assert_eq!(volumes, [VOLUME, "shop_db_data-2"]);
 
-    world.apply("shop", vec![("postgres", renamed), ("db", with_anonymous_volume(1))]).unwrap();
-    world.run_for(60_000);
-    assert_eq!(world.running("shop/postgres"), tasks);
-    assert_eq!(list_volumes_of(&world, DB), ["shop_db.2_data-1"]);
+    // The stored spec is what a service of an inactive profile has.
+    let stored = (*world.state.service_named(&"shop/postgres".parse().unwrap()).unwrap().spec).clone();
+    for spec in [renamed, stored] {
+        world.apply("shop", vec![("postgres", spec), ("db", with_anonymous_volume(1))]).unwrap();
+        world.run_for(60_000);
+        assert_eq!(world.running("shop/postgres"), tasks);
+        assert_eq!(list_volumes_of(&world, DB), ["shop_db.2_data-1"]);
+    }
+    for name in ["shop/postgres", DB] {
+        let service = world.state.service_named(&name.parse().unwrap()).unwrap();
+        let one_off = world.state.create_one_off(service, TaskTemplate::default()).unwrap();
+        assert_eq!(one_off.container.volume_names().count(), 0, "a one-off of {name} has its own volume");
+    }
 }
 
 #[test]
@@ -454,9 +507,31 @@ fn after_a_restore_a_slot_waits_for_the_node_that_may_have_its_volume() {
 }
 
 #[test]
+fn after_a_restore_a_slot_finds_its_volume_on_a_node_that_it_has_got_since_the_backup() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &[]);
+    let first = world.running(DB)[0].node.unwrap();
+    world.restore_backup(world.state.clone());
+    let mut nodes = Vec::from_iter(world.agents.keys().copied().filter(|node| *node != first));
+    let late = nodes.pop().unwrap();
+    for node in nodes.into_iter().chain([first]) {
+        world.return_node(node);
+        world.propose(Command::ReportVolumes { node, held: Some(Vec::new()) }).unwrap();
+    }
+    apply(&mut world, replicated("db:2", 1));
+    let reason = world.unplaced_reason(DB);
+    assert!(reason.contains("not connected since the cluster was restored"), "{reason}");
+
+    world.return_node(late);
+    world.propose(Command::ReportVolumes { node: late, held: Some(vec![VOLUME.to_owned()]) }).unwrap();
+    world.run_for(60_000);
+    assert_eq!(list_volumes_of(&world, DB), [VOLUME]);
+}
+
+#[test]
 fn a_disposable_path_ties_no_task_to_its_node() {
     let disposable = modify(replicated("db:1", 1), |spec| {
-        spec.template.container.disposable_paths = ["/data".to_owned()].into()
+        spec.template.container.disposable_paths = ["/data".to_owned()].into();
     });
     assert_eq!(disposable.level(), Level::DISPOSABLE_PATHS);
     let mut world = start(replicated("db:1", 1));

@@ -8,7 +8,8 @@ use crate::{
     event::Event,
     level::Level,
     model::{
-        ImageMount, ImageParts, MountKind, Service, ServiceName, Slot, StackSpec, format_slot_volume_name,
+        ContainerSpec, ImageMount, ImageParts, MountKind, Service, ServiceName, Slot, StackSpec,
+        format_slot_volume_name,
     },
     state::State,
 };
@@ -24,42 +25,77 @@ const SLOT_PLACEHOLDER: &str = "{{.Task.Slot}}";
 /// Volume of a slot, with its name.
 type SlotVolume = (Arc<str>, Arc<ImageMount>);
 
-/// Returns the services that `spec` renames, by their new names. A rename is plain if one service goes and one
-/// comes with an image of the same repository. The repository of a built image has the name of its service,
-/// so the same digest counts too.
-fn find_renames<'a>(state: &'a State, spec: &StackSpec) -> BTreeMap<ServiceName, &'a Service> {
+/// Removed and added services that resemble each other.
+type Candidates<'a> = (Vec<&'a ServiceName>, Vec<ServiceName>);
+/// Command, variables and mount targets, which tell the services of one image apart.
+type Settings<'a> = (Option<&'a [String]>, &'a BTreeMap<String, String>, BTreeSet<&'a str>);
+
+fn select_settings(container: &ContainerSpec) -> Settings<'_> {
+    let targets = container.mounts.iter().map(|mount| mount.target.as_str()).collect();
+    (container.command.as_deref(), &container.environment, targets)
+}
+
+/// Returns the services that `spec` no longer has, each with its image. After `wharf down`, these are the
+/// ones that have left volumes.
+fn list_removed<'a>(state: &'a State, spec: &StackSpec) -> BTreeMap<&'a ServiceName, &'a str> {
+    let mut removed = BTreeMap::new();
+    if state.stack(&spec.name).is_some() {
+        let is_server = |service: &&Arc<Service>| {
+            !service.is_run() && !service.spec.mode.is_job() && state.follows_compose(service)
+        };
+        for service in state.services_of(&spec.name).filter(is_server) {
+            removed.insert(&service.name, service.spec.template.container.image.as_str());
+        }
+    } else {
+        for (data, record) in state.list_data_written_by(&spec.name) {
+            let mount = state.volume(data.as_str()).and_then(|volume| volume.image_mount.as_deref());
+            if let Some((mount, writer)) = mount.zip(record.find_last_writer()) {
+                removed.insert(&mount.service, &*writer.image);
+            }
+        }
+    }
+    removed.retain(|name, _| *name.stack == *spec.name && !spec.services.contains_key(&*name.service));
+    removed
+}
+
+/// Returns the earlier names of the services that `spec` renames, by their new names. A rename is plain if
+/// one service goes and one comes with an image of the same repository. The repository of a built image has
+/// the name of its service, so the same digest counts too. Among several, the same settings decide.
+fn find_renames<'a>(state: &'a State, spec: &StackSpec) -> BTreeMap<ServiceName, &'a ServiceName> {
     let mut renames = BTreeMap::new();
     if state.level() < Level::IMAGE_VOLUME_HEIRS {
         return renames;
     }
-    let is_removed = |service: &&Arc<Service>| {
-        !spec.services.contains_key(&*service.name.service)
-            && !service.is_run()
-            && !service.spec.mode.is_job()
-            && state.follows_compose(service)
-    };
-    let removed = Vec::from_iter(state.services_of(&spec.name).filter(is_removed));
-    let mut taken = BTreeSet::new();
+    let mut removed = list_removed(state, spec);
+    if removed.is_empty() {
+        return renames;
+    }
     let keys: [fn(&str) -> Option<&str>; 2] =
         [|image| Some(ImageParts::split(image).repository), |image| ImageParts::split(image).digest];
-    for find_key in keys {
-        let mut groups: BTreeMap<&str, (Vec<&'a Service>, Vec<ServiceName>)> = BTreeMap::new();
-        for service in removed.iter().copied().filter(|service| !taken.contains(&service.id)) {
-            if let Some(key) = find_key(&service.spec.template.container.image) {
-                groups.entry(key).or_default().0.push(service);
+    for (needs_settings, find_key) in [true, false].into_iter().flat_map(|needs| keys.map(|key| (needs, key)))
+    {
+        let mut groups: BTreeMap<(&str, Option<Settings<'_>>), Candidates<'a>> = BTreeMap::new();
+        for (&name, &image) in &removed {
+            let present = if needs_settings { state.service_named(name) } else { None };
+            let settings = present.map(|present| select_settings(&present.spec.template.container));
+            if let Some(key) = find_key(image) {
+                groups.entry((key, settings)).or_default().0.push(name);
             }
         }
         for (short_name, wanted) in spec.services.iter().filter(|(_, wanted)| !wanted.mode.is_job()) {
-            let Some(key) = find_key(&wanted.template.container.image) else { continue };
-            let Some((_, added)) = groups.get_mut(key) else { continue };
+            let container = &wanted.template.container;
             let name = ServiceName::new(&spec.name, short_name);
-            if state.service_named(&name).is_none() && !renames.contains_key(&name) {
-                added.push(name);
+            if state.service_named(&name).is_none()
+                && !renames.contains_key(&name)
+                && let Some(key) = find_key(&container.image)
+            {
+                let settings = needs_settings.then(|| select_settings(container));
+                groups.entry((key, settings)).or_default().1.push(name);
             }
         }
         for (old, new) in groups.into_values() {
             if let ([old], [new]) = (&old[..], &new[..]) {
-                taken.insert(old.id);
+                removed.remove(*old);
                 renames.insert(new.clone(), *old);
             }
         }
@@ -69,15 +105,16 @@ fn find_renames<'a>(state: &'a State, spec: &StackSpec) -> BTreeMap<ServiceName,
 
 /// Returns the volumes that go from `old` to the service `new`. If an earlier service with the new name has
 /// left a volume at the same path, that one wins: the user has returned to its name.
-fn list_inherited(state: &State, old: &Service, new: &ServiceName) -> Vec<SlotVolume> {
+fn list_inherited(state: &State, old: &ServiceName, new: &ServiceName) -> Vec<SlotVolume> {
     let own: BTreeSet<(Slot, &str)> =
         state.list_image_mounts_of(new).map(|(_, mount)| (mount.slot, mount.path.as_str())).collect();
-    let of_image = state.list_image_mounts_of(&old.name).map(|(name, mount)| (name.clone(), mount.clone()));
-    let anonymous =
-        anonymous_volumes::keep(state, old, /* wanted */ None).into_iter().filter_map(|event| match event {
-            Event::ImageMountChanged { name, mount } => Some((name, mount?)),
-            _ => None,
-        });
+    let of_image = state.list_image_mounts_of(old).map(|(name, mount)| (name.clone(), mount.clone()));
+    let kept =
+        state.service_named(old).map(|old| anonymous_volumes::keep(state, old, /* wanted */ None));
+    let anonymous = kept.into_iter().flatten().filter_map(|event| match event {
+        Event::ImageMountChanged { name, mount } => Some((name, mount?)),
+        _ => None,
+    });
     of_image.chain(anonymous).filter(|(_, mount)| !own.contains(&(mount.slot, mount.path.as_str()))).collect()
 }
 
@@ -87,7 +124,7 @@ pub(super) fn move_volumes(state: &State, spec: &StackSpec) -> Vec<Event> {
     for (new, old) in find_renames(state, spec) {
         for (name, mount) in list_inherited(state, old, &new) {
             let stopping = mount.former_services.iter().copied().filter(|id| state.service(*id).is_some());
-            let former_services = stopping.chain(state.list_namesakes(&old.name).map(|old| old.id)).collect();
+            let former_services = stopping.chain(state.list_namesakes(old).map(|old| old.id)).collect();
             let mount = ImageMount { service: new.clone(), former_services, ..(*mount).clone() };
             events.push(Event::ImageMountChanged { name, mount: Some(Arc::new(mount)) });
         }
@@ -118,19 +155,35 @@ impl State {
             }
         }
         // Other services have the same mounts through `volumes_from`.
-        for mount in spec.services.values_mut().flat_map(|wanted| &mut wanted.template.container.mounts) {
-            if let MountKind::Volume { name: Some(name), .. } = &mut mount.kind
-                && let Some(chosen) = names.get(name.as_str())
-            {
-                name.clone_from(chosen);
+        for (short_name, wanted) in &mut spec.services {
+            let service = ServiceName::new(&spec.name, short_name);
+            // The spec of a service whose profile is inactive comes from the state, and has its names
+            // already.
+            let is_own = |name: &str| {
+                let prefix = name.trim_end_matches(SLOT_PLACEHOLDER);
+                self.list_image_mounts_of(&service)
+                    .any(|(own, mount)| **own == format!("{prefix}{}", mount.slot))
+            };
+            for mount in &mut wanted.template.container.mounts {
+                if let MountKind::Volume { name: Some(name), .. } = &mut mount.kind
+                    && let Some(chosen) = names.get(name.as_str())
+                    && !is_own(name)
+                {
+                    name.clone_from(chosen);
+                }
             }
         }
     }
 }
 
-/// Returns the name of a service's anonymous volumes at `path`, without the slot. With `None`, it is the usual
-/// one. `old` is the service before its rename.
-fn choose_prefix(state: &State, service: &ServiceName, old: Option<&Service>, path: &str) -> Option<String> {
+/// Returns the name of a service's anonymous volumes at `path`, without the slot. With `None`, it is the
+/// usual one. `old` is the name of the service before its rename.
+fn choose_prefix(
+    state: &State,
+    service: &ServiceName,
+    old: Option<&ServiceName>,
+    path: &str,
+) -> Option<String> {
     let is_at_path = |mount: &ImageMount| Path::new(&mount.path) == Path::new(path);
     let own = state.list_image_mounts_of(service).map(|(name, mount)| (name.clone(), mount.clone()));
     let inherited = old.into_iter().flat_map(|old| list_inherited(state, old, service));

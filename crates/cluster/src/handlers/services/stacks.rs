@@ -63,7 +63,8 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
 }
 
 /// Returns `spec` with what the cluster decides: the versions of secrets and configs, the numbers of replicas
-/// that autoscaling has chosen, the names of anonymous volumes, and the numbers of published ports that the user has left open.
+/// that autoscaling has chosen, the names of anonymous volumes, and the numbers of published ports that the
+/// user has left open.
 fn complete_spec(state: &State, spec: &StackSpec) -> Result<StackSpec, Rejection> {
     let mut spec = files::set_file_versions(state, spec)?;
     crate::handlers::keep_scaled_numbers(state, &mut spec);

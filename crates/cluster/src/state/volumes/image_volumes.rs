@@ -64,8 +64,8 @@ impl State {
         self.list_image_volume_holders(mount).find(|service| is_user(service)).map(|service| &service.name)
     }
 
-    /// Returns the services whose tasks may use an image volume: those with the name in `mount`, and those that
-    /// had it before a rename and are still stopping.
+    /// Returns the services whose tasks may use an image volume: those with the name in `mount`, and those
+    /// that had it before a rename and are still stopping.
     pub fn list_image_volume_holders<'a>(
         &'a self,
         mount: &'a ImageMount,
@@ -98,24 +98,39 @@ impl State {
         volumes.take_while(move |volume| volume.name.starts_with(&*prefix))
     }
 
-    /// Returns the node whose report a new task of a slot has to wait for. A restored state may lack an image
-    /// volume that the slot's last task has got there since the backup.
-    pub(crate) fn find_unreported_image_node(&self, candidate: Candidate<'_>) -> Option<&Arc<Node>> {
-        if self.level() < Level::IMAGE_VOLUME_HEIRS || self.cluster()?.restores.is_empty() {
+    /// Returns the node whose report a new task of a slot has to wait for, among those that have not
+    /// reported their volumes. A restored state may lack an image volume that the slot has got since.
+    pub(crate) fn find_unreported_image_node<'a>(
+        &self,
+        candidate: Candidate<'_>,
+        unreported: &[&'a Node],
+    ) -> Option<&'a Node> {
+        if self.level() < Level::IMAGE_VOLUME_HEIRS || unreported.is_empty() {
             return None;
         }
         let service = self.service(candidate.service)?;
+        let container = &candidate.template.container;
         let last =
             self.slot_tasks(service.id, candidate.slot).filter(|task| task.status.has_started()).last()?;
-        let node = self.node(last.node?).filter(|node| node.volumes.awaits_report)?;
-        let container = &candidate.template.container;
+        if self.find_image_volume_scope(service) != ImageVolumeScope::Cluster
+            || service.list_image_volumes(container, candidate.slot).next().is_some()
+        {
+            return None;
+        }
         // A backup from before feature level 8 does not tell which images declare paths. A connected node
         // reports within moments, so every slot can wait for it.
-        let may_have_data = node.status.state == NodeState::Ready
-            || (last.status.has_image_volumes && container.disposable_paths.is_empty());
-        let is_unknown = self.find_image_volume_scope(service) == ImageVolumeScope::Cluster
-            && service.list_image_volumes(container, candidate.slot).next().is_none();
-        (may_have_data && is_unknown).then_some(node)
+        let has_paths = last.status.has_image_volumes && container.disposable_paths.is_empty();
+        let may_have_data = |node: &&Node| {
+            let is_last = last.node == Some(node.id);
+            // Unless other data ties it to its node, the slot may have gone anywhere before its first write.
+            let is_possible = is_last || !container.writes_data();
+            match node.status.state {
+                NodeState::Ready => is_possible,
+                NodeState::Unknown => is_possible && has_paths,
+                NodeState::Down => is_last && has_paths,
+            }
+        };
+        unreported.iter().copied().find(may_have_data)
     }
 
     /// Replaces the image mount of a volume.
