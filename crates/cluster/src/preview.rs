@@ -13,6 +13,7 @@ mod node_loss;
 mod note;
 mod notes;
 mod preempted;
+mod project_copies;
 mod simulation;
 mod sleepers;
 mod splits;
@@ -184,6 +185,7 @@ fn compare_states(state: &State, after: &State, spec: &StackSpec, events: &[Even
         }
     }
     preview.notes.extend(notes::create_stack_notes(state, after, spec));
+    preview.notes.extend(project_copies::create_warnings(state, spec));
     preview.notes.sort_by_key(|note| note.severity);
     preview
 }

@@ -22,6 +22,7 @@ use wharf_cluster::{
         Availability, Mount, MountKind, NodeDescription, ServiceSpec, StackSpec, Submounts, Task, VolumeSpec,
     },
     orchestrator::Scope,
+    preview::preview,
 };
 
 /// Service of a Compose file. Each mount is at its source without the dot.
@@ -474,5 +475,26 @@ fn an_untrusted_node_claims_a_directory_only_with_a_task() {
         shop.settle();
         assert_eq!(list_homes(&shop), homes);
         assert_eq!(shop.world.running("shop/web")[0].id, task.id);
+    }
+}
+
+#[test]
+fn a_plan_warns_if_a_copy_is_mounted_by_its_name_without_its_subdirectory() {
+    let mut shop = Shop::new(1);
+    shop.project.insert("db", declare_writer(1, &["./data"]));
+    let spec = shop.create_spec();
+    shop.world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+    for subpath in [None, Some("content".to_owned())] {
+        let is_expected = subpath.is_none();
+        let kind = MountKind::Volume { name: Some("shop_dir.data".to_owned()), nocopy: false, subpath };
+        let mut db = replicated("db:1", 1);
+        db.template.container.mounts.push(Mount { kind, target: "/data".to_owned(), read_only: false });
+        let spec = StackSpec {
+            name: "store".to_owned(),
+            services: [("db".to_owned(), db)].into(),
+            ..StackSpec::default()
+        };
+        let notes = preview(&shop.world.state, &spec).unwrap().notes;
+        assert_eq!(notes.iter().any(|note| note.text.contains("{subpath: content}")), is_expected);
     }
 }
