@@ -37,7 +37,6 @@ mod users;
 
 pub use crate::{model::format_kept_snapshot_name, state::volumes::standby_units::Unit};
 pub use arbiter::Arbitration;
-pub(crate) use arbiter::check_arbiter_removal;
 pub use failover::{find_failover_obstacle, is_loss_allowed};
 pub use leftovers::{Leftover, is_home, judge_leftover, list_safe_ancestors, may_be_last_copy};
 pub use limits::{list_limits, list_uncopied_writes, loses_quorum, must_release_writer};

@@ -197,9 +197,10 @@ fn check_fixed_source(cluster: &Cluster, image: &str) {
     // The program sees this address itself, also after an update and on another node.
     let check_own_address = || {
         assert_eq!(cluster.run_line("exec fixed/webmail -- hostname -i").trim(), "172.28.0.248");
-        cluster.run_line("exec --detach fixed/webmail -- httpd -f -p 172.28.0.248:81 -h /etc");
+        let serve = "hostname >/tmp/index.html; exec httpd -f -p 172.28.0.248:81 -h /tmp";
+        cluster.run_ok(&["exec", "--detach", "fixed/webmail", "--", "sh", "-c", serve]);
         for (client, server) in [("fixed/near", "near"), ("fixed/far", "far")] {
-            let ask = || cluster.fetch_from_task(client, "172.28.0.248:81/hostname");
+            let ask = || cluster.fetch_from_task(client, "172.28.0.248:81");
             wait_until("it listens at its address", 30, ask, Option::is_some);
             wait_for_answer(cluster, "fixed/webmail", server, &format!("{server}-1 172.28.0.248"));
         }

@@ -1,5 +1,5 @@
-//! Neither an apply nor a restore passes over the files of a user. Two agents share the machine, so no directory
-//! is used in place, and both see the same paths.
+//! Neither an apply nor a restore passes over the files of a user. Two agents share the machine, so no
+//! directory is used in place, and both see the same paths.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -117,5 +117,10 @@ secrets: {{word: {{file: {password}}}}}
     let remedy = "volume restore tv_media --backup latest --node a1";
     assert_contains(refusal.message(), &["which were kept", remedy]);
     cluster.run_line(&format!("{remedy} --yes --detach"));
+    assert_eq!(fs::read_to_string(&film).unwrap(), "old");
+
+    // A new disk lacks the directory.
+    fs::remove_dir_all(&media).unwrap();
+    cluster.run_line("volume restore tv_media --backup latest --yes --detach");
     assert_eq!(fs::read_to_string(&film).unwrap(), "old");
 }

@@ -1,8 +1,8 @@
 //! Remembers the *edits* of a project that conflict with what containers have written, before they are
 //! delivered.
 //!
-//! An apply asks the node first, and stops at such an edit. The user then chooses a side, and the merge of the
-//! next apply follows that choice. A choice holds only for the content for which it was made.
+//! An apply asks the node first, and stops at such an edit. The user then chooses a side, and the merge of
+//! the next apply follows that choice. A choice holds only for the content for which it was made.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -47,7 +47,8 @@ impl Edits {
         self.0.get(path).filter(|edit| edit.content == *content)?.choice
     }
 
-    /// Replaces the edits below `mount_root` by `conflicts`, which keep their choices. Returns the new entries.
+    /// Replaces the edits below `mount_root` by `conflicts`, which keep their choices. Returns the new
+    /// entries.
     pub(super) fn replace_below(&mut self, mount_root: &str, conflicts: BTreeMap<String, Content>) -> Edits {
         let found = conflicts.into_iter().map(|(path, content)| {
             let choice = self.find_choice(&path, &content);

@@ -17,7 +17,8 @@
 //! unchanged   written by a container    the file stays
 //! ```
 //!
-//! An apply looks for conflicts first (`check`), and the merge follows the side that the user has then chosen.
+//! An apply looks for conflicts first (`check`), and the merge follows the side that the user has then
+//! chosen.
 //!
 //! An uploaded file may have no other copy, so no rollback could bring it back. Unless the project has the
 //! same content, it is treated like a written file.

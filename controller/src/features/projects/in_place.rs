@@ -97,8 +97,8 @@ pub(super) async fn locate(
 }
 
 /// Returns whether a service has this path, or a path around or within it, as a volume or a writable bind
-/// mount. Two stacks must not write to one database. The volume of a removed stack does not count, so a project
-/// finds its directory under a new name.
+/// mount. Two stacks must not write to one database. The volume of a removed stack does not count, so a
+/// project finds its directory under a new name.
 fn is_in_use(state: &State, path: &str) -> bool {
     let overlaps = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
     let find_device = |name: &str| state.volume(name)?.spec.options.get(DEVICE_OPTION).map(String::as_str);

@@ -16,8 +16,7 @@ use crate::{
         AuditEntry, Availability, INGRESS_NETWORK, Node, NodeDescription, NodeState, NodeStatus, NodeVolumes,
         RUN_STACK, Volume, local_name::is_created_on,
     },
-    standby::check_arbiter_removal,
-    state::{Rejection, State},
+    state::{Rejection, State, volumes::standby_units::check_arbiter_removal},
 };
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -17,7 +17,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{Node, NodeState, StandbyOrder, StandbyPhase, StandbyStep},
-    state::{Rejection, State},
+    state::State,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -71,23 +71,10 @@ impl Arbitration {
 }
 
 impl Unit<'_> {
-    /// Returns the arbiter for which a takeover waits.
-    #[must_use]
-    pub fn find_arbiter(&self, state: &State) -> Option<NodeId> {
-        self.record.arbiter.map(|arbiter| arbiter.node).filter(|id| state.node(*id).is_some())
-    }
-
     /// Returns the arbiter that the writer is to ask.
     #[must_use]
     pub fn find_active_arbiter(&self) -> Option<NodeId> {
         self.record.arbiter.filter(|arbiter| !arbiter.is_dismissed).map(|arbiter| arbiter.node)
-    }
-
-    /// Returns the writer if it is in the cluster, but cannot be told to ask its arbiter no longer.
-    fn find_absent_writer<'a>(&self, state: &'a State) -> Option<&'a Node> {
-        let writer = state.node(self.record.order.writer)?;
-        (state.level() >= Level::GUARDED_FAILOVERS && writer.status.state != NodeState::Ready)
-            .then_some(&**writer)
     }
 
     /// Checks that the arbiter, if there is one, can learn of a takeover.
@@ -111,26 +98,6 @@ impl Unit<'_> {
             _ => Ok(()),
         }
     }
-}
-
-/// Rejects the removal of an arbiter that may be renewing a lease out of the cluster's sight. The standby
-/// would take over without waiting for it.
-pub(crate) fn check_arbiter_removal(state: &State, node: &Node) -> Result<(), Rejection> {
-    for unit in state.list_standby_units().iter().filter(|unit| unit.find_arbiter(state) == Some(node.id)) {
-        let standby = unit.record.order.standby.and_then(|id| state.node(id));
-        if let (Some(writer), Some(standby), Some(volume)) =
-            (unit.find_absent_writer(state), standby, unit.volumes.first())
-        {
-            let (arbiter, writer) = (&node.name, &writer.name);
-            return Err(Rejection::Precondition(format!(
-                "node {arbiter} renews the lease with which {writer} writes to volume {}; both may only be cut off, \
-                 so {} could become a second writer; bring one of them back; if {writer} is switched off for good, \
-                 remove it first: wharf node rm {writer}",
-                volume.name, standby.name
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Returns the step that gives a unit an arbiter, or takes an unusable one away. `is_able` tells whether the

@@ -114,9 +114,9 @@ struct StackVolumes {
     kept: Vec<String>,
 }
 
-/// Returns the volumes that belong to a stack. External volumes do not belong to it, even if the stack was the
-/// first to use them. `deletes_data` concerns only those of its present file: an earlier one may have gone to
-/// another stack.
+/// Returns the volumes that belong to a stack. External volumes do not belong to it, even if the stack was
+/// the first to use them. `deletes_data` concerns only those of its present file: an earlier one may have
+/// gone to another stack.
 ///
 /// Fails for an undeclared stack, which the cluster cannot remove. Such a stack has no Compose file, and only
 /// groups containers by a label.

@@ -36,7 +36,8 @@ impl DirectoryCopy {
             if merge.base.get(&path).is_some_and(|old| old.content == content) {
                 continue;
             }
-            // If the project turns a file into a directory or back, the merge first removes what is in the way.
+            // If the project turns a file into a directory or back, the merge first removes what is in the
+            // way.
             let is_conflict = match merge.decide(&path, entry, merge.has_written_companion(&path)?)? {
                 Outcome::Conflict(DiskEntry::Nothing) => true,
                 Outcome::Conflict(DiskEntry::Entry(file)) => !file.metadata().is_dir(),

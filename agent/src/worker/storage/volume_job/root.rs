@@ -55,7 +55,8 @@ impl Worker {
         Ok(tokio::task::spawn_blocking(open).await??)
     }
 
-    /// Fails if the volume no longer has the directory `root`, so that files which were copied there are lost.
+    /// Fails if the volume no longer has the directory `root`, so that files which were copied there are
+    /// lost.
     pub(crate) async fn check_volume_root(
         self: &Arc<Self>,
         volume: &CopiedVolume,

@@ -35,9 +35,9 @@ pub(super) fn list_mounts(service: &Service, task: &Task) -> Vec<Mount> {
     mounts.collect()
 }
 
-/// Returns whether a task's data stays on its node as a volume when the task is removed. Otherwise each update
-/// and each step of autoscaling would leave one, so data goes if its slot has gone on without it, or if the
-/// load no longer needs the slot.
+/// Returns whether a task's data stays on its node as a volume when the task is removed. Otherwise each
+/// update and each step of autoscaling would leave one, so data goes if its slot has gone on without it, or
+/// if the load no longer needs the slot.
 fn is_spared(state: &State, service: &Service, task: &Task) -> bool {
     let goes_on =
         |later: &Task| later.status.has_started() || (later.node.is_some() && later.node != task.node);

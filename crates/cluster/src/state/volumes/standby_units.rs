@@ -17,7 +17,7 @@ use crate::{
         Availability, DirectoryEvidence, Node, NodeState, Service, Slot, Standby, StandbyChange,
         StandbyPhase, StandbyStep, TRUST_LABEL, Volume, expand::has_placeholder,
     },
-    state::{Candidate, State, check_placement_rules},
+    state::{Candidate, Rejection, State, check_placement_rules},
 };
 use std::collections::BTreeMap;
 
@@ -51,6 +51,19 @@ fn describe_old_agent(volume: &Volume, node: &Node) -> Obstacle {
 }
 
 impl Unit<'_> {
+    /// Returns the arbiter for which a takeover waits.
+    #[must_use]
+    pub fn find_arbiter(&self, state: &State) -> Option<NodeId> {
+        self.record.arbiter.map(|arbiter| arbiter.node).filter(|id| state.node(*id).is_some())
+    }
+
+    /// Returns the writer if it is in the cluster, but cannot be told to ask its arbiter no longer.
+    pub(crate) fn find_absent_writer<'a>(&self, state: &'a State) -> Option<&'a Node> {
+        let writer = state.node(self.record.order.writer)?;
+        (state.level() >= Level::GUARDED_FAILOVERS && writer.status.state != NodeState::Ready)
+            .then_some(&**writer)
+    }
+
     /// Returns the time span of the writes that an automatic failover may lose: the lowest limit of all
     /// volumes. A volume without standby settings allows no loss.
     #[must_use]
@@ -370,4 +383,24 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Rejects the removal of an arbiter that may be renewing a lease out of the cluster's sight. The standby
+/// would take over without waiting for it.
+pub(crate) fn check_arbiter_removal(state: &State, node: &Node) -> Result<(), Rejection> {
+    for unit in state.list_standby_units().iter().filter(|unit| unit.find_arbiter(state) == Some(node.id)) {
+        let standby = unit.record.order.standby.and_then(|id| state.node(id));
+        if let (Some(writer), Some(standby), Some(volume)) =
+            (unit.find_absent_writer(state), standby, unit.volumes.first())
+        {
+            let (arbiter, writer) = (&node.name, &writer.name);
+            return Err(Rejection::Precondition(format!(
+                "node {arbiter} renews the lease with which {writer} writes to volume {}; both may only be cut off, \
+                 so {} could become a second writer; bring one of them back; if {writer} is switched off for good, \
+                 remove it first: wharf node rm {writer}",
+                volume.name, standby.name
+            )));
+        }
+    }
+    Ok(())
 }
