@@ -164,7 +164,11 @@ fn start_outdated_slots(
     slots_in_progress: usize,
     changes: &mut ReconciliationBuilder,
 ) {
+    let hands_data_over = (outdated.iter().flat_map(|outdated| outdated.slot.wanted()))
+        .any(|task| context.state.blocks_own_dependency(task));
     let parallelism = match context.update_config().parallelism {
+        // No new task starts before all old ones have left that data.
+        _ if hands_data_over => usize::MAX,
         0 => usize::MAX,
         max_slots => max_slots as usize,
     };
@@ -182,14 +186,17 @@ fn start_outdated_slots(
 }
 
 /// Returns whether a rollout must not begin yet, because its dependencies are updated first. No running task
-/// is stopped for a new task that would only wait for them.
+/// is stopped for a new task that would only wait for them, unless they need its data.
 fn awaits_dependencies(context: &Context<'_>, slots: &[ReconciledSlot<'_>]) -> bool {
     // The rollback of an update that has not begun replaces no task, and so needs no dependency.
     let mut tasks = slots.iter().flat_map(|reconciled| reconciled.slot.wanted());
     if context.service.is_rolling_back() && tasks.all(|task| context.current.contains(task)) {
         return false;
     }
-    !progress::has_started(context, slots) && dependency::find_unmet(context.state, context.service).is_some()
+    let mut tasks = slots.iter().flat_map(|reconciled| reconciled.slot.wanted());
+    !progress::has_started(context, slots)
+        && dependency::find_unmet(context.state, context.service).is_some()
+        && !tasks.any(|task| context.state.blocks_own_dependency(task))
 }
 
 /// Stops the tasks of a slot that are no longer needed, so that one remains. During an update, a slot has a
@@ -238,6 +245,10 @@ pub(super) fn stop_replaced_tasks(
 pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bool {
     // Deliberate bug, which only tests activate.
     if planted_bugs::is_active(Bug::StoppedWithoutReplacement) {
+        return true;
+    }
+    // The new task gets no node before that dependency runs.
+    if context.state.blocks_own_dependency(old) {
         return true;
     }
     if context.service.starts_successor_first(old.template_version, new.template_version) {

@@ -4,9 +4,10 @@
 //! The rule follows the data. A task waits for each writer that *leaves* its data for good. It does not wait
 //! for a writer beside which its own slot has run, because these two share the data on purpose.
 
-use super::State;
+use super::{State, dependency};
 use crate::{
     ids::{ServiceId, Timestamp},
+    level::Level,
     model::{ContainerSpec, DataId, DataMount, DesiredState, Mode, Service, Slot, Task, TaskState},
 };
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
@@ -64,11 +65,7 @@ impl State {
                 let own = own_data.get_or_insert_with(|| {
                     list_writable(self.list_data_mounts(&service.name, container, slot))
                 });
-                let is_replaced = |data: &DataId| {
-                    self.writes_to(task, data)
-                        && self.is_leaving_data((other, task), data, service)
-                        && !self.has_run_beside((service.id, slot), task, data)
-                };
+                let is_replaced = |data: &DataId| self.is_replaced_on((other, task), data, (service, slot));
                 if own.iter().any(is_replaced) && may_share(other, task) {
                     return Some(task);
                 }
@@ -77,12 +74,56 @@ impl State {
         None
     }
 
+    /// Returns whether `task` hands data over to a service that its own service is waiting for. It then has to
+    /// stop before its successor can be placed, or the two services would wait for each other.
+    pub(crate) fn blocks_own_dependency(&self, task: &Task) -> bool {
+        let Some(service) = self.service(task.service) else { return false };
+        if self.level() < Level::WRITERS_BY_DATA
+            || service.spec.depends_on.is_empty()
+            || !service.may_leave_data()
+            || dependency::find_unmet(self, service).is_none()
+        {
+            return false;
+        }
+        let is_needed = |other: &&Arc<Service>| {
+            !other.removing
+                && other.spec.mode != Mode::Replicated { replicas: 0 }
+                && self.is_needed_by(other, service.id)
+                && !dependency::has_finished(self, other)
+        };
+        self.services_of(&service.name.stack).filter(is_needed).any(|other| {
+            // Its tasks may not exist yet.
+            let first = match task.node {
+                Some(node) if other.spec.mode.is_global() => Slot::Node(node),
+                _ => Slot::Replica(1),
+            };
+            let slots = BTreeSet::from_iter(self.tasks_of(other.id).map(|found| found.slot).chain([first]));
+            slots.into_iter().any(|slot| {
+                let mounts = self.list_data_mounts(&other.name, &other.spec.template.container, slot);
+                list_writable(mounts)
+                    .iter()
+                    .any(|data| self.is_replaced_on((service, task), data, (other, slot)))
+            })
+        })
+    }
+
+    /// Returns whether a slot of `waiting` takes `data` over from `task`.
+    fn is_replaced_on(
+        &self,
+        (service, task): (&Service, &Task),
+        data: &DataId,
+        (waiting, slot): (&Service, Slot),
+    ) -> bool {
+        self.writes_to(task, data)
+            && self.is_leaving_data((service, task), data, waiting)
+            && !self.has_run_beside((waiting.id, slot), task, data)
+    }
+
     fn writes_to(&self, task: &Task, data: &DataId) -> bool {
         list_writable(self.list_task_data(task)).iter().any(|other| self.is_same_data(other, data))
     }
 
-    /// Returns whether `task` is the last one of its slot with `data`, and ends without the help of
-    /// `waiting`.
+    /// Returns whether `task` is the last one of its slot with `data`.
     fn is_leaving_data(&self, (service, task): (&Service, &Task), data: &DataId, waiting: &Service) -> bool {
         if service.removing || task.desired == DesiredState::Remove {
             return true;
@@ -93,8 +134,7 @@ impl State {
         let next = self.list_data_mounts(&service.name, &service.spec.template.container, task.slot);
         let continues = task.template_version == service.template_version
             || list_writable(next).iter().any(|other| self.is_same_data(other, data));
-        // The update of a dependent begins only when its dependencies run, so it would never stop the task.
-        !continues && (task.desired > DesiredState::Running || !self.is_needed_by(waiting, service.id))
+        !continues
     }
 
     /// Returns whether the service `dependent` depends on `service`, also through other services.

@@ -92,13 +92,31 @@ fn a_writer_that_stops_after_its_dependents_is_waited_for() {
 }
 
 #[test]
-fn a_service_that_hands_its_volume_over_is_waited_for_unless_it_needs_the_new_one() {
-    let without_data = || replicated("db:1", 1);
-    for (app, expected) in [(without_data(), true), (add_dependency(without_data(), "db"), false)] {
-        let mut world = start_shop(vec![("app", create_writer("shop_data", 1))]);
-        world.apply("shop", vec![("app", app), ("db", create_writer("shop_data", 1))]).unwrap();
-        assert_eq!(waits(world, "shop/db"), expected);
+fn a_service_that_hands_its_volume_over_is_waited_for_also_if_it_needs_the_new_one() {
+    for (replicas, needed) in [(1, None), (1, Some("db")), (3, Some("db")), (1, Some("api"))] {
+        let mut world = start_shop(vec![("app", create_writer("shop_data", replicas))]);
+        let app = needed.into_iter().fold(replicated("app:2", replicas), add_dependency);
+        let api = add_dependency(replicated("api:1", 1), "db");
+        world.apply("shop", vec![("app", app), ("api", api), ("db", create_writer("shop_data", 1))]).unwrap();
+        world.run_for(MINUTE);
+        assert!(world.running("shop/db").is_empty(), "{replicas} replicas need {needed:?}");
+        ignore_stops(&mut world, false);
+        world.run_for(5 * MINUTE);
+        let running = ["shop/db", "shop/app"].map(|service| world.running(service).len());
+        assert_eq!(running, [1, replicas as usize], "{replicas} replicas need {needed:?}");
     }
+}
+
+#[test]
+fn a_dependent_that_gives_up_a_shared_volume_serves_until_its_dependency_is_updated() {
+    let app = |spec| add_dependency(spec, "db");
+    let mut world =
+        start_shop(vec![("app", app(create_writer("shop_data", 1))), ("db", create_writer("shop_data", 1))]);
+    let updated =
+        modify(create_writer("shop_data", 1), |spec| spec.template.container.image = "db:2".to_owned());
+    world.apply("shop", vec![("app", app(replicated("app:2", 1))), ("db", updated)]).unwrap();
+    world.run_for(MINUTE);
+    assert!(world.tasks("shop/app").iter().all(wharf_cluster::model::Task::is_wanted));
 }
 
 #[test]
