@@ -51,6 +51,7 @@ fn interpolate_scalar(
     if !scalar.text.contains('$') {
         return;
     }
+    report.remember_written(pos, &scalar.text);
     if let Some(name) = find_make_variable(&scalar.text) {
         let message = format!("$({name}) is not replaced");
         report.warn(pos, message, Some(format!("write ${{{name}}} to insert the value of the variable")));

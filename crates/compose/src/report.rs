@@ -61,6 +61,8 @@ pub(crate) struct Report {
     unset: BTreeSet<String>,
     /// Positions of values about which no further messages are reported.
     suppressed: BTreeSet<Pos>,
+    /// Texts with variables, as their files have them.
+    written: BTreeMap<Pos, String>,
     /// Set if there were more than [`MAX_FINDINGS`] errors.
     overflowed: bool,
     /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they
@@ -153,6 +155,17 @@ impl Report {
             let message = "the variable is not set: an empty string is used";
             self.warn_about(pos, variable, message, Some(hint));
         }
+    }
+
+    /// Remembers a text before its variables are replaced.
+    pub(crate) fn remember_written(&mut self, pos: Pos, text: &str) {
+        self.written.insert(pos, text.to_owned());
+    }
+
+    /// Returns the `text` at a position as its file has it. A hint must neither show the value of a variable,
+    /// which may be a password, nor advise to write it into the file.
+    pub(crate) fn find_written<'a>(&'a self, pos: Pos, text: &'a str) -> &'a str {
+        self.written.get(&pos).map_or(text, String::as_str)
     }
 
     /// Suppresses further messages about a value that was replaced after an error.

@@ -107,7 +107,7 @@ impl<'a> Session<'a> {
     ) -> Option<EnvFile> {
         let text = self.read_text(path, pos, missing)?;
         let name = display_path(&self.working_dir, path);
-        let file = self.report.add_file(name.clone(), &text);
+        let file = self.report.add_file(name.clone(), &hide_values(&text));
         let line_pos = |line| Pos { file: Some(file), line, column: 1 };
         let parsed = match EncryptedFile::parse(&name, text.as_bytes()) {
             Ok(None) => env_file::parse(&text, format, outer),
@@ -203,4 +203,18 @@ impl<'a> Session<'a> {
             }
         }
     }
+}
+
+/// Returns the lines of an env file as messages quote them: without the values, which may be passwords.
+fn hide_values(text: &str) -> String {
+    let hide = |line: &str| {
+        let start = line.len() - line.trim_start().trim_start_matches("export ").trim_start().len();
+        let mut rest =
+            line[start..].trim_start_matches(|c: char| c.is_alphanumeric() || "_.-".contains(c)).chars();
+        // The character after the name may be the fault.
+        rest.next();
+        let hidden = rest.as_str();
+        format!("{}{}\n", &line[..line.len() - hidden.len()], if hidden.is_empty() { "" } else { "…" })
+    };
+    text.lines().map(hide).collect()
 }

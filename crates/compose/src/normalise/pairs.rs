@@ -29,7 +29,8 @@ pub(crate) fn convert_pairs_to_map(node: &mut Node, path: &str, report: &mut Rep
                 match inner.iter().next() {
                     Some((key, entry)) if inner.len() == 1 => {
                         let value = entry.value.as_text().unwrap_or_default();
-                        report.error_hint(item.pos, message, format!("write {:?}", format!("{key}={value}")));
+                        let pair = format!("{key}={}", report.find_written(entry.value.pos, value));
+                        report.error_hint(item.pos, message, format!("write {pair:?}"));
                     }
                     _ => report.error(item.pos, message),
                 }

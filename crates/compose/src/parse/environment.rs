@@ -47,9 +47,9 @@ pub(super) fn read_environment(
                 None if environment.contains_key(&name) => {}
                 // In a list, `"KEY: value"` with quotes is a single string and not a mapping.
                 None if name.contains(": ") => {
-                    let (key, value) = name.split_once(": ").unwrap_or_default();
+                    let pair = session.report.find_written(pos, &name).replacen(": ", "=", 1);
                     let message = format!("{}: expected KEY=VALUE", field.path());
-                    session.report.error_hint(pos, message, format!("write {key}={value}"));
+                    session.report.error_hint(pos, message, format!("write {pair}"));
                 }
                 None => session.report.warn_about(
                     pos,

@@ -38,13 +38,14 @@ fn parse_test(field: &Field<'_>, report: &mut Report) -> Option<HealthTest> {
         Some((kind, [])) if kind == "NONE" => Some(HealthTest::Disabled),
         Some((kind, args)) if kind == "CMD" && !args.is_empty() => Some(HealthTest::Exec(args.to_vec())),
         Some((kind, [line])) if kind == "CMD-SHELL" => Some(HealthTest::Shell(line.clone())),
-        Some((kind, [line, rest @ ..])) if kind == "CMD-SHELL" => {
-            let full_line = format!("{line} {}", rest.join(" "));
-            let hint = format!(
-                "write one entry after CMD-SHELL, such as {full_line:?}, or use CMD with a program and its arguments"
+        Some((kind, [line, ..])) if kind == "CMD-SHELL" => {
+            // The entries are not quoted, because they may contain a password from a variable.
+            let hint = "join them into one entry, or use CMD with a program and its arguments";
+            field.warn(
+                report,
+                "the shell runs only the first entry after CMD-SHELL, and ignores the others",
+                hint,
             );
-            let message = format!("the shell runs only {line:?} and ignores the entries after it");
-            field.warn(report, &message, hint);
             Some(HealthTest::Shell(line.clone()))
         }
         _ => field.reject_with_hint(

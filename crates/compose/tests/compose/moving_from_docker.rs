@@ -125,3 +125,20 @@ fn programs_end_in_files_for_docker_compose() {
     }
     assert!(!load("services:\n  db: {image: a}").has_swarm_keys);
 }
+
+#[test]
+fn messages_show_no_value_of_an_env_file() {
+    for (settings, env, expected) in [
+        ("environment: ['PW: ${PW}']", "PW=s3cret", "write PW=${PW}"),
+        ("environment: [{PW: '${PW}'}]", "PW=s3cret", "write \"PW=${PW}\""),
+        ("healthcheck: {test: [CMD-SHELL, check, '-p${PW}']}", "PW=s3cret", "only the first entry"),
+        ("user: a", "export PW=s3cret$UNSET", "| export PW=…"),
+        ("user: a", "PW=\"s3cret", "| PW=…"),
+    ] {
+        let text = format!("services:\n  shop:\n    image: a\n    {settings}\n");
+        let loaded =
+            load_all(&Files::new([("compose.yaml", text.as_str()), (".env", env)]), &["compose.yaml"]);
+        let printed = loaded.map_or_else(|errors| errors, |loaded| warnings(&loaded));
+        assert!(printed.contains(expected) && !printed.contains("s3cret"), "{printed}");
+    }
+}

@@ -509,7 +509,7 @@ fn health_check_shell_runs_one_line() {
         "services: {app: {image: a, healthcheck: {test: [CMD-SHELL, curl, -f, localhost]}}}",
     );
     assert_eq!(app.healthcheck.unwrap().test, HealthTest::Shell("curl".into()));
-    assert_contains(&warnings, &["the shell runs only \"curl\"", "\"curl -f localhost\""]);
+    assert_contains(&warnings, &["the shell runs only the first entry", "join them into one entry"]);
 }
 
 #[test]
