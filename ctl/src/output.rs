@@ -10,7 +10,10 @@ mod style;
 mod table;
 pub mod time;
 
-pub use advice::{add_context, advise, advise_wharf, find_advice_context, set_advice_context};
+pub use advice::{
+    add_context, advise, advise_apply, advise_wharf, find_advice_context, set_advice_context,
+    set_advice_project,
+};
 pub use cells::measure;
 pub use fit::{find_terminal_width, fit_table};
 pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};

@@ -9,10 +9,11 @@
 //! Each line of that file has the words before and after the client's name, in lower case, and `{}` for each
 //! value. `cargo xtask advice` writes it from the sources, and `cargo xtask tidy` checks it.
 
-use crate::contexts::Contexts;
+use crate::{cli::ComposeFileArgs, contexts::Contexts};
 use std::{
     borrow::Cow,
     ops::Range,
+    path::PathBuf,
     sync::{LazyLock, OnceLock},
 };
 use wharf_units::CommandLine;
@@ -24,6 +25,9 @@ const CLIENT_WITH_CONTEXT: &str = "wharf --context ";
 /// The context that the command line names, unless it is the current one.
 static CONTEXT: OnceLock<String> = OnceLock::new();
 
+/// The options with which the running command has chosen its Compose files and their stack.
+static PROJECT_OPTIONS: OnceLock<Vec<String>> = OnceLock::new();
+
 /// Remembers the value of `--context` for all advice of this process.
 pub fn set_advice_context(name: &str) {
     let from_environment = std::env::var("WHARF_CONTEXT").ok();
@@ -31,6 +35,23 @@ pub fn set_advice_context(name: &str) {
     if !current.is_ok_and(|current| current == name) {
         CONTEXT.get_or_init(|| name.to_owned());
     }
+}
+
+/// Remembers how this process has chosen its project. Without these options, `wharf apply` could change
+/// another stack.
+pub fn set_advice_project(files: &ComposeFileArgs) {
+    let format_path = |path: &PathBuf| path.to_string_lossy().into_owned();
+    let options = (files.project_name.iter().map(|name| ("-p", name.clone())))
+        .chain(files.compose_files.iter().map(|path| ("-f", format_path(path))))
+        .chain(files.env_files.iter().map(|path| ("--env-file", format_path(path))))
+        .chain(files.profiles.iter().map(|name| ("--profile", name.clone())));
+    PROJECT_OPTIONS.get_or_init(|| options.flat_map(|(option, value)| [option.to_owned(), value]).collect());
+}
+
+/// Returns the command that applies the project of this process again, with further `options`.
+pub fn advise_apply(options: &[&str]) -> String {
+    let project = PROJECT_OPTIONS.get().into_iter().flatten().map(String::as_str);
+    advise(&CommandLine::wharf(["apply"]).args(options.iter().copied()).args(project))
 }
 
 /// Returns the context that an advised command must name.

@@ -255,8 +255,14 @@ fn pasted_advice_names_the_chosen_context() {
     });
     let applied =
         read(&cluster, &format!("apply --yes --detach -f {}", write_stack(&cluster, &services, "")));
-    assert_advised(&applied, &["job", "start", "odd/job"]);
+    assert_advised(&applied, &["job", "start", "odd/job", "FILE=VALUE"]);
     assert_advised(&read(&cluster, "job start odd/job"), &["job", "start", "odd/job", "FILE=VALUE"]);
+
+    let failing = json!({"name": "odd", "services": {"app": {"image": image, "restart": "always", "command": ["false"]}}});
+    let file = cluster.write_file("it's.yaml", &failing.to_string());
+    let failed = read(&cluster, &format!("apply --yes -p staging -f {file}"));
+    assert_advised(&failed, &["apply", "-p", "staging", "-f", &file]);
+    cluster.run_line("down staging --yes --detach");
 
     let outside = json!({
         "name": "outside",

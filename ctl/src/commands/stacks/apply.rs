@@ -16,7 +16,7 @@ use crate::{
     cli::Apply,
     client::Client,
     failure::Result,
-    output::{advise_wharf, print_line},
+    output::{advise_wharf, print_line, set_advice_project},
     registries::Registries,
 };
 use std::time::Duration;
@@ -32,6 +32,7 @@ pub(crate) async fn apply<'a>(
     args: Apply,
     wait_timeout: Duration,
 ) -> Result<()> {
+    set_advice_project(&args.files);
     let stack = super::project::load_stack(&args.files)?;
     let client = open_client()?;
     let Stack { mut spec, project, intent, .. } = crate::decryption::decrypt_stack(client, stack).await?;

@@ -1,6 +1,6 @@
 //! Describes after a failure what still runs, and the commands that help.
 
-use crate::output::{advise, advise_wharf};
+use crate::output::{advise, advise_apply, advise_wharf};
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_cluster::{
@@ -45,6 +45,7 @@ pub fn describe_next_steps(
             matches!(rollout.state(), Some(RolloutState::Updating | RolloutState::Paused))
                 && !lacks_earlier_version(rollout)
                 && !has_version_failed(service, rollout.from, releases)
+                && !needs_removed_node(service, rollout.from, nodes)
         };
         // The update waits after its canaries, and its message has their results.
         if let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.canary) {
@@ -63,7 +64,7 @@ pub fn describe_next_steps(
         if service.spec.as_ref().is_some_and(|spec| spec.built) && !service.unplaceable {
             lines.push(format!(
                 "to deploy a correction of the code of {name}: {}",
-                advise_wharf(["apply", "--build"])
+                advise_apply(&["--build"])
             ));
         }
     }
@@ -84,6 +85,23 @@ fn may_have_converted_data(service: &Service) -> bool {
         })
 }
 
+/// Returns whether a version is constrained to a node that the cluster does not have. Without `nodes`, that
+/// is unknown.
+fn needs_removed_node(service: &Service, number: u64, nodes: &[Node]) -> bool {
+    let version = service.history.iter().find(|version| version.version == number);
+    let placement = version.and_then(|version| version.template.as_ref()?.placement.as_ref());
+    let constraints = placement.into_iter().flat_map(|placement| &placement.constraints);
+    let mut hosts = constraints.filter_map(|constraint| {
+        let (key, value) = constraint.split_once("==")?;
+        (key.trim() == "node.hostname").then_some(value.trim())
+    });
+    let has_name = |node: &Node, host: &str| {
+        node.name.eq_ignore_ascii_case(host)
+            || node.description.as_ref().is_some_and(|own| own.hostname.eq_ignore_ascii_case(host))
+    };
+    !nodes.is_empty() && hosts.any(|host| !nodes.iter().any(|node| has_name(node, host)))
+}
+
 fn has_version_failed(service: &Service, number: u64, releases: &[Release]) -> bool {
     let version = service.history.iter().find(|version| version.version == number);
     let found = version.and_then(|version| find_release_of(releases, &service.name, version));
@@ -100,10 +118,7 @@ pub fn describe_retries(services: &BTreeMap<String, Service>, failed_tasks: &[Ta
         format!("the cluster keeps retrying {name}, with growing delays; to try at once: {restart}")
     }));
     if !lines.is_empty() {
-        lines.push(format!(
-            "if the Compose file is the cause, correct it, and run: {}",
-            advise_wharf(["apply"])
-        ));
+        lines.push(format!("if the Compose file is the cause, correct it, and run: {}", advise_apply(&[])));
     }
     lines.iter().flat_map(|line| ["\n  ", line.as_str()]).collect()
 }
@@ -231,6 +246,13 @@ mod tests {
         assert!(!describe(vec![first]).contains("undo"));
         let after_failure = Service { history: vec![TemplateVersion::default()], ..updated.clone() };
         assert!(!describe(vec![after_failure]).contains("undo"));
+        for (host, is_advised) in [("a1", true), ("gone", false)] {
+            let constraints = vec![format!("node.hostname=={host}")];
+            let placement = Some(Placement { constraints, ..Placement::default() });
+            let template = Some(TaskTemplate { placement, ..TaskTemplate::default() });
+            let history = vec![TemplateVersion { template, created: 1, ..TemplateVersion::default() }];
+            assert_eq!(describe(vec![Service { history, ..updated.clone() }]).contains("undo"), is_advised);
+        }
         let rolled_back = Service { rollout: rollout("rolled back"), ..updated };
         assert!(!describe(vec![rolled_back]).contains("undo"));
 
