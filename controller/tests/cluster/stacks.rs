@@ -328,3 +328,34 @@ async fn an_older_client_that_waits_learns_that_its_release_was_replaced() {
         assert_eq!(replaced.reason.contains("has replaced shop/web"), level == 0, "{replaced:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scaling_by_the_whole_spec_warns_of_a_second_writer() {
+    let cluster = Cluster::start(1).await;
+    cluster.wait_for_newest_level().await;
+    let _agent = Agent::start(&cluster, "one").await;
+    let mut client = cluster.client(0).await;
+    let mut stack = create_web_stack(1);
+    let volume = v1::VolumeMount { name: Some("shop_data".to_owned()), ..Default::default() };
+    let mount = v1::Mount {
+        target: "/data".to_owned(),
+        kind: Some(v1::mount::Kind::Volume(volume)),
+        ..Default::default()
+    };
+    let template = stack.services.get_mut("web").unwrap().template.as_mut().unwrap();
+    template.container.as_mut().unwrap().mounts.push(mount);
+    stack.volumes.insert("shop_data".to_owned(), v1::VolumeSpec::default());
+    apply(&mut client, stack).await.unwrap();
+    wait_for_running(&client, 1).await;
+
+    let service = list_services(&mut client).await.unwrap().remove(0);
+    let mode = Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas: 2 }));
+    let request = v1::ApplyServiceRequest {
+        request_id: new_request_id(),
+        service: service.name,
+        spec: service.spec.map(|spec| v1::ServiceSpec { mode, ..spec }),
+        expected_version: service.version,
+    };
+    let plan = client.apply_service(request).await.unwrap().into_inner().plan.unwrap_or_default();
+    assert!(plan.notes.iter().any(|note| note.text.contains("up to 2 tasks write")), "{plan:?}");
+}

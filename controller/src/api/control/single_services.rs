@@ -12,14 +12,14 @@ use crate::{
     access::{Call, audit},
     core::propose::{WriteError, parse_request_id},
     features::plans::{
-        Change, check_plan,
+        Change, check_plan, describe_scaling,
         legacy_clients::{keep_allowed_sources, keep_container_settings},
     },
 };
 use wharf_cluster::{
     access::{SocketUpdate, find_operation},
     command::Command,
-    model::{ServiceName, ServiceSpec},
+    model::{Mode, ServiceName, ServiceSpec},
     state::{Reply, State},
 };
 use wharf_proto::{
@@ -67,19 +67,32 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
         let reply = outcome.clone().map_err(WriteError::from)?;
         return create_response(call, &reply, /* plan */ None);
     }
-    // Like `wharf scale` and `wharf restart`, an operation has no plan.
+    // Like `wharf scale` and `wharf restart`, an operation has no plan, but only notes.
     let plan = if is_operation {
-        None
+        let replicas = match spec.mode {
+            Mode::Replicated { replicas } => vec![(service.clone(), replicas)],
+            _ => Vec::new(),
+        };
+        let notes = describe_scaling(&call.to_requester(), &state, &Command::ScaleServices { replicas });
+        (!notes.is_empty()).then(|| PlanStackResponse { notes, ..PlanStackResponse::default() })
     } else {
         let change = Change::Service { name: service.clone(), spec, expected_version };
         let planned = plan_change(call, &state, change, /* show_values */ false).await;
         let plan = planned
-            .and_then(|plan| check_plan(&plan).map(|()| plan))
+            .and_then(|plan| check_plan(&plan).map(|()| plan).map_err(|refusal| name_own_client(&refusal)))
             .map_err(|status| call.record_failure(audit::describe_command(&state, &command), status))?;
         Some(select_service(plan, &service.to_string()))
     };
     let committed = call.propose(id, command).await?;
     create_response(call, &committed.reply, plan)
+}
+
+/// Says that the option which a refusal names is not one of Docker's client.
+fn name_own_client(refusal: &Status) -> Status {
+    Status::new(
+        refusal.code(),
+        format!("{}. Only Wharf's own client has it, not Docker's", refusal.message()),
+    )
 }
 
 fn create_response(
