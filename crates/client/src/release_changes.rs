@@ -17,7 +17,7 @@ use wharf_proto::{
         node_images_request::What,
     },
 };
-use wharf_units::text::escape_value;
+use wharf_units::text::quote_value;
 
 /// Longest wait for the nodes. A history does not fail for lack of their answers.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,8 +78,8 @@ pub fn describe_build(version: &str, built: u64) -> Option<String> {
     });
     match (version, date) {
         ("", date) => date.map(|date| format!("build of {date}")),
-        (version, None) => Some(escape_value(version)),
-        (version, Some(date)) => Some(format!("{} of {date}", escape_value(version))),
+        (version, None) => Some(quote_value(version)),
+        (version, Some(date)) => Some(format!("{} of {date}", quote_value(version))),
     }
 }
 
@@ -99,8 +99,8 @@ pub fn describe_images(earlier: &str, later: &str, builds: &Builds) -> String {
     format!("{name}:{} {before} -> {after}", new.tag)
 }
 
-/// Names two images of one tag by their results of [`describe_build`], and by their digests where these do not
-/// differ.
+/// Names two images of one tag by their results of [`describe_build`], and by their digests where these do
+/// not differ.
 #[must_use]
 pub fn tell_builds_apart(images: [(&str, Option<&String>); 2]) -> [String; 2] {
     let are_alike = images[0].1 == images[1].1;

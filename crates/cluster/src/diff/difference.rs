@@ -138,7 +138,9 @@ impl Difference {
     #[must_use]
     pub fn describe_change(&self) -> String {
         let text = match (self.kind, &self.before, &self.after) {
-            (DifferenceKind::Changed, Some(before), Some(after)) => describe_replacement(before, after),
+            (DifferenceKind::Changed, Some(before), Some(after)) => {
+                describe_replacement(&escape_lookalikes(before, after), &escape_lookalikes(after, before))
+            }
             (DifferenceKind::Added, _, Some(after)) => format!("{} added", shorten(after, 0, 0)),
             (DifferenceKind::Removed, Some(before), _) => format!("{} removed", shorten(before, 0, 0)),
             (DifferenceKind::NewBuild, _, Some(image)) => format!("another build of {image}"),
@@ -162,6 +164,24 @@ pub(super) fn is_sensitive(setting: &str) -> bool {
     SENSITIVE_SETTINGS
         .iter()
         .any(|name| setting.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
+}
+
+/// Escapes the Greek and Cyrillic letters of `value` that stand in place of Latin letters of `other`, if the
+/// two differ only in such letters. Many of these have the same shape.
+fn escape_lookalikes(value: &str, other: &str) -> String {
+    let may_resemble =
+        |own: char, latin: char| matches!(own, '\u{370}'..='\u{52f}') && latin.is_ascii_alphabetic();
+    let pairs = || value.chars().zip(other.chars());
+    let is_alike = value.chars().count() == other.chars().count()
+        && pairs()
+            .all(|(own, theirs)| own == theirs || may_resemble(own, theirs) || may_resemble(theirs, own));
+    if !is_alike {
+        return value.to_owned();
+    }
+    let escape = |(own, theirs): (char, char)| {
+        if may_resemble(own, theirs) { own.escape_unicode().to_string() } else { own.to_string() }
+    };
+    pairs().map(escape).collect()
 }
 
 /// Returns `BEFORE -> AFTER`. Long values lose their equal beginning and end, but never what differs.

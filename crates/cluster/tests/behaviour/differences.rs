@@ -261,3 +261,13 @@ fn backups_and_standbys_have_differences() {
     );
     assert_eq!(describe(&VolumeSpec::default(), &create(7, 10))[0], "x-wharf-backup: added");
 }
+
+#[test]
+fn a_letter_of_another_script_does_not_pass_for_the_latin_one() {
+    let describe = |before: &str, after: &str| {
+        wharf_cluster::diff::Difference::between("user", Some(before.to_owned()), Some(after.to_owned()))
+            .to_string()
+    };
+    assert_eq!(describe("admin", "\u{430}dmin"), r"user: admin -> \u{430}dmin");
+    assert_eq!(describe("admin", "админ 2"), "user: admin -> админ 2");
+}

@@ -21,14 +21,16 @@ pub fn escape_value(value: &str) -> String {
 }
 
 /// Returns a value so that no other value looks like it, also in a list that is joined with spaces. A value
-/// that is empty or has spaces, double quotes or invisible characters is put in double quotes.
+/// that is empty or has spaces, double quotes, backslashes or invisible characters is put in quotes.
 #[must_use]
 pub fn quote_value(value: &str) -> String {
     // A letter that is followed by a separate accent looks like the letter that includes the accent.
+    // An empty pattern of Braille looks like a space.
     let needs_escape = |c: char| {
-        is_invisible(c) || matches!(c, '\u{300}'..='\u{36f}' | '\u{3000}' | '\u{3099}' | '\u{309a}')
+        is_invisible(c)
+            || matches!(c, '\u{300}'..='\u{36f}' | '\u{2800}' | '\u{3000}' | '\u{3099}' | '\u{309a}')
     };
-    if !value.is_empty() && !value.contains(|c| c == ' ' || c == '"' || needs_escape(c)) {
+    if !value.is_empty() && !value.contains(|c| matches!(c, ' ' | '"' | '\\') || needs_escape(c)) {
         return value.to_owned();
     }
     let mut text = String::from('"');
@@ -100,6 +102,8 @@ mod tests {
             ["", "\"\"", "a b", "a  b", "a\nb", r"a\nb", r#""a\nb""#, "a\u{a0}b", "a", "a ", "a\u{200b}"];
         let shown: BTreeSet<String> = values.into_iter().map(quote_value).collect();
         assert_eq!(shown.len(), values.len());
+        assert_eq!(quote_value("a\\n\u{2800}"), r#""a\\n\u{2800}""#);
+        assert_eq!(quote_value(r"a\n"), r#""a\\n""#);
         assert_eq!(quote_value("nginx:1.27"), "nginx:1.27");
         assert_eq!(quote_value("say \"a\\b\"\n"), r#""say \"a\\b\"\n""#);
         assert_eq!(quote_value("e\u{301}"), r#""e\u{301}""#);
