@@ -93,7 +93,7 @@ impl v1::Release {
         ReleaseOutcome::from_keyword(&self.outcome)
     }
 
-    /// Returns the one of `releases` that has superseded this release in a selected service, with that change.
+    /// Returns the one of `releases` that has superseded this one in a selected service, with that change.
     /// A restart does not count, because it keeps all settings.
     pub fn find_successor<'a>(
         &self,

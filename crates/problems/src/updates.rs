@@ -194,7 +194,8 @@ pub fn explain_rollback(problem: &mut Problem, state: &State, service: &Service)
     let undone = Vec::from_iter(rollback.undoes.iter().map(u64::to_string));
     append_sentence(problem, &format!("Release {} was taken back.", undone.join(", ")));
     for (name, reason) in rollback.kept.iter().take(MAX_NAMED_SERVICES) {
-        append_sentence(problem, &format!("{}/{name} stays, because {reason}.", service.name.stack));
+        // A full stop would be pasted with the command that may end the reason.
+        append_sentence(problem, &format!("{}/{name} stays, because {reason}", service.name.stack));
     }
 }
 

@@ -78,8 +78,8 @@ enum Benchmark {
     History,
     /// Time until Chromium shows the console's start page with 500 services, and the size of its first load
     Console,
-    /// Time of the plan for 100 and for 1,000 services: with volumes, host paths, a chain of depends_on, local
-    /// ports, and a bridge network; for a new stack and for an update. Fails if the larger one takes over 15 times as long
+    /// Time of the plan for 100 and for 1,000 new or updated services: with volumes, host paths, a chain of
+    /// depends_on, local ports, and a bridge network. Fails if the larger one takes over 15 times as long
     Plan,
     /// Committed writes per second, compared with etcd 3.5. Wharf sets a node label of 100 bytes
     /// (SetNodeLabels), etcd puts a value of 100 bytes (Put); each client has its own node or key. Both run

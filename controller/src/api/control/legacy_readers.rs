@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::model::ReleaseOutcome;
 use wharf_proto::v1::{GetRequest, Kind, Object, Release, WatchResponse, object};
 
-/// Returns whether a `Get` may be that of `wharf rollout history SERVICE`, which prints how the templates differ.
+/// Returns whether a `Get` may be that of `wharf rollout history SERVICE`, which compares templates.
 pub(super) fn may_print_history(request: &GetRequest) -> bool {
     request.level == 0 && request.kind() == Kind::Service && request.names.len() == 1 && !request.show_values
 }

@@ -1,4 +1,5 @@
-//! Follows the command that a refusal names, as it is printed. Commands that only show something are left out.
+//! Follows the command that a refusal names, as it is printed. Commands that only show something are left
+//! out.
 
 use crate::world::{
     World,
@@ -48,7 +49,7 @@ fn run(world: &mut World, command: Command) {
     let described = format!("{command:?}");
     world.request(command).unwrap_or_else(|refusal| panic!("{described}: {refusal}"));
     world.run_for(10_000);
-    for node in [world.node(0), world.node(1)] {
+    for node in Vec::from_iter(world.state.nodes().map(|node| node.id)) {
         world.delete_volumes(node);
     }
     world.run_for(10_000);
@@ -160,7 +161,13 @@ const CASES: &[Case] = &[
         purpose: Purpose::Replaces,
     },
     Case {
-        cause: |world| Command::RemoveVolumeCopy { name: VOLUME.to_owned(), node: start_database(world).0 },
+        cause: |world| {
+            let (home, other) = start_database(world);
+            for (node, held) in [(home, vec![VOLUME.to_owned()]), (other, Vec::new())] {
+                world.propose(Command::ReportVolumes { node, held: Some(held) }).expect("it is a report");
+            }
+            Command::RemoveVolumeCopy { name: VOLUME.to_owned(), node: home }
+        },
         advice: "wharf volume move",
         purpose: Purpose::Replaces,
     },

@@ -292,7 +292,7 @@ fn only_new_clusters_redirect_routers_that_choose_nothing() {
         (old.table.routes[0].steps.len(), old.sources[0].router.tls, describe_broken(&old)),
         (0, Tls::Internal, "")
     );
-    let notes = list_notes(&world, &create_stack("shop", BARE));
+    let notes = list_notes(&world, &create_stack("blog", "~routers.b.rule=Host(`blog.org`)"));
     assert!(
         notes.contains("plain HTTP without a redirect") && notes.contains("--default-scheme https"),
         "{notes}"
