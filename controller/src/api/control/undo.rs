@@ -193,6 +193,11 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
     }
     let risk = find_undo_risk(&state, &rollback);
     if let Some(risk) = &risk {
+        // The effects on this data would say the same again.
+        let service = risk.service.to_string();
+        for effect in plan.data_effects.iter().filter(|effect| effect.data == risk.data.as_str()) {
+            plan.notes.retain(|note| note.service != service || note.text != effect.text);
+        }
         plan.notes.insert(0, PlannedNote::danger(NoteKind::Data, &risk.service, risk.describe()));
     }
     let (release, others) = list_others(&state, &rollback).filter(|_| !is_rolled_back).unwrap_or_default();

@@ -10,7 +10,8 @@ use crate::{
     canary,
     image_updates::list_preceding_jobs,
     model::{
-        ContainerSpec, DirectoryKey, ImageVolumeScope, Mode, MountKind, Order, Service, Slot, StackSpec, Task,
+        ContainerSpec, DataId, DirectoryKey, ImageVolumeScope, Mode, MountKind, Order, Service, Slot,
+        StackSpec, Task,
     },
     routing,
     scheduler::explain_shared_nodes,
@@ -248,7 +249,9 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
     let path = after.directory_path(directory);
     let candidate =
         Candidate { template: &service.spec.template, service: service.id, slot: Slot::Replica(key.slot) };
+    let record = before.find_data(&DataId::parse(&key.source));
     let is_known = before.directory(key).is_some()
+        || record.is_some_and(|record| record.is_written() && record.is_on(directory.node))
         || after.list_left_directories(key, candidate).iter().any(|left| left.node == directory.node);
     Some(match (is_known, is_spread) {
         (true, false) => format!("{subject}, which has the data in {path}"),

@@ -91,7 +91,9 @@ impl<'a> Scope<'a> {
                 break;
             }
             if let Some(limit) = limit.filter(|limit| release.number <= limit.release) {
-                target.obstacle = Some(limit.reason.clone());
+                // "It stays" alone would sound as if it ran.
+                let prefix = if target.spec.is_none() { "its removal cannot be undone: " } else { "" };
+                target.obstacle = Some(format!("{prefix}{}", limit.reason));
                 break;
             }
             target.spec = revert(target.spec.as_ref(), change);

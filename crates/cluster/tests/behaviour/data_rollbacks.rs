@@ -106,7 +106,11 @@ fn a_renamed_database_that_another_service_keeps_gets_no_second_writer() {
         apply(&mut world, create_stack("db", "app:1"));
         apply(&mut world, create_stack("postgres", "failing:2"));
         assert_eq!(describe(&world), "app=failing:2 postgres=pg:16 web=db", "{source}");
-        assert!(list_kept(&world)["db"].starts_with("shop/postgres writes to"), "{:?}", list_kept(&world));
+        assert!(
+            list_kept(&world)["db"].contains("cannot be undone: shop/postgres writes to"),
+            "{:?}",
+            list_kept(&world)
+        );
     }
 }
 
