@@ -104,7 +104,13 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
 
 /// Asks the registry for the paths that an image declares as volumes.
 async fn list_volumes(images: &Arc<dyn ImageSource>, name: &str) -> Result<Reply, ImageError> {
-    let variant = images.probe_variant(name, &Platform::host()).await?;
+    let mut variant = images.probe_variant(name, &Platform::host()).await?;
+    // The image may be for other nodes. An empty answer would say that it declares no path.
+    for architecture in ["amd64", "arm64"] {
+        if variant.is_none() {
+            variant = images.probe_variant(name, &Platform::linux(architecture)).await?;
+        }
+    }
     let version = variant.as_ref().map(|variant| find_version(&variant.labels)).unwrap_or_default();
     let built = variant.as_ref().and_then(|variant| variant.created).map_or(0, |millis| millis / 1000);
     let paths = variant.into_iter().flat_map(|variant| variant.volumes).take(MAX_IMAGE_VOLUMES).collect();

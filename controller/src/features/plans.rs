@@ -155,6 +155,12 @@ async fn create_plan(
     let moved_tags = image_versions::list_moved_tags(state, &spec);
     let stack = spec.name.clone();
     let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
+    if matches!(change, Change::Rollback(_)) {
+        // An undo has no files, and asks for its own consent.
+        for effect in &mut data_effects {
+            effect.is_shown_by_file = true;
+        }
+    }
     let (caller, _waiting) = oneshot::channel::<()>();
     let (copy, rights, now) = (state.clone(), requester.rights.clone(), requester.now);
     let simulated = run_preview(move || -> Result<_, Status> {

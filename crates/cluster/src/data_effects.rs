@@ -56,8 +56,12 @@ pub enum EffectKind {
     Deleted,
     /// The new image no longer declares the path of the data, but perhaps `new_target`.
     VolumeMoved { target: Arc<str>, new_target: Option<Arc<str>> },
+    /// The new image declares a path within the data, and so hides what is there.
+    VolumeCovers { target: Arc<str> },
     /// The path gets other data, or none that outlives the task.
     OtherData { target: Arc<str>, replacement: Option<DataId> },
+    /// The data is mounted at `new_target` instead, where the program may not look.
+    OtherTarget { target: Arc<str>, new_target: Arc<str> },
     /// No service writes the data any more.
     LeftBehind { target: Arc<str> },
     /// Tasks leave what they have written to their image's `VOLUME` on their nodes. It is in no volume yet,
@@ -93,6 +97,7 @@ impl DataEffect {
             self.kind,
             EffectKind::Deleted
                 | EffectKind::VolumeMoved { .. }
+                | EffectKind::VolumeCovers { .. }
                 | EffectKind::OtherData { .. }
                 | EffectKind::LeftBehind { .. }
                 | EffectKind::OtherNode { .. }

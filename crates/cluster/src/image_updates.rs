@@ -202,11 +202,19 @@ pub fn find_data_obstacle(
     stack: &str,
     declared: &DeclaredVolumes,
 ) -> Option<ImageCheckResult> {
-    let mut effects = list_data_effects(state, after, stack, declared).into_iter();
-    let effect = effects.find(|effect| !matches!(effect.kind, EffectKind::AnotherImage { .. }))?;
-    // The users of this stack read the reason.
-    let text = effect.describe(state, &|other| other == stack);
-    let reason = format!("the update would change the data of {}: {text}", effect.service);
+    let reason = list_data_effects(state, after, stack, declared).into_iter().find_map(|effect| {
+        let service = &effect.service;
+        if let EffectKind::AnotherImage { after: image, .. } = &effect.kind {
+            return (!declared.contains_key(&**image)).then(|| {
+                format!(
+                    "the new image of {service} could not be read, so it is unknown whether it finds its data"
+                )
+            });
+        }
+        // The users of this stack read the reason.
+        let text = effect.describe(state, &|other| other == stack);
+        Some(format!("the update would change the data of {service}: {text}"))
+    })?;
     let reason = reason.chars().take(MAX_OBSTACLE_LENGTH).collect();
     Some(if state.level() >= Level::GUARDED_IMAGE_UPDATES {
         ImageCheckResult::Stopped(reason)

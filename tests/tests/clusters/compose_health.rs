@@ -148,6 +148,8 @@ volumes: {{data: {{}}, cache: {{}}}}
 
     cluster.run_line(&format!("registry set {registry} --default"));
     publish(&import_busybox(cluster, "3"));
+    // The registry counts as the cluster's own as soon as it has reported itself.
+    cluster.wait_for_output(&format!("plan -f {file}"), &["update     moving/db"]);
     let plan = apply("b", "");
     assert_eq!(read_versions(), ["3", "3", "3", "3"], "{plan}");
 }

@@ -24,9 +24,9 @@ services:
     )
 }
 
-fn build_image_with_volume(cluster: &Cluster, base: &str) -> String {
-    let image = format!("{}/with-volume:1", cluster.registry_address());
-    let dockerfile = format!("FROM {base}\nVOLUME /srv/db\n");
+fn build_image_with_volume(cluster: &Cluster, base: &str, tag: &str, path: &str) -> String {
+    let image = format!("{}/with-volume:{tag}", cluster.registry_address());
+    let dockerfile = format!("FROM {base}\nVOLUME {path}\n");
     let built = cluster.run_with_input(&["build", "-t", &image, "-"], dockerfile.as_bytes());
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     image
@@ -37,8 +37,8 @@ fn join_words(text: &str) -> String {
     Vec::from_iter(text.split_whitespace()).join(" ")
 }
 
-/// Returns the HTML with which the console answers the button "Show the plan".
-fn plan_in_console(cluster: &Cluster, file: &str) -> String {
+/// Returns the HTML with which the console answers a form. Its fields are written as for curl.
+fn post_to_console(cluster: &Cluster, action: &str, fields: &[&str]) -> String {
     let command = cluster.client_command(&["console", "--no-browser"]);
     let console = Process::spawn(command, Path::new(&cluster.path("console.log")));
     let find_link = || console.output().lines().find(|line| line.starts_with("http://")).map(str::to_owned);
@@ -54,7 +54,10 @@ fn plan_in_console(cluster: &Cluster, file: &str) -> String {
     };
     let base = run_curl(&["-o", "/dev/null", "-w", "%{redirect_url}", &link]);
     let origin = format!("Origin: http://{}", base.split('/').nth(2).unwrap());
-    run_curl(&["-H", &origin, "--data-urlencode", &format!("file@{file}"), &format!("{base}plan")])
+    let url = format!("{base}{action}");
+    let mut args = vec!["-H", origin.as_str(), url.as_str()];
+    args.extend(fields.iter().flat_map(|field| ["--data-urlencode", *field]));
+    run_curl(&args)
 }
 
 #[test]
@@ -62,7 +65,7 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--default"]);
     let old = import_busybox(&cluster, "1");
-    let new = build_image_with_volume(&cluster, &old);
+    let new = build_image_with_volume(&cluster, &old, "1", "/srv/db");
     let server = GitServer::start(&cluster);
     let repository = server.create("shop");
     repository.commit(&[("compose.yaml", &create_stack("shop", &old, ""))]);
@@ -87,7 +90,7 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     let notes = Vec::from_iter(
         planned["notes"].as_array().unwrap().iter().map(|note| note["text"].as_str().unwrap()),
     );
-    let page = plan_in_console(&cluster, &file);
+    let page = post_to_console(&cluster, "plan", &[&format!("file@{file}")]);
     assert!(
         notes.iter().all(|note| page.contains(note)) && page.contains("with-volume:1"),
         "{notes:?}: {page}"
@@ -109,6 +112,64 @@ fn the_same_edit_has_the_same_plan_by_each_way_in() {
     cluster.run_ok(&["image", "tag", &new, &followed]);
     let read_audit = || cluster.run_line("audit -o json");
     wait_until("the audit log has the plan of the update", 120, read_audit, |log| log.contains(NOTE));
+}
+
+#[test]
+fn no_way_in_moves_the_volume_of_an_image_without_consent() {
+    const LOSS: &str = "stays behind in volume shop_web_srv_db-1";
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let base = import_busybox(&cluster, "1");
+    let old = build_image_with_volume(&cluster, &base, "1", "/srv/db");
+    let new = build_image_with_volume(&cluster, &base, "2", "/srv/other");
+    let followed = format!("{}/followed:stable", cluster.registry_address());
+    cluster.run_ok(&["image", "tag", &old, &followed]);
+    let server = GitServer::start(&cluster);
+    let repository = server.create("shop");
+    repository.commit(&[("compose.yaml", &create_stack("shop", &old, ""))]);
+    let (url, token) = (server.http_url("shop"), server.token_file());
+    cluster.run_line(&format!("source add shop {url} --token-file {token} --interval 1s"));
+    cluster.apply(&create_stack("blog", &followed, "x-wharf-update: {interval: 1s}"));
+    for stack in ["shop", "blog"] {
+        cluster.run_line(&format!("exec {stack}/web -- touch /srv/db/rows"));
+        cluster.wait_for_output("volume ls", &[&format!("{stack}_web_srv_db-1")]);
+    }
+    let list_tasks =
+        || ["shop/web", "blog/web"].map(|name| cluster.wait_for_running(name, 1, 60).remove(0).id);
+    let tasks = list_tasks();
+
+    cluster.run_ok(&["image", "tag", &new, &followed]);
+    let edited = create_stack("shop", &new, "");
+    repository.commit(&[("compose.yaml", &edited)]);
+    let expect_loss = |text: &str, advice: &str| {
+        let text = join_words(text);
+        assert!(text.contains(LOSS) && text.contains(advice), "{text}");
+    };
+    let file = cluster.write_file("edited.yaml", &edited);
+    for line in [format!("apply --yes -f {file}"), format!("update shop/web --image {new} --yes")] {
+        let output = cluster.run(&Vec::from_iter(line.split(' ')));
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        expect_loss(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), "--accept-loss");
+    }
+    let updated = cluster.docker().run(&["service", "update", "--quiet", "--image", &new, "shop_web"]);
+    expect_loss(&String::from_utf8_lossy(&updated.stderr), "--accept-loss");
+    expect_loss(
+        &post_to_console(&cluster, "set-image", &["name=shop/web", &format!("image={new}")]),
+        "accept-loss",
+    );
+    let show = || join_words(&cluster.run_line("source show shop"));
+    let shown = wait_until("the commit is refused", 120, show, |shown| shown.contains(LOSS));
+    expect_loss(&shown, "wharf source deploy shop --accept-loss");
+    let read_status = || join_words(&cluster.read_status("blog"));
+    wait_until("the update has stopped", 120, read_status, |status| {
+        status.contains("stays behind in volume blog_web_srv_db-1")
+    });
+    assert_eq!(list_tasks(), tasks);
+
+    cluster.run_line("source deploy shop --accept-loss");
+    cluster.run_line(&format!("update blog/web --image {followed} --yes --accept-loss"));
+    for stack in ["shop", "blog"] {
+        cluster.wait_for_output(&format!("exec {stack}/web -- ls /srv"), &["other"]);
+    }
 }
 
 #[test]

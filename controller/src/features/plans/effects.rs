@@ -5,7 +5,11 @@ use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use super::{ImageReader, image_volumes::read_all};
+use super::{
+    ImageReader,
+    image_volumes::read_all,
+    unmentioned::{hides, is_worth_naming},
+};
 use crate::{access::Requester, leader::offload::run_decision};
 use wharf_cluster::{
     access::{Action, Rights},
@@ -113,6 +117,7 @@ pub(super) fn add_to_plan(
     plan: &mut PlanStackResponse,
 ) {
     let is_readable = |stack: &str| rights.allows(Action::Read, stack);
+    let omission = omission.filter(|omission| is_worth_naming(omission, &effects));
     let mut notes = Vec::new();
     if let Some(omission) = &omission {
         notes.push(PlannedNote::danger(NoteKind::Compose, stack, omission.text.clone()));
@@ -123,18 +128,15 @@ pub(super) fn add_to_plan(
         let service =
             if effect.service.service.is_empty() { stack.to_owned() } else { effect.service.to_string() };
         let text = effect.describe(state, &is_readable);
-        // What the missing files have declared, the present ones cannot show.
-        let is_shown_by_file = effect.is_shown_by_file && !(omission.is_some() && effect.is_loss());
+        let is_shown_by_file =
+            effect.is_shown_by_file && !omission.as_ref().is_some_and(|omission| hides(omission, &effect));
+        let severity =
+            if is_shown_by_file { Severity::weigh_effect(state, &effect) } else { Severity::Danger };
         plan.has_unshown_loss |= !is_shown_by_file;
         if effect.cuts_off() {
             cut_off.insert(service.clone());
         }
-        notes.push(PlannedNote::new(
-            Severity::weigh_effect(state, &effect),
-            NoteKind::Data,
-            &service,
-            text.clone(),
-        ));
+        notes.push(PlannedNote::new(severity, NoteKind::Data, &service, text.clone()));
         plan.data_effects.push(PlannedDataEffect {
             service,
             kind: effect.kind.to_keyword().to_owned(),

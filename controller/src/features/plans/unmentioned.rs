@@ -5,34 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::features::projects::{LastApply, Origin};
 use wharf_cluster::{
-    data_effects::find_program,
+    data_effects::{DataEffect, EffectKind, find_program},
     expand::{has_placeholder, may_expand_to},
     model::{ContainerSpec, FileKind, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
 use wharf_proto::{
+    display::strip_digest,
     remarks::NoteKind,
     v1::{PlannedNote, PlannedOmission},
 };
 use wharf_units::text::escape_value;
 
-/// Names that the directories of many projects have, and so their stacks.
-const COMMON_DIRECTORIES: [&str; 14] = [
-    "app",
-    "compose",
-    "deploy",
-    "deployment",
-    "docker",
-    "docker-compose",
-    "infra",
-    "ops",
-    "prod",
-    "production",
-    "server",
-    "src",
-    "stack",
-    "workspace",
-];
+/// Kind of the omission in which another file has replaced the first one.
+const MAIN_FILE: &str = "main-file";
 /// Largest number of services that a text names.
 const MAX_NAMED_SERVICES: usize = 6;
 
@@ -117,9 +103,7 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
     let present = state.list_declared_specs(&spec.name);
     let other_project = match &last.origin {
         Origin::Repository(repository) => Some(repository),
-        Origin::Directory(directory) if has_other_services(&present, spec, &last.directory_name) => {
-            Some(directory)
-        }
+        Origin::Directory(directory) if has_other_services(&present, spec, last) => Some(directory),
         Origin::Directory(_) | Origin::Same => None,
     };
     let (kind, fact, advice) = match other_project {
@@ -133,7 +117,7 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
         ),
         None if last.left_out_files.is_empty() => return None,
         None => (
-            "files",
+            if last.has_other_main_file { MAIN_FILE } else { "files" },
             format!(
                 "this apply leaves out {}, which the last one had",
                 escape_value(&last.left_out_files.join(", "))
@@ -156,17 +140,35 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
     })
 }
 
+/// Returns whether a plan with these effects begins with an omission. Naming another main file is a choice, so
+/// it only matters if something is lost.
+pub(super) fn is_worth_naming(omission: &PlannedOmission, effects: &[DataEffect]) -> bool {
+    omission.kind != MAIN_FILE
+        || !omission.removed_services.is_empty()
+        || effects.iter().any(DataEffect::is_loss)
+}
+
+/// Returns whether an effect is a loss that may come from an omission. What the missing files have declared,
+/// the present ones cannot show: that may also be the version of a database.
+pub(super) fn hides(omission: &PlannedOmission, effect: &DataEffect) -> bool {
+    match &effect.kind {
+        EffectKind::AnotherImage { before, after } => {
+            !omission.files.is_empty() && strip_digest(before) != strip_digest(after)
+        }
+        _ => effect.is_loss(),
+    }
+}
+
 /// Returns whether `spec` brings something else in place of at least half of the `present` services.
-fn has_other_services(
-    present: &BTreeMap<String, ServiceSpec>,
-    spec: &StackSpec,
-    directory_name: &str,
-) -> bool {
+fn has_other_services(present: &BTreeMap<String, ServiceSpec>, spec: &StackSpec, last: &LastApply) -> bool {
+    // Many projects have the same database, and the same names of services. So these only count if something
+    // else speaks for one project: the paths of a pipeline, or a name that is not that of the directory.
+    let is_probably_same = last.is_like_pipeline || spec.name != last.directory_name;
     let is_continued = |name: &String, old: &ServiceSpec| {
-        let image = &old.template.container.image;
+        let program = find_program(&old.template.container.image);
         spec.services
             .get(name)
-            .is_some_and(|new| find_program(&new.template.container.image) == find_program(image))
+            .is_some_and(|new| is_probably_same || find_program(&new.template.container.image) == program)
     };
     let mut gone =
         Vec::from_iter(present.iter().filter(|(name, old)| !is_continued(name, old)).map(|(_, old)| old));
@@ -175,10 +177,7 @@ fn has_other_services(
         .iter()
         .filter(|(name, _)| !present.get(*name).is_some_and(|old| is_continued(name, old)));
     let mut added = Vec::from_iter(added.map(|(_, new)| new));
-    // Where the stack's name says nothing about the project, a similar service is no sign of a rename: many
-    // projects have the same database.
-    let has_common_name = spec.name == directory_name && COMMON_DIRECTORIES.contains(&directory_name);
-    if !has_common_name {
+    if is_probably_same {
         let known = BTreeSet::from_iter(gone.iter().copied().flat_map(list_marks));
         let coming = BTreeSet::from_iter(added.iter().copied().flat_map(list_marks));
         gone.retain(|old| list_marks(old).all(|mark| !coming.contains(&mark)));

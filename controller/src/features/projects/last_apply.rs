@@ -1,7 +1,10 @@
 //! Compares the project of a request with that of the stack's last apply: which files it leaves out, and
 //! whether it comes from the same place.
 
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+};
 
 use super::directories::locate_project;
 use wharf_proto::v1::{ProjectLayout, ProjectListing};
@@ -14,7 +17,11 @@ const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose
 pub(crate) struct LastApply {
     /// Compose files and env files that are no longer read, relative to the project's directory.
     pub(crate) left_out_files: Vec<String>,
+    /// True if that is only the first Compose file, and another one is named in its place.
+    pub(crate) has_other_main_file: bool,
     pub(crate) origin: Origin,
+    /// True if the two directories differ only in names that a program seems to have generated.
+    pub(crate) is_like_pipeline: bool,
     /// Name of the directory of the request's project.
     pub(crate) directory_name: String,
 }
@@ -44,6 +51,10 @@ impl Files<'_> {
         self.listing.entries.iter().find(|entry| entry.path == path).map(|entry| entry.chunks.as_slice())
     }
 
+    fn find_main_file(self) -> Option<PathBuf> {
+        self.layout.compose_files.first().map(|path| self.to_relative(path))
+    }
+
     /// Returns the path of an entry as seen from the project's directory. The root of a listing changes with
     /// its mounts.
     fn to_relative(self, path: &str) -> PathBuf {
@@ -64,12 +75,36 @@ impl LastApply {
         let (last, new) =
             (Files { listing: last, layout: last_layout }, Files { listing: new, layout: new_layout });
         let directory = locate_project(new_layout);
+        let left_out_files = list_left_out(last, new);
+        let has_other_main_file = left_out_files.len() == 1
+            && left_out_files.first().map(PathBuf::from) == last.find_main_file()
+            && last_layout.compose_files.len() <= new_layout.compose_files.len()
+            && new.find_main_file().is_some_and(|main| !is_default_file(&main));
         LastApply {
-            left_out_files: list_left_out(last, new),
+            left_out_files,
+            has_other_main_file,
             origin: find_origin(last, new),
+            is_like_pipeline: differ_in_generated_names(&locate_project(last_layout), &directory),
             directory_name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         }
     }
+}
+
+fn is_default_file(path: &Path) -> bool {
+    DEFAULT_FILES.iter().any(|name| path == Path::new(name))
+}
+
+/// Returns whether two paths differ only in names with digits or capitals, as those of numbered runs and of
+/// temporary files have.
+fn differ_in_generated_names(first: &Path, second: &Path) -> bool {
+    let is_generated = |name: &OsStr| {
+        name.as_encoded_bytes().iter().any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase())
+    };
+    first.iter().count() == second.iter().count()
+        && first
+            .iter()
+            .zip(second)
+            .all(|(first, second)| first == second || is_generated(first) || is_generated(second))
 }
 
 fn list_left_out(last: Files<'_>, new: Files<'_>) -> Vec<String> {
@@ -81,16 +116,17 @@ fn list_left_out(last: Files<'_>, new: Files<'_>) -> Vec<String> {
                 || (!entry.chunks.is_empty() && content == Some(entry.chunks.as_slice()))
         })
     };
-    let is_default = |path: &Path| DEFAULT_FILES.iter().any(|name| path == Path::new(name));
-    let new_main = new.layout.compose_files.first().map(|path| new.to_relative(path)).unwrap_or_default();
+    let new_main = new.find_main_file().unwrap_or_default();
     let mut left_out = Vec::new();
     for (index, path) in last.layout.compose_files.iter().enumerate().filter(|(_, path)| !is_read(path)) {
         let name = last.to_relative(path);
-        // Naming another main file is a choice, but falling back to the default file may be a slip. Files outside
-        // of the project are often generated, with a new name each time.
-        let is_exchanged =
-            if index == 0 { is_default(&name) || !is_default(&new_main) } else { name.starts_with("..") };
-        if !is_exchanged || new.layout.compose_files.len() < last.layout.compose_files.len() {
+        // A generated file has a new name each time. Further files of that kind are outside of the project.
+        let is_renamed = match index {
+            0 if is_default_file(&new_main) => is_default_file(&name),
+            0 => differ_in_generated_names(&name, &new_main),
+            _ => name.starts_with(".."),
+        };
+        if !is_renamed || new.layout.compose_files.len() < last.layout.compose_files.len() {
             left_out.push(name);
         }
     }

@@ -161,10 +161,12 @@ pub fn is_own_registry(state: &State, host: &str) -> bool {
 }
 
 /// Returns whether somebody has pushed an image to the cluster's own registry. The copies that its cache and
-/// Docker's endpoint keep of other registries' images have reserved names.
+/// Docker's endpoint keep of other registries' images have reserved names. A default registry may be a mirror
+/// of outside images, unless it has joined the cluster.
 pub(crate) fn is_pushed_to_cluster(state: &State, image: &str) -> bool {
     let (host, repository) = split_name(image);
-    is_own_registry(state, host) && repository.split_once('/').is_none_or(|(first, _)| !is_reserved(first))
+    state.registry(host).is_some_and(|registry| registry.cache || registry.roles.is_some())
+        && repository.split_once('/').is_none_or(|(first, _)| !is_reserved(first))
 }
 
 /// Checks that a user may write a repository of the cluster. The user must be allowed to deploy the stack

@@ -4,9 +4,10 @@ use super::{
     DataEffect, EffectKind,
     uses::{Comparison, Use, count_most_tasks, find_program, list_services},
 };
-use crate::model::{DataId, Service, ServiceName, Slot};
+use crate::model::{DataId, NoticeKind, Service, ServiceName, Slot};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::Arc,
 };
 
@@ -18,7 +19,7 @@ struct Successors<'a> {
     taken_over: BTreeSet<&'a str>,
     /// Uses with which a service begins to write, by root and path.
     heirs: BTreeMap<(&'a str, &'a str), &'a Use>,
-    /// Services without a past, by the program of their image.
+    /// Servers without a past, by the program of their image.
     new_programs: BTreeMap<&'a str, &'a ServiceName>,
     /// Their uses of unwritten data, by path.
     new_targets: BTreeMap<&'a str, &'a Use>,
@@ -49,7 +50,7 @@ impl<'a> Successors<'a> {
             }
         }
         for service in list_services(comparison.after, comparison.stack) {
-            if is_new(&service.name) {
+            if is_new(&service.name) && !service.spec.mode.is_job() {
                 successors
                     .new_programs
                     .insert(find_program(&service.spec.template.container.image), &service.name);
@@ -131,8 +132,10 @@ fn compare_path<'a>(
     let continuations = successors.list_continuations(past);
     if let Some(found) = comparison.find_wanted(&past.service, &past.target, past.slot) {
         if !past.is_continued_by(found) {
-            // Whoever has filled the other volume knows of the data.
-            let is_shown = past.is_in_file || comparison.before.may_be_written(&found.data);
+            // Whoever has filled the other volume knows of the data, unless another service has filled it.
+            let is_foreign = |other: &Use| other.data == found.data && other.service != past.service;
+            let is_shown = past.is_in_file
+                || (comparison.before.may_be_written(&found.data) && !comparison.past.iter().any(is_foreign));
             return create(EffectKind::OtherData { target, replacement: Some(found.data.clone()) }, is_shown);
         }
         if *past.image == *container.image || continuations.iter().any(|used| used.target != target) {
@@ -145,26 +148,37 @@ fn compare_path<'a>(
     }
     let is_declared = declared.as_ref().map(|paths| paths.contains(&target));
     if !continuations.is_empty() {
-        // The mount has another target now. That is harmless, unless the image still expects the old one.
-        let is_expected = is_declared == Some(true) && !container.is_disposable(&target);
-        return if is_expected {
-            create(EffectKind::OtherData { target, replacement: None }, true)
-        } else {
-            None
+        if is_declared == Some(true) && !container.is_disposable(&target) {
+            return create(EffectKind::OtherData { target, replacement: None }, true);
+        }
+        // The mount has another target now. That is harmless if the image or the service already knows it.
+        let earlier = comparison.list_past_of(&past.service);
+        let is_known = |used: &&Use| {
+            declared.as_ref().is_some_and(|paths| paths.contains(&used.target))
+                || earlier.iter().any(|old| old.target == used.target && old.root == used.root)
         };
+        if continuations.iter().any(is_known) {
+            return None;
+        }
+        let new_target = continuations.first()?.target.clone();
+        return create(EffectKind::OtherTarget { target, new_target }, true);
     }
     if container.has_mount_at(&target) {
         return create(EffectKind::OtherData { target, replacement: None }, true);
     }
     if !past.is_in_file && !container.is_disposable(&target) {
         let kind = if is_declared == Some(false) {
-            EffectKind::VolumeMoved { target, new_target: find_new_path(comparison, past, service) }
+            EffectKind::VolumeMoved {
+                target,
+                new_target: list_new_paths(comparison, past, service).pop_first(),
+            }
         } else {
             EffectKind::OtherData { target, replacement: None }
         };
         return create(kind, false);
     }
-    if successors.taken_over.contains(&*past.root) {
+    // A service may hand its data to another one, but its own image may still expect it.
+    if successors.taken_over.contains(&*past.root) && is_declared != Some(true) {
         None
     } else if comparison.index_writers().contains_key(&past.root) {
         create(EffectKind::OtherData { target, replacement: None }, true)
@@ -173,28 +187,36 @@ fn compare_path<'a>(
     }
 }
 
-/// Returns an effect if the mount `found` stays where `past` was, but its program looks elsewhere now.
+/// Returns an effect if the mount `found` stays where `past` was, but its program looks elsewhere now, or its
+/// image hides a part of it.
 fn find_moved_volume(comparison: &Comparison<'_>, past: &Use, found: &Use) -> Option<DataEffect> {
     let has_moved = comparison.find_declared(&past.image)?.contains(&past.target)
         && !comparison.find_declared(&found.image)?.contains(&past.target);
-    let new_target = find_new_path(comparison, past, comparison.after.service_named(&found.service)?);
-    let kind = EffectKind::VolumeMoved {
-        target: past.target.clone(),
-        new_target: Some(new_target.filter(|_| has_moved)?),
+    let mut new_paths =
+        list_new_paths(comparison, past, comparison.after.service_named(&found.service)?).into_iter();
+    let kind = if has_moved {
+        EffectKind::VolumeMoved { target: past.target.clone(), new_target: Some(new_paths.next()?) }
+    } else {
+        EffectKind::VolumeCovers { target: new_paths.find(|path| is_within(path, &past.target))? }
     };
     Some(DataEffect { is_shown_by_file: false, ..DataEffect::new(&found.service, &past.data, kind) })
 }
 
-/// Returns a path that only the new image of `service` declares, and at which it starts empty.
-fn find_new_path(comparison: &Comparison<'_>, past: &Use, service: &Service) -> Option<Arc<str>> {
+fn is_within(path: &str, outer: &str) -> bool {
+    Path::new(path).starts_with(outer)
+}
+
+/// Returns the paths that only the new image of `service` declares, and at which it starts empty.
+fn list_new_paths(comparison: &Comparison<'_>, past: &Use, service: &Service) -> BTreeSet<Arc<str>> {
     let container = &service.spec.template.container;
     let old = comparison.find_declared(&past.image).unwrap_or_default();
-    comparison.find_declared(&container.image)?.into_iter().find(|path| {
+    let mut paths = comparison.find_declared(&container.image).unwrap_or_default();
+    paths.retain(|path| {
         !old.contains(path)
-            && !container.has_mount_at(path)
-            && !container.is_disposable(path)
+            && container.keeps_image_path(path)
             && comparison.find_wanted(&service.name, path, past.slot).is_none()
-    })
+    });
+    paths
 }
 
 /// Returns the effect on an earlier use of a service that does not exist after the change.
@@ -203,29 +225,32 @@ fn find_left_data(
     successors: &Successors<'_>,
     past: &Use,
 ) -> Option<DataEffect> {
-    let is_removed_now = comparison.before.service_named(&past.service).is_some();
-    // Earlier plans have named what earlier changes have left, but not what has changed since a `down`.
-    if !is_removed_now && comparison.before.stack(comparison.stack).is_some() {
-        return None;
-    }
-    if let Some(heir) = successors.heirs.get(&(&*past.root, &*past.target)) {
+    let before = comparison.before;
+    let is_removed_now = before.service_named(&past.service).is_some();
+    // A plan has named this data when its service went, but not what has changed since a `down`.
+    let was_named = !is_removed_now && before.stack(comparison.stack).is_some();
+    let target = past.target.clone();
+    let program = find_program(&past.image);
+    let may_succeed = |used: &&&Use| !was_named || find_program(&used.image) == program;
+    if let Some(heir) = successors.heirs.get(&(&*past.root, &*past.target)).filter(may_succeed) {
         return find_moved_volume(comparison, past, heir);
     }
-    if successors.taken_over.contains(&*past.root) || comparison.index_writers().contains_key(&past.root) {
-        return None;
-    }
-    let target = past.target.clone();
-    let at_target = successors.new_targets.get(&*past.target);
     // The same program under another name looks for the data at its image's path, which no file shows.
-    let namesake = successors.new_programs.get(find_program(&past.image)).filter(|_| !past.is_in_file);
+    let namesake = successors.new_programs.get(program).filter(|_| !past.is_in_file);
     let effect = if is_removed_now {
         DataEffect::new(&past.service, &past.data, EffectKind::LeftBehind { target })
+    } else if before.find_data(&past.data)?.is_dismissed(NoticeKind::LeftBehind) {
+        return None;
     } else {
+        let at_target = successors.new_targets.get(&*past.target).filter(may_succeed);
         let service = namesake.copied().or(at_target.map(|used| &used.service))?;
         let replacement = at_target.filter(|used| used.service == *service).map(|used| used.data.clone());
         DataEffect::new(service, &past.data, EffectKind::OtherData { target, replacement })
     };
-    Some(DataEffect { is_shown_by_file: namesake.is_none(), ..effect })
+    if successors.taken_over.contains(&*past.root) || comparison.index_writers().contains_key(&past.root) {
+        return None;
+    }
+    Some(DataEffect { is_shown_by_file: was_named || namesake.is_none(), ..effect })
 }
 
 /// Returns the effects on what replicas have written to their image's paths. That data is in no volume.

@@ -18,23 +18,26 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     for (name, service) in users {
         let Some(old) = before.volume(name).filter(|old| !old.removing) else { continue };
         let data = DataId::Volume(old.name.clone());
-        // A backup shows that somebody needs the data, also before its node has reported a write.
-        if !before.may_be_written(&data) && old.backups.last_good.is_none() {
-            continue;
-        }
+        let has_data = before.may_be_written(&data) || old.backups.last_good.is_some();
         let mut add = |kind| effects.push(DataEffect::new(service, &data, kind));
         let Some(new) = after.volume(name).filter(|new| !new.removing) else {
-            add(EffectKind::Deleted);
+            if has_data {
+                add(EffectKind::Deleted);
+            }
             continue;
         };
-        if let Some(policy) = before.active_backup_policy(old)
+        // Backups only pause during a `down`.
+        let returns = before.stack(comparison.stack).is_none() && after.find_declaring_stack(new).is_some();
+        let policy = if returns { old.spec.backup.as_deref() } else { before.active_backup_policy(old) };
+        // They are also for what is written later.
+        if let Some(policy) = policy
             && after
                 .active_backup_policy(new)
                 .is_none_or(|kept| kept.schedule.is_none() && policy.schedule.is_some())
         {
             add(EffectKind::BackupEnds);
         }
-        if old.spec.standby.is_some() && new.spec.standby.is_none() {
+        if has_data && old.spec.standby.is_some() && new.spec.standby.is_none() {
             add(EffectKind::StandbyEnds);
         }
     }

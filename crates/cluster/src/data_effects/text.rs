@@ -14,7 +14,9 @@ impl EffectKind {
         match self {
             EffectKind::Deleted => "deleted",
             EffectKind::VolumeMoved { .. } => "volume-moved",
+            EffectKind::VolumeCovers { .. } => "volume-covers",
             EffectKind::OtherData { .. } => "other-data",
+            EffectKind::OtherTarget { .. } => "other-target",
             EffectKind::LeftBehind { .. } => "left-behind",
             EffectKind::LeftOnNodes => "left-on-nodes",
             EffectKind::OtherNode { .. } => "other-node",
@@ -33,7 +35,9 @@ impl EffectKind {
     pub fn find_target(&self) -> Option<&str> {
         match self {
             EffectKind::VolumeMoved { target, .. }
+            | EffectKind::VolumeCovers { target }
             | EffectKind::OtherData { target, .. }
+            | EffectKind::OtherTarget { target, .. }
             | EffectKind::LeftBehind { target }
             | EffectKind::OtherNode { target, .. }
             | EffectKind::OtherStack { target, .. }
@@ -63,8 +67,22 @@ impl DataEffect {
                 "{behind}, because the new image no longer declares that path; to keep the data, {} there",
                 self.advise_mount(state)
             ),
+            EffectKind::VolumeCovers { .. } => format!(
+                "{behind}, and it starts empty there, because the new image declares that path; to keep the data, \
+                 give that subdirectory a mount of its own"
+            ),
+            EffectKind::OtherData { replacement: Some(other), .. } if *other == self.data => {
+                format!(
+                    "{behind}, and it gets another part of it; to keep the data, mount the earlier part there"
+                )
+            }
+            EffectKind::OtherTarget { new_target, .. } => format!(
+                "it no longer has the data of {data} in {target}, but in {}; it starts empty, unless its program \
+                 looks there",
+                escape_value(new_target)
+            ),
             EffectKind::OtherData { replacement, .. } => {
-                let found = describe_replacement(state, &self.data, replacement.as_ref());
+                let found = describe_replacement(state, replacement.as_ref());
                 format!("{behind}, and it {found}; to keep the data, {} there", self.advise_mount(state))
             }
             EffectKind::LeftBehind { .. } => format!(
@@ -120,19 +138,23 @@ impl DataEffect {
     fn advise_mount(&self, state: &State) -> String {
         let name = escape_value(self.data.as_str());
         let DataId::Volume(volume) = &self.data else { return format!("mount {name}") };
-        let volume = state.volume(volume).filter(|volume| volume.stack.as_ref() == Some(&self.service.stack));
-        match volume.and_then(|volume| volume.spec.directory.as_ref()) {
-            Some(directory) => format!("mount {}", escape_value(&directory.path)),
-            None => format!("mount a volume with \"name: {name}\""),
+        match state.volume(volume).and_then(|volume| Some((volume, volume.spec.directory.as_ref()?))) {
+            Some((volume, directory)) if volume.stack.as_ref() == Some(&self.service.stack) => {
+                format!("mount {}", escape_value(&directory.path))
+            }
+            // The copy of a project's path has its files one level down.
+            Some((volume, _)) if volume.spec.is_directory() => {
+                format!("mount the part \"subpath: content\" of a volume with \"name: {name}\"")
+            }
+            _ => format!("mount a volume with \"name: {name}\""),
         }
     }
 }
 
-fn describe_replacement(state: &State, data: &DataId, replacement: Option<&DataId>) -> String {
+fn describe_replacement(state: &State, replacement: Option<&DataId>) -> String {
     let Some(other) = replacement else { return "starts empty there".to_owned() };
     let name = escape_value(&other.to_string());
     match other {
-        _ if other == data => "gets another part of it".to_owned(),
         // Only its node knows what a directory has, for example after a `mv`.
         DataId::Path(_) => format!("gets what {name} has on its node"),
         DataId::Volume(_) if state.may_be_written(other) => format!("gets the data of {name}"),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     directories::list_outer_paths,
-    model::{DataId, DataRecord, DataWriter, ServiceName},
+    model::{DataId, DataRecord, DataWriter, ServiceName, Slot},
     state::State,
 };
 use std::{
@@ -72,7 +72,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             )
         } else if matches!(used.data, DataId::Path(_)) {
             // A directory around or within written data has no record of its own.
-            (None, true)
+            (None, !has_mounted(before, used))
         } else {
             continue;
         };
@@ -104,6 +104,15 @@ fn is_same_program(first: &str, second: &str) -> bool {
 /// Returns whether a service exists, and is not scaled to zero for good.
 fn has_tasks(state: &State, name: &ServiceName) -> bool {
     state.service_named(name).is_some_and(|service| count_most_tasks(service) != Some(0))
+}
+
+/// Returns whether the service of `used` has that writable mount in `state`, written or not.
+fn has_mounted(state: &State, used: &Use) -> bool {
+    state.service_named(&used.service).is_some_and(|service| {
+        let container = &service.spec.template.container;
+        let mounts = state.list_data_mounts(&service.name, container, used.slot.unwrap_or(Slot::Replica(1)));
+        mounts.iter().any(|mount| mount.is_writable && mount.data == used.data)
+    })
 }
 
 fn list_recorded<'a>(comparison: &Comparison<'a>, used: &Use) -> &'a [DataWriter] {

@@ -9,7 +9,10 @@
 
 use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
 use crate::{
-    model::{ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName, ServiceSpec, StackSpec},
+    model::{
+        Condition, DataId, DataRecord, ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName,
+        ServiceSpec, StackSpec,
+    },
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeMap;
@@ -43,7 +46,66 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
             wanted.template.container.image = image;
         }
     }
+    keep_versions_of_data(state, spec, &mut notes);
     notes
+}
+
+/// Gives a service that is created, as after a `down` or a rename, the version to which automatic updates have
+/// brought its data. Its migrations get that version too.
+fn keep_versions_of_data(state: &State, spec: &mut StackSpec, notes: &mut Notes) {
+    let mut images = BTreeMap::new();
+    for (name, wanted) in &spec.services {
+        let service = ServiceName::new(&spec.name, name);
+        let policy = find_policy(state, wanted).filter(|policy| !policy.report_only);
+        let Some(range) = policy.and_then(|policy| policy.find_range()) else { continue };
+        if state.service_named(&service).is_some() {
+            continue;
+        }
+        let image = &wanted.template.container.image;
+        let Some(written) = find_written_image(state, spec, &service, wanted) else { continue };
+        if !range.is_successor(ImageParts::split(image).tag, ImageParts::split(written).tag) {
+            continue;
+        }
+        let awaited = wanted.depends_on.iter().filter(|(_, needed)| needed.condition == Condition::Completed);
+        let has_image =
+            |job: &&String| spec.services.get(*job).is_some_and(|job| job.template.container.image == *image);
+        let jobs = awaited.map(|(job, _)| job).filter(has_image);
+        images.extend(jobs.chain([name]).map(|name| (name.clone(), written)));
+        let command = CommandLine::wharf(["update", &service.to_string(), "--image", image.as_str()]);
+        let note = format!(
+            "it gets version {}, because that is in its range and has written its data; to take the image of the \
+             file: {command}",
+            ImageParts::split(written).tag
+        );
+        notes.push((service, note));
+    }
+    for (name, image) in images {
+        if let Some(wanted) = spec.services.get_mut(&name) {
+            image.clone_into(&mut wanted.template.container.image);
+        }
+    }
+}
+
+/// Returns the last image of the repository of `wanted` that has written the data of a new service. That may be
+/// an image volume which still has the name of a service that `spec` no longer has.
+fn find_written_image<'a>(
+    state: &'a State,
+    spec: &StackSpec,
+    service: &ServiceName,
+    wanted: &ServiceSpec,
+) -> Option<&'a str> {
+    let mounted = state.list_writable_data(service, wanted, &[wanted]);
+    let own = mounted.keys().filter_map(|data| state.find_data(data));
+    let is_left = |data: &DataId| {
+        let mount = state.volume(data.as_str()).and_then(|volume| volume.image_mount.as_deref());
+        mount.is_some_and(|mount| !spec.services.contains_key(&*mount.service.service))
+    };
+    let left = state.list_data_written_by(&spec.name).filter(|(data, _)| is_left(data));
+    let repository = ImageParts::split(&wanted.template.container.image).repository;
+    let writers = own.chain(left.map(|(_, record)| record)).flat_map(DataRecord::list_writers);
+    let writers = writers
+        .filter(|writer| !writer.is_run() && ImageParts::split(&writer.image).repository == repository);
+    writers.max_by_key(|writer| writer.task).map(|writer| &*writer.image)
 }
 
 /// Keeps the running image of each service for which `find_reason` finds a reason, except for `jobs`. Returns

@@ -91,6 +91,9 @@ fn each_kind_of_storage_has_the_same_effects() {
         check(vec![("db", db("db:2"))], &["db another-image"]);
         check(vec![("postgres", db("db:2"))], &["postgres another-image"]);
         check(vec![("db", create_service("db:1", other))], &["db other-data"]);
+        let typo =
+            modify(db("db:1"), |spec| "/dta".clone_into(&mut spec.template.container.mounts[0].target));
+        check(vec![("db", typo)], &["db other-target"]);
         check(vec![("db", replicated("db:1", 1))], &["db left-behind"]);
         check(vec![("web", replicated("web:1", 1))], &["db left-behind"]);
         check(vec![("db", db("db:1")), ("copy", db("db:1"))], &["copy another-writer"]);
@@ -112,7 +115,7 @@ fn the_record_tells_what_a_removed_stack_has_used_last() {
         write(&mut world, DB);
         take_down(&mut world);
         let check = |name, spec, expected: &[&str]| {
-            assert_eq!(predict(&world, vec![(name, spec)]), expected, "{source}")
+            assert_eq!(predict(&world, vec![(name, spec)]), expected, "{source}");
         };
         check("db", create_service("db:1", source), &NONE);
         check("db", create_service("db:2", source), &["db another-image"]);
@@ -147,6 +150,16 @@ fn another_stack_is_a_further_writer_of_a_directory_around_the_data() {
     assert_eq!(staging("/srv/db/inner"), ["db another-writer"]);
     assert_eq!(staging("/srv/db2"), NONE);
     assert_eq!(staging("/"), NONE);
+}
+
+#[test]
+fn an_unwritten_mount_within_written_data_is_a_further_writer_only_once() {
+    let services =
+        || vec![("db", create_service("db:1", PATH)), ("proxy", create_service("proxy:1", "/srv/db/tls"))];
+    let mut world = start(vec![("db", create_service("db:1", PATH))]);
+    assert_eq!(predict(&world, services()), ["proxy another-writer"]);
+    world.apply("shop", services()).unwrap();
+    assert_eq!(predict(&world, services()), NONE);
 }
 
 #[test]
@@ -202,7 +215,8 @@ fn no_file_shows_that_an_image_moves_its_volume() {
     let world = start(vec![("db", create_service("db:1", VOLUME))]);
     let named = || create_service("db:2", VOLUME);
     assert_eq!(update(&world, named(), "/other"), ["db volume-moved!", "db another-image"]);
-    for harmless in ["", "/data /cache"] {
+    assert_eq!(update(&world, named(), "/data /data/tables"), ["db volume-covers!", "db another-image"]);
+    for harmless in ["", "/data /cache", "/data /database"] {
         assert_eq!(update(&world, named(), harmless), ["db another-image"]);
     }
 }
@@ -233,6 +247,29 @@ fn the_volume_of_an_image_is_lost_unseen_only_if_its_program_goes_on() {
         spec.template.container.disposable_paths.insert("/data".to_owned());
     });
     assert_eq!(predict(&world, vec![("db", disposable)]), ["db left-behind"]);
+}
+
+#[test]
+fn two_services_that_swap_their_names_lose_their_data() {
+    let mut world = start_with_image_volume();
+    let (bare, named) = (|| replicated("db:1", 1), || create_service("db:1", VOLUME));
+    apply(&mut world, create_stack("shop", vec![("db", bare()), ("cache", named())]));
+    write(&mut world, "shop/cache");
+    let swapped = create_stack("shop", vec![("db", named()), ("cache", bare())]);
+    assert_eq!(predict_with(&world, swapped, &[("db:1", "/data")]), ["cache other-data", "db other-data!"]);
+}
+
+#[test]
+fn a_rename_in_two_steps_is_named_again_when_its_service_starts_empty() {
+    let web = || ("web", replicated("web:1", 1));
+    let named = (start(vec![("db", create_service("db:1", VOLUME))]), create_service("db:1", "shop_other"));
+    for (mut world, renamed) in [named, (start_with_image_volume(), replicated("db:1", 1))] {
+        apply(&mut world, create_stack("shop", vec![web()]));
+        assert_eq!(predict(&world, vec![web(), ("cache", create_service("cache:1", "shop_cache"))]), NONE);
+        assert_eq!(predict(&world, vec![web(), ("postgres", renamed.clone())]), ["postgres other-data"]);
+        apply(&mut world, create_stack("shop", vec![web(), ("postgres", renamed.clone())]));
+        assert_eq!(predict(&world, vec![web(), ("postgres", renamed)]), NONE);
+    }
 }
 
 #[test]
@@ -285,6 +322,9 @@ fn backups_and_standbys_end_with_their_keys_or_their_declaration() {
     for volume in [None, Some(VolumeSpec::default()), Some(external), back_up(None)] {
         assert_eq!(predict_with(&world, declare(volume), &[]), ["db backup-ends"]);
     }
+    take_down(&mut world);
+    assert_eq!(predict_with(&world, declare(hourly()), &[]), NONE);
+    assert_eq!(predict_with(&world, declare(Some(VolumeSpec::default())), &[]), ["db backup-ends"]);
 
     let standby = Some(StandbyPolicy { max_loss: Millis::from_secs(60) });
     apply(&mut world, declare(Some(VolumeSpec { standby, ..VolumeSpec::default() })));

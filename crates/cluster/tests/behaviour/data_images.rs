@@ -7,9 +7,9 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     data_effects::{DeclaredVolumes, apply_command},
-    image_updates::{Stage, assess, create_update, find_data_obstacle, find_due_image},
+    image_updates::{Stage, assess, create_update, find_data_obstacle, find_due_image, keep_followed_images},
     intent::list_data_images,
-    model::{DataFinding, ImageCheckResult, PullPolicy, ServiceSpec, StackSpec},
+    model::{DataFinding, ImageCheckResult, ImagePolicy, PullPolicy, ServiceSpec, StackSpec},
 };
 
 fn start(finding: DataFinding, db: ServiceSpec) -> World {
@@ -49,6 +49,26 @@ fn written_data_keeps_its_image_after_a_rename_and_after_down_until_the_tag_chan
 }
 
 #[test]
+fn neither_down_nor_a_rename_undoes_an_automatic_update_of_written_data() {
+    let follow = |image: &str| {
+        let policy = ImagePolicy { follow: "1.x".to_owned(), ..ImagePolicy::default() };
+        modify(create_writer(image, "shop_data"), |spec| spec.image_policy = Some(Box::new(policy)))
+    };
+    let mut world = start(DataFinding::Written, follow("db:1.2@new"));
+    let choose = |world: &World, name: &str, image: &str| {
+        let services = [(name.to_owned(), follow(image))].into();
+        let mut spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        keep_followed_images(&world.state, &mut spec);
+        spec.services[name].template.container.image.clone()
+    };
+    assert_eq!(choose(&world, "postgres", "db:1.1@old"), "db:1.2@new");
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(60_000);
+    assert_eq!(choose(&world, "db", "db:1.1@old"), "db:1.2@new");
+    assert_eq!(choose(&world, "db", "db:1.3@newer"), "db:1.3@newer");
+}
+
+#[test]
 fn unwritten_data_holds_no_image() {
     let world = start(DataFinding::Unwritten, create_writer("db:latest@old", "shop_data"));
     assert_eq!(find_kept(&world, "db", create_writer("db:latest@new", "shop_data")), None);
@@ -64,12 +84,16 @@ fn an_image_follows_its_tag_if_it_is_the_users_own_or_the_file_says_so() {
         world
             .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
             .unwrap();
+        let (host, default) = ("other:5000".to_owned(), Some(true));
+        world
+            .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default, cache: None })
+            .unwrap();
         find_kept(&world, "db", modify(create_writer(&format!("{repository}@new"), "shop_data"), change))
             .is_some()
     };
     assert!(!is_kept("own:5000/shop/app", |_| ()));
     assert!(is_kept("own:5000/docker.io/library/db", |_| ()), "the cache has only copied it");
-    assert!(is_kept("other:5000/shop/app", |_| ()));
+    assert!(is_kept("other:5000/shop/app", |_| ()), "the default registry may be a mirror");
     assert!(!is_kept("db", |spec| spec.rollback_hints.is_built = true));
     assert!(!is_kept("db", |spec| spec.template.container.pull_policy = PullPolicy::Always));
     assert!(!is_kept("db", |spec| spec.image_policy = Some(Box::default())));
@@ -93,6 +117,7 @@ fn an_automatic_update_to_an_image_with_another_volume_waits_for_a_person() {
         find_data_obstacle(&world.state, &after, "shop", &declared)
     };
     assert_eq!(find_obstacle("/data"), None);
+    assert!(find_data_obstacle(&world.state, &after, "shop", &DeclaredVolumes::new()).is_some());
     let obstacle = find_obstacle("/other").unwrap();
     record(&mut world, obstacle);
     world.recreate_replica();
