@@ -89,7 +89,11 @@ fn explain_if_new(
 fn explain_runs(before: &State, after: &State, job: &Service) -> Vec<(NoteKind, Option<String>)> {
     let explain_start = |_: &State, job: &Service| {
         if !job.spec.parameters.is_empty() {
-            Some(format!("it does not run now, but on request: wharf job start {}", job.name))
+            let defaults = &job.spec.template.container.environment;
+            let needed = job.spec.parameters.iter().filter(|name| !defaults.contains_key(*name));
+            let command = CommandLine::wharf(["job", "start", job.name.to_string().as_str()])
+                .args(needed.map(|name| format!("{name}=VALUE")));
+            Some(format!("it does not run now, but on request: {command}"))
         } else if job.spec.active_schedule().is_some() {
             Some("it does not run now, but at the times of its schedule".to_owned())
         } else {
