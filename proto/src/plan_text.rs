@@ -68,8 +68,7 @@ pub fn format_plan(style: &impl PlanStyle, stack: &str, plan: &PlanStackResponse
     lines.extend(format_placements(style, &plan.placements));
     lines.extend(others.iter().map(|remark| format_remark(style, remark)));
     if plan.has_unshown_loss {
-        let text =
-            "The files do not show the loss that the first warnings name, so --yes does not accept it.";
+        let text = "The files do not show the loss that the first warnings name, so it needs --accept-loss.";
         lines.push(style.wrap_parts("", 2, &[(Tone::Bad, text)]));
     }
     if !has_changes(plan) {
