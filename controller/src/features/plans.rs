@@ -26,7 +26,7 @@ mod requests;
 mod unmentioned;
 
 pub use change::Change;
-pub use effects::{check_losses, check_plan, describe_scaling};
+pub use effects::{check_losses, check_plan, describe_data_effects};
 pub use image_volumes::ImageReader;
 pub(crate) use image_volumes::NodeImages;
 pub use requests::{StackApplication, prepare_application};

@@ -330,7 +330,7 @@ async fn an_older_client_that_waits_learns_that_its_release_was_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scaling_by_the_whole_spec_warns_of_a_second_writer() {
+async fn scaling_by_the_whole_spec_and_the_removal_of_a_service_name_their_effects_on_data() {
     let cluster = Cluster::start(1).await;
     cluster.wait_for_newest_level().await;
     let _agent = Agent::start(&cluster, "one").await;
@@ -358,4 +358,12 @@ async fn scaling_by_the_whole_spec_warns_of_a_second_writer() {
     };
     let plan = client.apply_service(request).await.unwrap().into_inner().plan.unwrap_or_default();
     assert!(plan.notes.iter().any(|note| note.text.contains("up to 2 tasks write")), "{plan:?}");
+
+    let request = v1::RemoveServiceRequest {
+        request_id: new_request_id(),
+        service: "shop/web".to_owned(),
+        volumes: false,
+    };
+    let notes = client.remove_service(request).await.unwrap().into_inner().notes;
+    assert!(notes.iter().any(|note| note.text.contains("stays behind in volume shop_data")), "{notes:?}");
 }

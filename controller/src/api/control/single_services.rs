@@ -12,7 +12,7 @@ use crate::{
     access::{Call, audit},
     core::propose::{WriteError, parse_request_id},
     features::plans::{
-        Change, check_plan, describe_scaling,
+        Change, check_plan, describe_data_effects,
         legacy_clients::{keep_allowed_sources, keep_container_settings},
     },
 };
@@ -73,7 +73,7 @@ pub(super) async fn apply(call: &Call, request: ApplyServiceRequest) -> Result<A
             Mode::Replicated { replicas } => vec![(service.clone(), replicas)],
             _ => Vec::new(),
         };
-        let notes = describe_scaling(&call.to_requester(), &state, &Command::ScaleServices { replicas });
+        let notes = describe_data_effects(&call.to_requester(), &state, &Command::ScaleServices { replicas });
         (!notes.is_empty()).then(|| PlanStackResponse { notes, ..PlanStackResponse::default() })
     } else {
         let change = Change::Service { name: service.clone(), spec, expected_version };

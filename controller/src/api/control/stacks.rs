@@ -10,7 +10,7 @@ use super::{
 use crate::{
     access::{Call, audit, write_request::write},
     features::{
-        plans::{describe_scaling, prepare_application},
+        plans::{describe_data_effects, prepare_application},
         projects,
     },
 };
@@ -76,7 +76,15 @@ pub(super) async fn remove_service(
     request: RemoveServiceRequest,
 ) -> Result<WriteResponse, Status> {
     let service = parse_service_name(&request.service)?;
-    write(call, &request.request_id, Command::RemoveService { service, volumes: request.volumes }).await
+    write_with_notes(call, &request.request_id, Command::RemoveService { service, volumes: request.volumes })
+        .await
+}
+
+/// Makes a change that has no plan, and returns its effects on data.
+async fn write_with_notes(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
+    let before = call.published.state();
+    let response = write(call, request_id, command.clone()).await?;
+    Ok(WriteResponse { notes: describe_data_effects(&call.to_requester(), &before, &command), ..response })
 }
 
 pub(super) async fn scale_services(
@@ -91,9 +99,7 @@ pub(super) async fn scale_services(
         .iter()
         .map(|(name, number)| Ok((parse_service_name(name)?, *number)))
         .collect::<Result<_, Status>>()?;
-    let (before, command) = (call.published.state(), Command::ScaleServices { replicas });
-    let response = write(call, &request.request_id, command.clone()).await?;
-    Ok(WriteResponse { notes: describe_scaling(&call.to_requester(), &before, &command), ..response })
+    write_with_notes(call, &request.request_id, Command::ScaleServices { replicas }).await
 }
 
 pub(super) async fn restart_service(

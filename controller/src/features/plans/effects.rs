@@ -87,13 +87,22 @@ pub fn check_plan(plan: &PlanStackResponse) -> Result<(), Status> {
     )))
 }
 
-/// Returns the notes about a change of the numbers of replicas, which has no plan. `state` is that before
+/// Returns the notes about scaling or the removal of a service, which have no plan. `state` is that before
 /// the change.
 #[must_use]
-pub fn describe_scaling(requester: &Requester<'_>, state: &State, command: &Command) -> Vec<PlannedNote> {
-    let Command::ScaleServices { replicas } = command else { return Vec::new() };
-    let scaled = replicas.iter().filter_map(|(name, _)| state.service_named(name));
-    let writers = scaled.filter(|service| service.writes_data(service.template_version));
+pub fn describe_data_effects(
+    requester: &Requester<'_>,
+    state: &State,
+    command: &Command,
+) -> Vec<PlannedNote> {
+    let names = match command {
+        Command::ScaleServices { replicas } => Vec::from_iter(replicas.iter().map(|(name, _)| name)),
+        Command::RemoveService { service, volumes: false } => vec![service],
+        _ => Vec::new(),
+    };
+    let changed =
+        names.into_iter().filter_map(|name| state.service_named(name)).filter(|service| !service.is_run());
+    let writers = changed.filter(|service| service.writes_data(service.template_version));
     let stacks: BTreeSet<&str> = writers.map(|service| &*service.name.stack).collect();
     if stacks.is_empty() {
         return Vec::new();

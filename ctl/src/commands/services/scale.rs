@@ -1,6 +1,9 @@
 //! `wharf scale`: changes the number of replicas of services.
 
-use crate::commands::stacks::follow::{self, Scope};
+use crate::commands::stacks::{
+    follow::{self, Scope},
+    plan::print_warnings,
+};
 use crate::{
     cli::Scale,
     client::{Client, request_id},
@@ -9,7 +12,6 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 use wharf_proto::v1::ScaleServicesRequest;
-use wharf_units::text::clean_message_line;
 
 /// Sets the number of replicas of services, and waits until the tasks run.
 ///
@@ -28,9 +30,7 @@ pub(crate) async fn scale(client: &Client, args: Scale, wait_timeout: Duration) 
     let before = follow::record_state_of_services(client, &scaled).await?;
     let request = ScaleServicesRequest { request_id: request_id(), replicas };
     let response = client.write(request, async |mut api, request| api.scale_services(request).await).await?;
-    for note in &response.notes {
-        eprintln!("warning: {}", clean_message_line(&format!("{}: {}", note.service, note.text)));
-    }
+    print_warnings(&response.notes);
     if args.detach {
         return Ok(());
     }

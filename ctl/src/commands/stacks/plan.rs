@@ -12,8 +12,9 @@ use std::io::{Write as _, stdout};
 use wharf_client::{apply::Stack, plan::PlannedStack};
 use wharf_proto::{
     plan_text::format_plan,
-    v1::{PlanIntent, PlanStackResponse},
+    v1::{PlanIntent, PlanStackResponse, PlannedNote},
 };
+use wharf_units::text::clean_message_line;
 
 /// Shows the changes that `wharf apply` would make. Calls `open_client` only if the Compose files are valid,
 /// so that errors in them are reported even without a cluster.
@@ -82,6 +83,13 @@ pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Resu
         ));
     }
     Ok(())
+}
+
+/// Prints the notes about a change that has no plan.
+pub(crate) fn print_warnings(notes: &[PlannedNote]) {
+    for note in notes {
+        eprintln!("warning: {}", clean_message_line(&format!("{}: {}", note.service, note.text)));
+    }
 }
 
 /// Prints a plan as text.

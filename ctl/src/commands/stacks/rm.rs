@@ -13,7 +13,7 @@ use crate::{
 use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
-    v1::{GetRequest, Kind, RemoveStackRequest, Service, Volume},
+    v1::{GetRequest, Kind, RemoveServiceRequest, RemoveStackRequest, Service, Volume},
 };
 use wharf_units::CommandLine;
 
@@ -256,8 +256,19 @@ impl RemovalTarget {
                     .await
                     .map(drop)
             }
-            // Nothing is printed here. The caller reports these removals when their tasks have stopped.
-            Kind::Stack | Kind::Service => request_removal(client, self.description, &self.name).await,
+            // The caller reports these removals when their tasks have stopped.
+            Kind::Stack => request_removal(client, self.description, &self.name).await,
+            Kind::Service => {
+                let request = RemoveServiceRequest {
+                    request_id: request_id(),
+                    service: self.name.clone(),
+                    volumes: false,
+                };
+                let response =
+                    client.write(request, async |mut api, request| api.remove_service(request).await).await?;
+                super::plan::print_warnings(&response.notes);
+                Ok(())
+            }
             _ => remove_object(client, self.description, &self.name).await,
         }
     }
