@@ -131,6 +131,12 @@ fn tasks_and_backups_wait_for_their_disk_or_for_a_user() {
     wait_for_missing(&cluster, 2);
     cluster.expect_refusal("volume backup shop_media", "is missing on a1");
     assert!(!Path::new(&db).exists() && cluster.running_tasks("shop/photos").is_empty());
+    // Another kind of mount does not end the wait for the same directory.
+    let other =
+        format!("name: other\nservices:\n  db: {{image: '{image}', {IDLE}, volumes: ['{media}:/data']}}\n");
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("other.yaml", &other)]);
+    wait_for_missing(&cluster, 3);
+    cluster.run_line("down other --yes");
     disk.mount();
     expect_rows(&cluster);
     wait_for_missing(&cluster, 0);

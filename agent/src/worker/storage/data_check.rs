@@ -13,6 +13,7 @@ use wharf_cluster::model::{DataFinding, DataId, TaskState};
 use wharf_units::CommandLine;
 use wharf_units::text::escape_value;
 
+use super::data_memory::identify_path;
 use super::mounted_volumes::keeps_files_of;
 use super::presence::{Loss, Memory, Precision, Visitor};
 use crate::spec::volume_data_dir;
@@ -97,6 +98,7 @@ impl Worker {
         (data, path): (&TaskData, &Path),
         precision: Precision,
     ) -> Option<io::Result<Option<Loss>>> {
+        let id = identify_path(path);
         let (worker, path, bound) = (self.clone(), path.to_owned(), self.locate_volume(&data.id));
         let (service, is_standalone) = (task.service_id.clone(), task.lifecycle().is_some());
         let is_run = task.is_run();
@@ -117,7 +119,7 @@ impl Worker {
             };
             check_path(memory, (&path, bound.as_deref()), &visitor, precision)
         };
-        self.data_memory.change(&data.id, visit).await
+        self.data_memory.change(&id, visit).await
     }
 
     /// Returns why a task cannot use a mount now. `has_run` is set if its program has run before.
@@ -161,7 +163,8 @@ impl Worker {
         let check = |memory: &mut Memory| {
             check_path(memory, (path, bound.as_deref()), &Visitor::Copy, Precision::Rough)
         };
-        match self.data_memory.change_here(&id, check)? {
+        self.data_memory.change_here(&id, |memory| path.clone_into(&mut memory.path));
+        match self.data_memory.change_here(&identify_path(path), check)? {
             // Only a task that waits can get an acceptance.
             Some(loss) => Err(io::Error::other(format!(
                 "the data of {id} is missing on {}: {}; bring it back, or restart a service that mounts it, and \
@@ -174,8 +177,8 @@ impl Worker {
     }
 
     /// Remembers the files that a restore has written to the `path` of a volume as its data. Blocks.
-    pub(super) fn remember_restore(&self, volume: &str, path: &Path) -> io::Result<()> {
-        self.data_memory.change_here(&DataId::Volume(volume.into()), |memory| {
+    pub(super) fn remember_restore(&self, path: &Path) -> io::Result<()> {
+        self.data_memory.change_here(&identify_path(path), |memory| {
             let restored = memory.look_at(path)?.sighting;
             // The undo of a failed restore brings back the empty directory that was there in place of the
             // data.

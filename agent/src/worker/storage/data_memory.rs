@@ -77,9 +77,14 @@ impl DataMemory {
         change_file(&self.locate(id), work)
     }
 
-    /// Forgets a volume that was removed.
-    pub(super) fn forget_volume(&self, name: &str) {
-        if let Err(error) = if_exists(fs::remove_file(self.locate(&DataId::Volume(name.into())))) {
+    /// Forgets a volume that was removed, and that a path has had its backups.
+    pub(super) async fn forget_volume(&self, name: &str) {
+        let file = self.locate(&DataId::Volume(name.into()));
+        let saved_path = read_file(&file).path;
+        if saved_path.is_absolute() {
+            self.change(&identify_path(&saved_path), |memory| memory.is_saved = false).await;
+        }
+        if let Err(error) = if_exists(fs::remove_file(file)) {
             tracing::warn!(volume = name, %error, "cannot forget the data of a removed volume");
         }
     }
@@ -96,6 +101,11 @@ impl DataMemory {
         // Only a path starts with a slash, so no volume has the same file.
         self.directory.join(format!("{}.json", blake3::hash(id.as_str().as_bytes()).to_hex()))
     }
+}
+
+/// Returns the name of the memory of a path. Bind mounts and volumes with that path share it.
+pub(super) fn identify_path(path: &Path) -> DataId {
+    DataId::parse(&path.to_string_lossy())
 }
 
 /// Returns the directories that slots have written, the latest first. Blocks, but looks at none of them.
@@ -156,17 +166,9 @@ fn change_file<T>(file: &Path, work: impl FnOnce(&mut Memory) -> T) -> T {
 }
 
 impl Memory {
-    /// Forgets what is about another path than `path`.
-    pub(super) fn select_path(&mut self, path: &Path) {
-        if self.path != path {
-            let acceptances = std::mem::take(&mut self.acceptances);
-            *self = Memory { path: path.to_owned(), acceptances, ..Memory::default() };
-        }
-    }
-
     /// Looks at the path of the data. Blocks.
     pub(super) fn look_at(&mut self, path: &Path) -> io::Result<Look> {
-        self.select_path(path);
+        path.clone_into(&mut self.path);
         look_at(path, self.sighting.as_ref().map(|seen| seen.names.as_slice()).unwrap_or_default())
     }
 }

@@ -20,6 +20,7 @@ use wharf_cluster::model::{DataFinding, DataId};
 use wharf_files::mount_table::read_mounts;
 use wharf_image::rootfs::file_copy::FileHandle;
 
+use super::data_memory::identify_path;
 use super::directories::is_on_network;
 use super::image_directories::hash_files;
 use super::mounts::open_image_directory;
@@ -196,13 +197,13 @@ impl Runner {
                     at: now(),
                 });
                 let examine = move |memory: &mut Memory| {
-                    memory.select_path(&examination.source);
+                    memory.path.clone_from(&examination.source);
                     if let Some(slot_use) = slot_use {
                         memory.add_use(slot_use);
                     }
                     examination.examine_path(memory)
                 };
-                memory.change(&data.id, examine).await
+                memory.change(&identify_path(path), examine).await
             }
         };
         // What does not answer in time counts as written, unless another examination follows.

@@ -88,7 +88,7 @@ pub(super) struct SlotUse {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Memory {
-    /// Path that `sighting` is about. A volume can be created again with another one.
+    /// Path that `sighting` is about. For a volume, the path of the node from which it was saved.
     pub(super) path: PathBuf,
     pub(super) sighting: Option<Sighting>,
     /// Data that was missing when a user chose other data.

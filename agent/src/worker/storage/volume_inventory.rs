@@ -170,7 +170,7 @@ impl Worker {
         // Fails only when the agent exits.
         let Removals { finished, missing } = removing.await.unwrap_or_default();
         for name in &missing {
-            self.data_memory.forget_volume(name);
+            self.data_memory.forget_volume(name).await;
             tracing::info!(volume = name, "removed a volume");
         }
         self.volumes.remove(&missing);

@@ -124,7 +124,7 @@ impl JobFiles {
         self.copy_tree(self.locate_files(source.to_owned()), data.clone())?;
         nix::unistd::syncfs(File::open(&data)?)?;
         let Some(node_path) = &self.node_path else { return Ok(()) };
-        self.worker.remember_restore(&self.name, Path::new(&node_path.path))
+        self.worker.remember_restore(Path::new(&node_path.path))
     }
 
     /// Copies a directory into an empty one, and verifies the copy.
