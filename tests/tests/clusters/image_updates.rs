@@ -99,7 +99,7 @@ fn services_follow_new_images() {
         "{described}"
     );
     let (_, problems) = cluster.run_err(&["status"]);
-    assert!(problems.contains("shop/web") && problems.contains("wait for a newer image"), "{problems}");
+    assert!(problems.contains("shop/web") && problems.contains("Wait for a newer image"), "{problems}");
 
     // Neither another leader nor the same file brings the failed image or the old version back.
     let tasks = list_tasks(&cluster);
