@@ -178,8 +178,8 @@ impl Client {
         self.apply_stack_with(spec, planned_version, /* accepts_loss */ false).await
     }
 
-    /// Works as [`Client::apply_stack`]. With `accepts_loss`, it also applies a plan with a loss that the files
-    /// do not show (`has_unshown_loss`).
+    /// Works as [`Client::apply_stack`]. With `accepts_loss`, it also applies a plan with a loss that the
+    /// files do not show (`has_unshown_loss`).
     ///
     /// # Errors
     /// As [`Client::apply_stack`].

@@ -4,7 +4,8 @@
 //! 1. When `is_check_due`, it asks the registry, and records the new images as *candidates*.
 //! 2. A candidate waits for its minimum age, the maintenance window, and a healthy service
 //!    (`find_due_image`).
-//! 3. Unless the update is a risk for data (`find_data_obstacle`), the leader backs up the volumes (`list_volumes_to_back_up`), and proposes the update (`create_update`).
+//! 3. Unless the update is a risk for data (`find_data_obstacle`), the leader backs up the volumes
+//!    (`list_volumes_to_back_up`), and proposes the update (`create_update`).
 //!
 //! `assess` describes this progress for users. An image is *skipped* once a rollback or a user has taken it
 //! away from the service, and is not installed automatically again. A *one-shot* service runs once for each

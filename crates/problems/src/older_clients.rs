@@ -1,5 +1,5 @@
-//! Tells the users of released clients that a remedy needs a newer one. Such a client only answers that it does
-//! not know the option, and these remedies are needed in emergencies.
+//! Tells the users of released clients that a remedy needs a newer one. Such a client only answers that it
+//! does not know the option, and these remedies are needed in emergencies.
 
 use wharf_proto::v1::Remedy;
 

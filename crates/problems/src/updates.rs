@@ -123,8 +123,9 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
     stack.list_ways_back().next().map(|release| release.number)
 }
 
-/// Removes the advice to return to a version of the service that has failed, or whose node is gone. If the return to another one
-/// risks data, its advice gets that condition, and the confirmation that the command needs.
+/// Removes the advice to return to a version of the service that has failed, or whose node is gone. If the
+/// return to another one risks data, its advice gets that condition, and the confirmation that the command
+/// needs.
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {

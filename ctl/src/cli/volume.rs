@@ -129,8 +129,8 @@ Examples:
     },
     /// Choose the version of files that both a container and the project have changed
     ///
-    /// The other version is deleted. A file keeps its owner, and one that the project has removed stays. If the
-    /// conflict has stopped an apply, the choice takes effect when you apply again.
+    /// The other version is deleted. A file keeps its owner, and one that the project has removed stays. If
+    /// the conflict has stopped an apply, the choice takes effect when you apply again.
     #[command(after_help = "\
 Example:
   wharf volume resolve shop_dir.config --keep project")]

@@ -52,8 +52,8 @@ pub(crate) fn keep_allowed_sources(changed: &mut ServiceSpec, known: &ServiceSpe
     }
 }
 
-/// Copies the steps of `pre_start` and the disposable paths in the same way, so that such a client's new image
-/// neither starts without its migrations, nor is tied to a node.
+/// Copies the steps of `pre_start` and the disposable paths in the same way, so that such a client's new
+/// image neither starts without its migrations, nor is tied to a node.
 pub(crate) fn keep_container_settings(changed: &mut ServiceSpec, known: &ServiceSpec) {
     let steps = &mut changed.template.container.hooks.pre_start;
     if steps.is_empty() {

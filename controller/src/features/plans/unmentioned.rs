@@ -140,8 +140,8 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
     })
 }
 
-/// Returns whether a plan with these effects begins with an omission. Naming another main file is a choice, so
-/// it only matters if something is lost.
+/// Returns whether a plan with these effects begins with an omission. Naming another main file is a choice,
+/// so it only matters if something is lost.
 pub(super) fn is_worth_naming(omission: &PlannedOmission, effects: &[DataEffect]) -> bool {
     omission.kind != MAIN_FILE
         || !omission.removed_services.is_empty()

@@ -187,7 +187,8 @@ async fn store(
     }
     let unshared = warn_if_unshared(job, &location, node, &id).await;
     let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
-    // A failure must not cost the cluster its backups of the state, so it is a warning, which becomes a problem.
+    // A failure must not cost the cluster its backups of the state, so it is a warning, which becomes a
+    // problem.
     let (images, registry_failure) = match Box::pin(store_registry(job, &repository, upload)).await {
         Ok(images) => (images, String::new()),
         Err(failure) => (String::new(), failure),

@@ -55,7 +55,8 @@ impl Monitoring {
         self.due.or(self.legacy.take_next_end())
     }
 
-    /// Records that the time of [`Monitoring::find_next_question`] has come. Returns whether a verdict is due.
+    /// Records that the time of [`Monitoring::find_next_question`] has come. Returns whether a verdict is
+    /// due.
     pub(super) fn take_question(&mut self) -> bool {
         self.due.take().is_some()
     }

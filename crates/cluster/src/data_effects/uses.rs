@@ -56,8 +56,8 @@ pub(super) struct Comparison<'a> {
     pub(super) after: &'a State,
     pub(super) stack: &'a str,
     declared: &'a DeclaredVolumes,
-    /// Writable uses of data that may be written: those of the stack's services, and the last ones of services
-    /// that are gone. They are sorted by service.
+    /// Writable uses of data that may be written: those of the stack's services, and the last ones of
+    /// services that are gone. They are sorted by service.
     pub(super) past: Vec<Use>,
     /// Uses of the stack's services after the change.
     pub(super) wanted: BTreeMap<UseKey, Use>,

@@ -90,8 +90,8 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     effects
 }
 
-/// Returns whether two names are one image. A build is named after its service, and keeps its digest when that
-/// is renamed.
+/// Returns whether two names are one image. A build is named after its service, and keeps its digest when
+/// that is renamed.
 fn is_same_image(first: &str, second: &str) -> bool {
     let digests = first.split_once('@').zip(second.split_once('@'));
     first == second || digests.is_some_and(|((_, first), (_, second))| first == second)

@@ -74,8 +74,8 @@ pub(crate) fn mount_current_volumes(state: &State, service: &Service, older: &mu
     older.mounts.extend(added);
 }
 
-/// Returns the volumes that the undo of `service` has made writable again, each with a service of the stack that
-/// has not changed, and so mounts only the project's files of that path.
+/// Returns the volumes that the undo of `service` has made writable again, each with a service of the stack
+/// that has not changed, and so mounts only the project's files of that path.
 #[must_use]
 pub fn list_unshared_volumes<'a>(state: &'a State, service: &Service) -> Vec<(&'a Volume, &'a Service)> {
     use RolloutState::{RollbackPaused, RolledBack, RollingBack};

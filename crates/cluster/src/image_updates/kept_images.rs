@@ -50,8 +50,8 @@ pub fn keep_followed_images(state: &State, spec: &mut StackSpec) -> Vec<(Service
     notes
 }
 
-/// Gives a service that is created, as after a `down` or a rename, the version to which automatic updates have
-/// brought its data. Its migrations get that version too.
+/// Gives a service that is created, as after a `down` or a rename, the version to which automatic updates
+/// have brought its data. Its migrations get that version too.
 fn keep_versions_of_data(state: &State, spec: &mut StackSpec, notes: &mut Notes) {
     let mut images = BTreeMap::new();
     for (name, wanted) in &spec.services {
@@ -86,8 +86,8 @@ fn keep_versions_of_data(state: &State, spec: &mut StackSpec, notes: &mut Notes)
     }
 }
 
-/// Returns the last image of the repository of `wanted` that has written the data of a new service. That may be
-/// an image volume which still has the name of a service that `spec` no longer has.
+/// Returns the last image of the repository of `wanted` that has written the data of a new service. That may
+/// be an image volume which still has the name of a service that `spec` no longer has.
 fn find_written_image<'a>(
     state: &'a State,
     spec: &StackSpec,

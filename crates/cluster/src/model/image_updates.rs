@@ -147,7 +147,8 @@ pub struct ImageSetback {
     pub at: Timestamp,
     /// Its reason.
     pub reason: String,
-    /// True if the update itself is a risk for data, so that a person has to make it. (Since feature level 9.)
+    /// True if the update itself is a risk for data, so that a person has to make it. (Since feature level
+    /// 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub needs_person: bool,
 }

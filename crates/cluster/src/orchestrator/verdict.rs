@@ -118,7 +118,8 @@ fn has_passed_check(service: &Service, task: &Task) -> bool {
 }
 
 /// Returns the running task of a server that is the last to be known to work, and the time from which it is.
-/// This is the verdict where no release waits for one, as after scaling. A passed health check is proof enough.
+/// This is the verdict where no release waits for one, as after scaling. A passed health check is proof
+/// enough.
 #[must_use]
 pub fn find_monitored_task(state: &State, service: &Service) -> Option<(TaskId, Timestamp)> {
     if service.spec.mode.is_job() {

@@ -227,7 +227,8 @@ fn explain_directories(before: &State, after: &State, service: &Service) -> Opti
         .flat_map(|number| after.directories_of(&service.name, number))
         .find(|directory| sources.contains(&&*directory.key.source))?;
     let key = &directory.key;
-    // The simulated nodes report nothing. A real one may have released the path, as a file or a network share.
+    // The simulated nodes report nothing. A real one may have released the path, as a file or a network
+    // share.
     let has_no_directory = |task: &Arc<Task>| {
         let (Slot::Replica(slot), Some(template)) = (task.slot, before.template_of(task)) else {
             return false;

@@ -313,8 +313,8 @@ fn find_started_spec<'a>(state: &'a State, stack: &'a Stack, name: &ServiceName)
 }
 
 /// Returns whether the image of `started` may have left data that the image of `restored` cannot read. The
-/// project's own build has not, because its migrations have to suit the previous release anyway. That does not
-/// hold for the programs of another base image. If the service `is_renamed`, so is its build.
+/// project's own build has not, because its migrations have to suit the previous release anyway. That does
+/// not hold for the programs of another base image. If the service `is_renamed`, so is its build.
 fn can_convert(started: &ServiceSpec, restored: &ServiceSpec, is_renamed: bool) -> bool {
     // `wharf update --image` keeps the hints, whatever image it names.
     let is_own_build = started.rollback_hints.is_built

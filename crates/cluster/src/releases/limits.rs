@@ -5,8 +5,8 @@ use super::{
     targets::{Limit, Limits, Scope, Targets},
 };
 
-/// Limits the return of the services that `risks` name. Returns false if no plan can avoid these risks, or the
-/// subject takes them. `is_automatic` is false if a user has asked for the rollback.
+/// Limits the return of the services that `risks` name. Returns false if no plan can avoid these risks, or
+/// the subject takes them. `is_automatic` is false if a user has asked for the rollback.
 pub(super) fn avoid_risks(
     scope: Scope<'_>,
     targets: &Targets,

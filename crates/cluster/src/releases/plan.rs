@@ -31,9 +31,9 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the rollback that takes the releases of `scope` back as far as that is safe for data, with what each
-/// service gets. `chosen` is the target of the subject, if a user has chosen a version. Without a `failure`, a
-/// user has asked for the rollback.
+/// Returns the rollback that takes the releases of `scope` back as far as that is safe for data, with what
+/// each service gets. `chosen` is the target of the subject, if a user has chosen a version. Without a
+/// `failure`, a user has asked for the rollback.
 ///
 /// # Errors
 /// When the state machine would reject it, for example because another stack has taken a port.

@@ -1,5 +1,5 @@
-//! Brings back the backups and standbys that undone releases have ended. A rollback ends none, so one that came
-//! later stays.
+//! Brings back the backups and standbys that undone releases have ended. A rollback ends none, so one that
+//! came later stays.
 
 use super::targets::Scope;
 use crate::{
@@ -8,7 +8,8 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Gives the declared `volumes` of a stack the backups and standbys that they had before the releases `undone`.
+/// Gives the declared `volumes` of a stack the backups and standbys that they had before the releases
+/// `undone`.
 pub(super) fn restore_protections(
     scope: Scope<'_>,
     undone: &BTreeSet<u64>,

@@ -31,7 +31,8 @@ pub struct ReconcileQueue {
     pub(crate) all: bool,
     /// True if all global services have to be reconciled now, because a node has changed.
     all_global: bool,
-    /// True if a writer may have left its data, so that the services with waiting tasks have to be reconciled.
+    /// True if a writer may have left its data, so that the services with waiting tasks have to be
+    /// reconciled.
     all_waiting: bool,
     /// True if the scheduler has to run. This is never reset: the leader's scheduler has a `ReconcileQueue`
     /// of its own, uses only this field of it, and replaces the queue after each run.
@@ -116,8 +117,8 @@ impl ReconcileQueue {
         self.all_waiting |= state.service(id).is_some_and(|service| service.may_leave_data());
     }
 
-    /// Adds the dependencies of a task's service that may stop next, and the successors to its data. Called when the task is stopping or has
-    /// ended.
+    /// Adds the dependencies of a task's service that may stop next, and the successors to its data. Called
+    /// when the task is stopping or has ended.
     pub(crate) fn add_stoppable_dependencies(&mut self, state: &State, id: TaskId) {
         let Some(task) = state.task(id) else { return };
         self.add_data_successors(state, task.service);

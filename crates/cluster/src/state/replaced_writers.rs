@@ -74,8 +74,8 @@ impl State {
         None
     }
 
-    /// Returns whether `task` hands data over to a service that its own service is waiting for. It then has to
-    /// stop before its successor can be placed, or the two services would wait for each other.
+    /// Returns whether `task` hands data over to a service that its own service is waiting for. It then has
+    /// to stop before its successor can be placed, or the two services would wait for each other.
     pub(crate) fn blocks_own_dependency(&self, task: &Task) -> bool {
         let Some(service) = self.service(task.service) else { return false };
         if self.level() < Level::WRITERS_BY_DATA

@@ -1,4 +1,5 @@
-//! Rollbacks and undos leave written data as it is, whatever the services are called and wherever the data is.
+//! Rollbacks and undos leave written data as it is, whatever the services are called and wherever the data
+//! is.
 
 use crate::{
     dependencies::add_dependency,

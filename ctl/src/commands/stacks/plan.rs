@@ -60,8 +60,8 @@ pub(super) fn add_choices(
     resolve_image: Option<ResolveImage>,
     has_built: bool,
 ) -> PlanIntent {
-    // A user who says how tags are resolved gets exactly the resulting images. But `changed` also resolves the
-    // tag of a database that was down or is renamed, and that asks for no new version.
+    // A user who says how tags are resolved gets exactly the resulting images. But `changed` also resolves
+    // the tag of a database that was down or is renamed, and that asks for no new version.
     let takes_new_data_images = matches!(resolve_image, Some(ResolveImage::Always | ResolveImage::Never));
     PlanIntent {
         has_built,
