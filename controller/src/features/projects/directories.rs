@@ -83,6 +83,10 @@ impl<'a> Staging<'a> {
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
         if let Some((last, new)) = previous_project.as_deref().zip(self.project.listing.as_ref()) {
             self.staged.last_apply = LastApply::compare(last, new);
+            // A user has named the stack of a Git source, whatever its checkout is called.
+            if self.project.is_relocated {
+                self.staged.last_apply.directory_name.clear();
+            }
         }
         let previous_layout = previous_project.as_ref().and_then(|listing| listing.layout.as_ref());
         let SeparatedBinds { excluded, candidates: binds } = self.separate_node_paths(spec, past, binds);

@@ -22,7 +22,7 @@ pub(crate) struct LastApply {
     pub(crate) origin: Origin,
     /// True if the two directories differ only in names that a program seems to have generated.
     pub(crate) is_like_pipeline: bool,
-    /// Name of the directory of the request's project.
+    /// Name of the directory of the request's project; empty if no client has that directory.
     pub(crate) directory_name: String,
 }
 
