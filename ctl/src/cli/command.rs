@@ -118,7 +118,7 @@ Examples:
     ///
     /// A task that exits is restarted according to the restart policy of its service.
     Kill(Kill),
-    /// Copy files between a running task or a volume and the local file system
+    /// Copy files between a running task or a volume, and this machine
     ///
     /// Write a path in a task as TASK:PATH, or as SERVICE:PATH for the first running task of a service. Use -
     /// to write a tar archive to standard output or to read one from standard input. Write ./NAME for a local

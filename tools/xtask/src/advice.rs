@@ -241,7 +241,7 @@ mod tests {
     /// Returns the entry of each command; `None` for one that cannot have any.
     fn list_entries(source: &str) -> Vec<Option<String>> {
         let templates = list_templates(source);
-        let found = templates.iter().flat_map(|(_, template)| list_advice(template));
+        let found = templates.iter().flat_map(|(_, template)| template.split('\n')).flat_map(list_advice);
         found.map(|advice| advice.is_distinctive().then(|| advice.format())).collect()
     }
 
