@@ -80,7 +80,8 @@ services: {worker: {profiles: [other, workers], restart: always, environment: {R
 #expect Down: @STACK/running = (nothing)
 services: {@STACK: {restart: always, environment: {REACH: db @STACK}}, web: {environment: {REACH_STACK: @STACK}}}
 --- # renamed-with-volume 7 renamed
-# The order is not compared, because Wharf starts `latter` while `former` still stops.
+#order rename: former exit < latter start
+#expect Rename: /order former exit < latter start = true
 #ask 10.88.0.32:1@N7
 #expect Rename: latter/files /volume = former (
 #expect Rename: web/reach former = nobody
