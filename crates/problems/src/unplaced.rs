@@ -8,7 +8,7 @@ use crate::{
     backups::{advise_empty_start, explain_stranded_volume},
     problem::{advise, offer_apply},
     standbys::explain_takeover,
-    volume_copies::advise_spare_copy,
+    volume_copies::{advise_spare_copy, find_missing_data},
 };
 
 /// What keeps a task from every node, as far as the state shows it.
@@ -18,6 +18,8 @@ pub enum UnplacedReason<'a> {
     StrandedVolume(StrandedVolume<'a>),
     /// Like `StrandedVolume`, and no other node meets its placement rules.
     PinnedToAbsentNode(StrandedVolume<'a>),
+    /// The directory of this volume has vanished on its node.
+    VanishedVolume(&'a str),
     /// One of its volumes is being moved, backed up or restored.
     BusyVolume,
     /// Its volumes are on different nodes. Each pair has a volume and its node. The first volume stays.
@@ -49,6 +51,12 @@ pub fn explain_unplaced(problem: &mut Problem, state: &State, reason: &UnplacedR
                 volume.node
             );
             problem.remedies.push(offer_apply(&text));
+        }
+        UnplacedReason::VanishedVolume(name) => {
+            if let Some(missing) = state.volume(name).and_then(|volume| find_missing_data(state, volume, now))
+            {
+                problem.remedies = missing.remedies;
+            }
         }
         UnplacedReason::BusyVolume => {
             Work::VolumeCopy.name().clone_into(&mut problem.planned);

@@ -81,7 +81,7 @@ pub(crate) fn find_waiting_choice(state: &State, volume: &Volume, now: Timestamp
 }
 
 /// Returns a problem if the data of a volume has vanished on its node.
-fn find_missing_data(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
+pub(crate) fn find_missing_data(state: &State, volume: &Volume, now: Timestamp) -> Option<Problem> {
     let mut vanished = volume.data.list_missing().filter(|id| volume.data.has_vanished_on(*id));
     let node = vanished.find_map(|id| state.node(id)).filter(|_| !volume.removing)?;
     let name = &volume.name;

@@ -318,6 +318,8 @@ fn the_advice_about_data_has_its_exact_path_and_ends_the_trouble() {
     }
     apply(&cluster.path("TEXT"), "first");
     wait_for_row();
+    // A node looks at the paths of a running task only every few seconds, but always at its end.
+    cluster.run_ok(&["restart", "odd/db"]);
 
     fs::rename(&path, cluster.path("away")).unwrap();
     cluster.run_ok(&["restart", "odd/db", "--detach"]);

@@ -158,6 +158,13 @@ fn find_unplaced_reason<'a>(
         return Some(UnplacedReason::BusyVolume);
     }
     let task = tasks.first()?;
+    let vanished = state.volumes_of(task).into_iter().find_map(|name| {
+        let volume = state.volume(&name)?;
+        volume.data.list_missing().any(|node| volume.data.has_vanished_on(node)).then_some(&*volume.name)
+    });
+    if let Some(name) = vanished {
+        return Some(UnplacedReason::VanishedVolume(name));
+    }
     let homes = list_volume_homes(state, task);
     if homes.windows(2).any(|pair| pair[0].1 != pair[1].1) {
         return Some(UnplacedReason::PartedVolumes(homes));

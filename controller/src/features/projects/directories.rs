@@ -373,7 +373,8 @@ impl<'a> Staging<'a> {
             matches!(content, SourceContent::Nothing)
         };
         // Only the node knows whether the image has a file at the target. Here, the names give a hint.
-        if is_missing && !self.has_node(&mount.volume) {
+        let is_found = self.contents.state.nodes_with_volume_data(&mount.volume).next().is_some();
+        if is_missing && !self.has_node(&mount.volume) && !is_found {
             let OfferedMount { source, target, .. } = offer;
             if has_file_names(Path::new(source), Path::new(target)) {
                 let warning = format!(

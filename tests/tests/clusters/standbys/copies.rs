@@ -159,6 +159,8 @@ fn a_plain_volume_whose_directory_vanishes_starts_empty_only_on_request() {
     let status = trial.wait_for_problem("failover-waiting");
     let command = format!("volume use {VOLUME} --node a1");
     assert!(status.contains(&command) && !directory.exists(), "{status}");
+    // The task may have got its node before the loss was known, so that it waits there.
+    assert!(!status.contains("Add or activate"), "{status}");
 
     trial.cluster.run_line(&command);
     let check = || trial.cluster.run(&["exec", "shop/db.1", "--", "test", "!", "-e", "/data/file"]);

@@ -12,13 +12,13 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, mkdirat, openat};
 use rustix::io::Errno;
-use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree, visit_tree};
 use wharf_proto::project::CONTENT_NAME;
 
 use super::{JobFiles, NodePath, check_free_space};
 use crate::volumes::mirror::{Replica, Scanner};
+use crate::worker::storage::data_memory::identify_path;
 use crate::worker::storage::mounted_volumes::mount_without_links;
 use crate::worker::storage::named_volumes::{IncomingVolume, list_mounts_below};
 
@@ -59,7 +59,7 @@ impl JobFiles {
         if if_exists(fs::symlink_metadata(path))?.is_some() {
             return Ok(());
         }
-        let id = DataId::Volume(self.name.as_str().into());
+        let id = identify_path(Path::new(path));
         let (now, seen) = self.worker.data_memory.change_here(&id, |memory| {
             memory.look_at(Path::new(path)).map(|look| (look.sighting, memory.sighting.clone()))
         })?;
