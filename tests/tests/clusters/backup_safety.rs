@@ -7,7 +7,7 @@ use nix::{
 };
 use serde_json::Value;
 use std::{
-    fs,
+    fs, io,
     net::TcpListener,
     path::PathBuf,
     process::{Command, Stdio},
@@ -47,6 +47,22 @@ fn find_orders(cluster: &Cluster, agent: usize) -> PathBuf {
 fn lose_node(cluster: &mut Cluster, agent: usize) {
     cluster.kill_agent(agent);
     cluster.run_line(&format!("node rm a{} --force --yes", agent + 1));
+}
+
+#[test]
+fn a_volume_on_a_nearly_full_disk_is_saved_while_its_programs_run() {
+    let agent_disk_size = Some(96 << 20);
+    let cluster =
+        Cluster::start_with(Options { controllers: 1, agents: 1, agent_disk_size, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    apply(&cluster, "shop", &image, &format!("repository: {}", create_repository(&cluster)));
+    let orders = fs::File::create(find_orders(&cluster, 0)).expect("create a file");
+    // Restic cannot compress these bytes, so its temporary file is larger than the free space.
+    let disk = nix::sys::statvfs::fstatvfs(&orders).expect("measure the disk");
+    let size = disk.blocks_available() * disk.fragment_size() - (3 << 20);
+    let mut random = io::Read::take(fs::File::open("/dev/urandom").expect("open a file"), size);
+    io::copy(&mut random, &mut &orders).expect("fill the disk");
+    cluster.run_line("volume backup shop_data --programs run");
 }
 
 #[test]

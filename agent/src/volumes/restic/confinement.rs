@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{Uid, User, chdir, pivot_root};
-use rustix::fs::{CWD, FileType, fstat};
+use rustix::fs::{CWD, FileType, fstat, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use tokio::process::Command;
 use wharf_cluster::backup::Repository;
@@ -40,6 +40,9 @@ const SYSTEM_PATHS: [&str; 29] = [
 ];
 /// Directory of the files with secrets. It exists only in the namespace, and in memory.
 const SECRETS_DIR: &str = "/.secrets";
+/// Free space below which restic's cache and temporary files are in memory. A full disk is when a backup is
+/// needed most.
+const MIN_CACHE_SPACE: u64 = 256 << 20;
 /// Omitted argument of `mount`.
 const NONE: Option<&str> = None;
 
@@ -134,7 +137,10 @@ impl Confinement {
             make_mounts_read_only(copy.as_fd()).map_err(add_path_to_error(&path))?;
             mount_trees.push((path, copy));
         }
-        mount_trees.push((self.cache.clone(), copy_mounts(&self.cache)?));
+        let disk = statvfs(&self.cache)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= MIN_CACHE_SPACE {
+            mount_trees.push((self.cache.clone(), copy_mounts(&self.cache)?));
+        }
         for path in self.repository.as_deref().into_iter().chain(directory) {
             mount_trees.push((path.to_owned(), copy_without_links(path).map_err(add_path_to_error(path))?));
         }
@@ -148,6 +154,7 @@ impl Confinement {
         umount2(".", MntFlags::MNT_DETACH)?;
         chdir("/")?;
         // Populate the new root.
+        fs::create_dir_all(&self.cache)?;
         for (path, file) in &files {
             write_file(file, path).map_err(add_path_to_error(path))?;
         }
