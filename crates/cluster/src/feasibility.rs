@@ -1,6 +1,7 @@
 //! Checks whether a task may run on a node. The scheduler and the state machine use the same check, so that
 //! the state machine accepts what the scheduler chooses. Only the leader adds `unwritten_copies`.
 
+mod bound_volumes;
 mod csi;
 mod local_ports;
 mod locations;

@@ -194,6 +194,26 @@ fn a_renumbered_disk_and_a_copy_on_a_new_disk_need_no_command() {
 }
 
 #[test]
+fn a_task_waits_for_a_disk_within_its_directory() {
+    let (mut cluster, image) = start_cluster(1);
+    let app = cluster.path("app");
+    let mut disk = Disk::create(&cluster, "first");
+    disk.mount_point = format!("{app}/db");
+    fs::create_dir_all(&disk.mount_point).expect("create a directory");
+    fs::write(Path::new(&app).join("settings"), "").expect("write a file");
+    disk.mount();
+    cluster.apply(&format!(
+        "name: shop\nservices:\n  db: {{image: '{image}', {IDLE}, volumes: ['{app}:/app']}}\n"
+    ));
+    run_in(&cluster, "shop/db.1", "echo order >/app/db/rows");
+
+    reboot(&mut cluster, |_| disk.unmount());
+    wait_for_missing(&cluster, 1);
+    disk.mount();
+    assert_eq!(run_in(&cluster, "shop/db.1", "cat /app/db/rows"), "order\n");
+}
+
+#[test]
 fn an_emptied_spool_shared_uploads_and_a_monitor_need_no_command() {
     let (cluster, image) = start_cluster(2);
     let (spool, uploads) = (cluster.path("spool"), cluster.path("uploads"));

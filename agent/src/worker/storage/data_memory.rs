@@ -14,7 +14,7 @@ use wharf_cluster::model::DataId;
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_proto::v1::FoundDirectory;
 
-use super::presence::{Look, Memory};
+use super::presence::{Look, Memory, Sighting};
 use super::sightings::look_at;
 use crate::worker::Worker;
 
@@ -169,6 +169,6 @@ impl Memory {
     /// Looks at the path of the data. Blocks.
     pub(super) fn look_at(&mut self, path: &Path) -> io::Result<Look> {
         path.clone_into(&mut self.path);
-        look_at(path, self.sighting.as_ref().map(|seen| seen.names.as_slice()).unwrap_or_default())
+        look_at(path, self.sighting.as_ref().unwrap_or(&Sighting::default()))
     }
 }

@@ -46,6 +46,8 @@ pub(super) struct Sighting {
     pub(super) names: Vec<String>,
     /// Latest modification of these entries, in seconds since 1970.
     pub(super) modified: Option<i64>,
+    /// Entries at the top at which other file systems are mounted.
+    pub(super) disks: BTreeSet<String>,
     /// Time since which the path is known to be at `mount_point`, in seconds since 1970.
     pub(super) since: Option<i64>,
     /// For a path on a tmpfs or in `/tmp`: a value that changes when the machine clears that place.
@@ -60,6 +62,8 @@ pub(super) struct Look {
     pub(super) known_modified: Option<i64>,
     /// Latest change of their inodes. A copy cannot preserve this time.
     pub(super) known_changed: Option<i64>,
+    /// Mount point of one of the last sighting's `disks` that is only an empty directory now.
+    pub(super) bare_mount_point: Option<PathBuf>,
 }
 
 /// Reason why data counts as missing.
@@ -195,9 +199,11 @@ impl Memory {
 
     /// Returns why `visitor` must not use the path now. If the data is there, remembers its present state.
     pub(super) fn check(&mut self, look: Look, visitor: &Visitor, precision: Precision) -> Option<Loss> {
-        let Some(loss) =
-            self.sighting.as_ref().and_then(|seen| find_loss(seen, self.abandoned.as_ref(), &look))
-        else {
+        // A disk that goes while a task runs is a removable one.
+        let is_running = matches!(visitor, Visitor::Task { .. }) && precision == Precision::Rough;
+        let inner = if is_running { None } else { look.bare_mount_point.clone().map(Loss::Unmounted) };
+        let own = self.sighting.as_ref().and_then(|seen| find_loss(seen, self.abandoned.as_ref(), &look));
+        let Some(loss) = own.or(inner) else {
             self.remember(look, visitor, precision);
             return None;
         };
@@ -249,7 +255,7 @@ impl Memory {
             };
             let is_same = (&seen.mount_point, seen.identity, seen.has_files, &seen.scratch)
                 == (&now.mount_point, now.identity, now.has_files, &now.scratch);
-            is_same && is_recent
+            is_same && is_recent && seen.disks == now.disks
         };
         if !self.sighting.as_ref().is_some_and(is_current) {
             // A path that has never existed has nothing to lose.
@@ -271,10 +277,16 @@ mod tests {
             has_files: modified.is_some(),
             names: modified.iter().map(|_| "rows".to_owned()).collect(),
             modified,
+            disks: BTreeSet::new(),
             since: Some(50),
             scratch: None,
         };
-        Look { sighting, known_modified: modified, known_changed: modified.map(|_| 60) }
+        Look {
+            sighting,
+            known_modified: modified,
+            known_changed: modified.map(|_| 60),
+            bare_mount_point: None,
+        }
     }
 
     fn look_at_nothing(mount_point: &str) -> Look {
@@ -416,6 +428,17 @@ mod tests {
         assert_eq!(check(&mut memory, disk(100), &task("1", &[])), Some(Loss::Covered("/mnt".into())));
         memory.accept(8);
         assert_eq!(check(&mut memory, disk(100), &task("1", &[])), None);
+    }
+
+    #[test]
+    fn a_disk_within_the_path_may_go_only_while_a_task_runs() {
+        let bare = || Look { bare_mount_point: Some("/srv/db".into()), ..look("/", 5, Some(1)) };
+        let mut mounted = look("/", 5, Some(1));
+        mounted.sighting.disks.insert("db".to_owned());
+        let mut memory = remember(mounted);
+        assert_eq!(check(&mut memory, bare(), &task("1", &[])), Some(Loss::Unmounted("/srv/db".into())));
+        assert_eq!(memory.check(bare(), &task("1", &[]), Precision::Rough), None);
+        assert!(memory.sighting.unwrap().disks.is_empty());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Looks at a path of the node, for the decision in `presence`. All functions block, and may hang with a file
 //! server. Their cost does not depend on the amount of data.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -13,6 +14,8 @@ use super::presence::{Identity, Look, Sighting};
 
 /// Number of entries by which a directory is recognized.
 const MAX_NAMES: usize = 16;
+/// Number of entries among which mount points are sought.
+const MAX_MOUNT_POINTS: usize = 256;
 /// Largest number of entries in a tree that is examined.
 const MAX_ENTRIES: usize = 2000;
 /// Directory that a new file system has, so it is no sign of data.
@@ -20,8 +23,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Directory that machines clear, even if it is on a disk.
 const TEMPORARY_DIRECTORY: &str = "/tmp";
 
-/// Returns the state of a path. `known` are the names of its last sighting.
-pub(super) fn look_at(path: &Path, known: &[String]) -> io::Result<Look> {
+/// Returns the state of a path. `last` is its last sighting.
+pub(super) fn look_at(path: &Path, last: &Sighting) -> io::Result<Look> {
     // The trailing dot makes the kernel mount a file system that it mounts on demand. An error shows again
     // below.
     let _ = fs::metadata(path.join("."));
@@ -46,6 +49,7 @@ pub(super) fn look_at(path: &Path, known: &[String]) -> io::Result<Look> {
             sighting,
             known_modified: Some(found.mtime()),
             known_changed: Some(found.ctime()),
+            bare_mount_point: None,
         });
     }
     sighting.has_files = has_files(&nearest);
@@ -57,12 +61,28 @@ pub(super) fn look_at(path: &Path, known: &[String]) -> io::Result<Look> {
         Vec::from_iter(names.iter().filter_map(|name| fs::symlink_metadata(nearest.join(name)).ok()))
     };
     sighting.modified = read(&sighting.names).iter().map(Metadata::mtime).max();
-    let known = read(known);
+    let known = read(&last.names);
+    sighting.disks = list_disks(&nearest, found.dev());
+    // A removable disk takes its mount point along, and the files of another one may have been copied.
+    let mut unmounted = last.disks.difference(&sighting.disks).map(|name| nearest.join(name));
+    let bare_mount_point = unmounted.find(|point| !has_files(point));
     Ok(Look {
         sighting,
         known_modified: known.iter().map(Metadata::mtime).max(),
         known_changed: known.iter().map(Metadata::ctime).max(),
+        bare_mount_point,
     })
+}
+
+/// Returns the entries of a directory that are on another device than `own`.
+fn list_disks(directory: &Path, own: u64) -> BTreeSet<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().map_while(Result::ok).take(MAX_MOUNT_POINTS);
+    let is_disk = |entry: &fs::DirEntry| {
+        entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && entry.metadata().is_ok_and(|found| found.dev() != own)
+            && statfs(&entry.path()).is_ok_and(|found| found.filesystem_type() != TMPFS_MAGIC)
+    };
+    entries.filter(is_disk).filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 /// Returns the path without links and true, or else its nearest parent that exists and false.

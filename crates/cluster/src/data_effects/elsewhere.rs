@@ -42,7 +42,12 @@ fn starts_empty_instead(
     match comparison.find_wanted(name, &normalize_path(&writer.target), /* slot */ None) {
         Some(used) => {
             let short_name = volume.name.strip_prefix(&*writer.service.stack);
+            // A volume with `o: bind` goes to the directory that the other stack has left.
+            let follows = comparison.before.service_named(&writer.service).is_none()
+                && volume.spec.find_node_path().is_some()
+                && volume.spec.find_node_path() == comparison.after.find_data_path(&used.data);
             short_name.is_some()
+                && !follows
                 && short_name == used.data.as_str().strip_prefix(comparison.stack)
                 && !comparison.after.may_be_written(&used.data)
         }

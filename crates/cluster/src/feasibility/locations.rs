@@ -183,6 +183,9 @@ impl<'a> Locations<'a> {
         if !needs_node_of_volume || volume.is_shared() || becomes_shared {
             return Ok(());
         }
+        if !self.added_nodes.contains_key(&volume.name) {
+            super::bound_volumes::check(self.state, volume, candidate, node)?;
+        }
         self.check_node_of_volume(volume, node)
     }
 

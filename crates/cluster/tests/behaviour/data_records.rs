@@ -13,7 +13,7 @@ use wharf_cluster::{
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        DataFinding, DataId, DataRecord, DirectoryKey, MAX_DATA_WRITERS, Mount, MountKind, ServiceSpec,
+        DataFinding, DataId, DataRecord, DirectoryKey, MAX_DATA_WRITERS, Mode, Mount, MountKind, ServiceSpec,
         StackSpec, Task, TaskState, VolumeSpec,
     },
     state::apply as apply_event,
@@ -265,6 +265,36 @@ fn only_missing_data_of_ones_own_stacks_can_be_accepted() {
     world.run_for(60_000);
     assert!(!unknown.is_empty() && refuse(&world, &command) == unknown, "the refusal reveals nothing");
     assert!(world.request(command).unwrap_err().to_string().contains("no task waits"));
+}
+
+#[test]
+fn a_volume_of_another_stack_follows_its_directory_unless_that_is_still_written() {
+    for is_removed in [true, false] {
+        let mut world = World::at_newest_level(2);
+        apply(&mut world, create_service("db:1", BOUND));
+        write(&mut world, DB);
+        let home = world.running(DB)[0].node.unwrap();
+        let bound = world.state.volume(BOUND).unwrap().spec.clone();
+        if is_removed {
+            world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+        }
+        // Only the data can now lead a task to that node.
+        world.request(Command::UseVolume { name: "other_data".to_owned(), node: home }).unwrap();
+        let mut busy = create_service("other:1", "other_data");
+        busy.mode = Mode::Replicated { replicas: 3 };
+        world.apply("other", vec![("busy", busy)]).unwrap();
+        world.run_for(60_000);
+
+        let spec = StackSpec {
+            name: "store".to_owned(),
+            services: [("db".to_owned(), create_service("db:1", "store_disk"))].into(),
+            volumes: [("store_disk".to_owned(), bound)].into(),
+            ..StackSpec::default()
+        };
+        world.request(Command::ApplyStack { spec, expected_version: None }).unwrap();
+        world.run_for(60_000);
+        assert_eq!(world.running("store/db")[0].node == Some(home), is_removed);
+    }
 }
 
 /// Lets a node say that `shop/db.1` has last used the path there at the time `used`.
