@@ -182,6 +182,8 @@ pub struct State {
     service_names: OrdMap<ServiceName, ServiceId>,
     /// Services that are being removed. New services may already have their names.
     removing_services: OrdSet<(ServiceName, ServiceId)>,
+    /// Services with a template that has other mounts than their spec, by stack.
+    remounted_services: OrdSet<(Arc<str>, ServiceId)>,
     /// Tasks by slot. One set for all slots, because most slots have one task, and a set for each would need
     /// more memory than the task.
     slots: OrdSet<(ServiceId, Slot, TaskId)>,

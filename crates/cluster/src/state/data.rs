@@ -4,7 +4,7 @@ pub(super) mod events;
 
 use super::{State, domain::get_mut};
 use crate::{
-    ids::{NodeId, ServiceId},
+    ids::{NodeId, ServiceId, TaskId},
     level::Level,
     model::{
         ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, Node, Service, ServiceName,
@@ -200,7 +200,14 @@ impl State {
                 .flat_map(ContainerSpec::data_directories)
                 .any(|source| Path::new(source).file_name() == name || expand::has_placeholder(source))
         };
-        let tasks = self.services().filter(may_mount).flat_map(|service| self.tasks_of(service.id));
+        // A plan asks this for each path of a stack without tasks, so services without tasks are skipped.
+        let find_next = |from: ServiceId| {
+            self.slots.range((from, Slot::Replica(0), TaskId(0))..).next().map(|(service, ..)| *service)
+        };
+        let with_tasks =
+            std::iter::successors(find_next(ServiceId(0)), |last| find_next(ServiceId(last.0 + 1)));
+        let services = with_tasks.filter_map(|service| self.service(service)).filter(may_mount);
+        let tasks = services.flat_map(|service| self.tasks_of(service.id));
         let mut mounts =
             tasks.filter(|task| task.status.has_started()).flat_map(|task| self.list_task_data(task));
         mounts.any(|mount| mount.is_writable && mount.data == *id)

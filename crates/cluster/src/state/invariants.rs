@@ -75,6 +75,7 @@ impl State {
             wireguard_keys,
             service_names,
             removing_services,
+            remounted_services,
             slots,
             loads,
             device_needs,

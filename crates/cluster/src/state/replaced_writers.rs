@@ -34,6 +34,19 @@ fn list_writable(mounts: Vec<DataMount>) -> Vec<DataId> {
 }
 
 impl State {
+    /// Records whether a service has templates with different mounts. Only such a service can leave data
+    /// while it stays, so the start of a task need not visit the whole stack.
+    pub(super) fn index_remounts(&mut self, id: ServiceId) {
+        let Some(service) = self.services.get(&id) else { return };
+        let key = (service.name.stack.clone(), id);
+        let mounts = &service.spec.template.container.mounts;
+        if service.templates.values().any(|template| template.spec.container.mounts != *mounts) {
+            self.remounted_services.insert(key);
+        } else {
+            self.remounted_services.remove(&key);
+        }
+    }
+
     /// Returns a task of another slot that must end before a task of `service` with `container` starts in
     /// `slot`. `may_share` tells whether the two can get the same copy of their data.
     pub(super) fn find_replaced_writer(
@@ -45,11 +58,14 @@ impl State {
         let removed = self.removing_services.iter().filter_map(|(_, id)| self.service(*id));
         // Several replicas share their data on purpose. A single one can come back in another slot.
         let is_single = service.spec.mode == Mode::Replicated { replicas: 1 };
-        let staying = self.services_of(&service.name.stack).filter(|other| {
-            if other.id == service.id { is_single } else { other.rollout.is_some() && other.may_leave_data() }
-        });
+        let itself = self.service(service.id).filter(|own| is_single && !own.removing);
+        let stack = &service.name.stack;
+        let of_stack = (stack.clone(), ServiceId(0))..=(stack.clone(), ServiceId(u64::MAX));
+        let remounted = self.remounted_services.range(of_stack).filter_map(|(_, id)| self.service(*id));
+        let staying = remounted
+            .filter(|other| other.id != service.id && other.rollout.is_some() && other.may_leave_data());
         let mut own_data = None;
-        for other in removed.chain(staying) {
+        for other in removed.chain(itself).chain(staying) {
             for task in self.tasks_of(other.id) {
                 // A task that is only prepared does not start before its desired state changes.
                 let may_write = !task.is_final()

@@ -41,5 +41,7 @@ pub(super) fn restore(state: &mut State, service: Arc<Service>) {
         state.add_declared_ports(service.id, &service.spec);
         state.service_names.insert(service.name.clone(), service.id);
     }
-    state.services.insert(service.id, service);
+    let id = service.id;
+    state.services.insert(id, service);
+    state.index_remounts(id);
 }

@@ -247,6 +247,7 @@ impl State {
             wireguard_keys: _,
             service_names: _,
             removing_services: _,
+            remounted_services: _,
             slots: _,
             loads: _,
             device_needs: _,

@@ -47,8 +47,12 @@ impl Domain for Services {
                 route_labels::follow_update(state, *id, spec, *template_version, *rollout);
                 update_service(state, *id, spec, *template_version, *rollout);
                 super::canaries::update_canary_versions(state, *id, previous.as_ref(), *rollout);
+                state.index_remounts(*id);
             }
-            Event::ServiceRenamed { id, name, spec } => standalone::rename(state, *id, name, spec),
+            Event::ServiceRenamed { id, name, spec } => {
+                standalone::rename(state, *id, name, spec);
+                state.index_remounts(*id);
+            }
             Event::ServiceRemoving { id, volumes } => begin_removal(state, *id, *volumes),
             Event::ServiceRemoved { id } => finish_removal(state, *id),
             Event::RolloutChanged { id, rollout } => {
@@ -228,6 +232,7 @@ fn finish_removal(state: &mut State, id: ServiceId) {
         state.service_names.remove(&service.name);
     }
     state.removing_services.remove(&(service.name.clone(), id));
+    state.remounted_services.remove(&(service.name.stack.clone(), id));
     projects::delete_unused(state, &service.name.stack);
 }
 
