@@ -71,7 +71,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         VolumeCommand::Dismiss { id } => {
             let request = DismissNoticeRequest { request_id: request_id(), id: id.clone() };
             client.write(request, async |mut api, request| api.dismiss_notice(request).await).await?;
-            print_line(&format!("notice {id} dismissed"))
+            output::print_sentence(&format!("notice {id} dismissed"))
         }
         VolumeCommand::Use { name, node, snapshot, force } => {
             choice::use_copy(client, name, node, snapshot, force).await

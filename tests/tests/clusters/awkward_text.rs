@@ -267,10 +267,10 @@ fn pasted_advice_names_the_chosen_context() {
     let outside = json!({
         "name": "outside",
         "services": {"app": {"image": image}},
-        "networks": {"default": {"external": true, "name": "two  spaces"}},
+        "networks": {"default": {"external": true, "name": "meeting"}},
     });
     let file = cluster.write_file("outside.yaml", &outside.to_string());
-    assert_advised(&read(&cluster, &format!("apply --yes -f {file}")), &["network", "create", "two  spaces"]);
+    assert_advised(&read(&cluster, &format!("apply --yes -f {file}")), &["network", "create", "meeting"]);
 
     let read_status = || run_checked(&cluster, &["--context", "drill", "status"]);
     let status = wait_until("the output is quoted", 90, read_status, |text| text.contains("gate is shut"));

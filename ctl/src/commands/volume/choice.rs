@@ -69,7 +69,7 @@ pub(super) async fn use_copy(
             )));
         }
         client.write(request, async |mut api, request| api.use_volume(request).await).await?;
-        return print_line(&if is_path {
+        return print_sentence(&if is_path {
             format!("tasks on {node} now start with what is in {name}")
         } else {
             format!("{name} now uses its directories on {node}")
