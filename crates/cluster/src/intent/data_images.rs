@@ -10,10 +10,13 @@ use crate::{
     command::Command,
     handlers::derive_events,
     image_updates::find_policy,
-    model::{DataId, DataRecord, ImageParts, PullPolicy, ServiceName, ServiceSpec, StackSpec},
+    model::{DataId, DataRecord, DataWriter, ImageParts, PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Returns the images that services should keep because of data, by their names within the stack.
 #[must_use]
@@ -32,15 +35,8 @@ pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, Str
         let service = ServiceName::new(&spec.name, name);
         let Some(applied) = after.service_named(&service) else { continue };
         let image = get_image(wanted);
-        let written = after.list_writable_data(&service, &applied.spec, &[&applied.spec]);
-        let mut written = written.into_keys().filter(|data| state.may_be_written(data));
-        let earlier = written.find_map(|data| {
-            // A present spec comes first, because a user may have chosen it since the last write.
-            let own = find_present_image(state, &service);
-            let others = present_writers.get(&data).into_iter().flatten().copied();
-            let present = own.into_iter().chain(others).find(|present| has_same_tag(present, image));
-            present.or_else(|| find_recorded_image(state.find_data(&data)?, image))
-        });
+        let mounted = after.list_writable_data(&service, &applied.spec, &[&applied.spec]);
+        let earlier = find_earlier_image(state, &service, &mounted, &present_writers, image);
         if let Some(earlier) = earlier.filter(|earlier| *earlier != image && earlier.contains('@')) {
             kept.insert(name.clone(), earlier.to_owned());
             kept_by_tag.entry(image).or_insert(earlier);
@@ -55,6 +51,39 @@ pub fn list_data_images(state: &State, spec: &StackSpec) -> BTreeMap<String, Str
         }
     }
     kept
+}
+
+/// Returns the image with the tag of `wanted` that belongs to the data which a service is going to write.
+fn find_earlier_image<'a>(
+    state: &'a State,
+    name: &ServiceName,
+    mounted: &BTreeMap<DataId, Arc<str>>,
+    present_writers: &BTreeMap<DataId, BTreeSet<&'a str>>,
+    wanted: &str,
+) -> Option<&'a str> {
+    let present = state.service_named(name).filter(|present| has_same_tag(get_image(&present.spec), wanted));
+    let own_image = present.map(|present| get_image(&present.spec));
+    let mut own_data = present
+        .map(|present| state.list_writable_data(name, &present.spec, &[&present.spec]))
+        .unwrap_or_default();
+    own_data.retain(|data, _| state.may_be_written(data));
+    // A present spec comes first, because a user may have chosen it since the last write.
+    if mounted.keys().any(|data| own_data.contains_key(data)) {
+        return own_image;
+    }
+    let written = Vec::from_iter(mounted.keys().filter(|data| state.may_be_written(data)));
+    let of_data = written.iter().find_map(|data| {
+        let mut others = present_writers.get(*data).into_iter().flatten().copied();
+        others.find(|other| has_same_tag(other, wanted)).or_else(|| {
+            let record = state.find_data(data)?;
+            // A run may have copied the service's present data there.
+            let is_copy =
+                !own_data.is_empty() && record.list_writers().last().is_some_and(DataWriter::is_run);
+            if is_copy { None } else { find_recorded_image(record, wanted) }
+        })
+    });
+    // Data of an unknown image may be such a copy too.
+    if written.is_empty() && own_data.is_empty() { None } else { of_data.or(own_image) }
 }
 
 /// Returns the images of the services of a stack, by the data that they can write.

@@ -69,6 +69,20 @@ fn neither_down_nor_a_rename_undoes_an_automatic_update_of_written_data() {
 }
 
 #[test]
+fn a_service_that_changes_its_mount_gets_the_image_of_the_data_there() {
+    for [first, second, third] in [["shop_one", "shop_two", "shop_new"], ["/srv/one", "/srv/two", "/srv/new"]]
+    {
+        let mut world = start(DataFinding::Written, create_writer("db:latest@old", first));
+        world.apply("shop", vec![("db", create_writer("db:latest@present", second))]).unwrap();
+        world.run_for(60_000);
+        let find = |source| find_kept(&world, "db", create_writer("db:latest@new", source));
+        assert_eq!(find(first).as_deref(), Some("db:latest@old"));
+        // The user may have copied the data to the new place.
+        assert_eq!(find(third).as_deref(), Some("db:latest@present"));
+    }
+}
+
+#[test]
 fn unwritten_data_holds_no_image() {
     let world = start(DataFinding::Unwritten, create_writer("db:latest@old", "shop_data"));
     assert_eq!(find_kept(&world, "db", create_writer("db:latest@new", "shop_data")), None);

@@ -58,6 +58,17 @@ fn data_keeps_its_image_when_the_tag_has_moved() {
 }
 
 #[test]
+fn earlier_data_gets_its_own_image_when_a_service_returns_to_it() {
+    check_row(&async |story| {
+        story.edit(&[Edit::ChangeMount]).await;
+        story.apply(/* has_failing_web */ false).await?;
+        story.update_unattended(NewBuild::Good).await?;
+        story.edit(&[Edit::ChangeMount]).await;
+        story.apply(/* has_failing_web */ false).await
+    });
+}
+
+#[test]
 fn data_and_its_image_outlast_their_stack() {
     for edits in [[Edit::MoveTag], [Edit::RenameService]] {
         check_row(&async |story| {

@@ -46,11 +46,17 @@ pub enum Breach {
 #[derive(Default)]
 pub struct Ledger {
     writes: Vec<Write>,
+    /// Number of the writes before the present cluster, which cannot know their images.
+    forgotten: usize,
 }
 
 impl Ledger {
     pub fn count_writes(&self) -> usize {
         self.writes.len()
+    }
+
+    pub fn begin_new_cluster(&mut self) {
+        self.forgotten = self.writes.len();
     }
 
     pub fn find_last_text(&self) -> Option<&str> {
@@ -67,7 +73,9 @@ impl Ledger {
         if found.as_ref() != last && !std::mem::take(&mut consent.takes_other_data) {
             return Err((Breach::OtherData, format!("{} finds {found:?} instead of {last:?}", write.text)));
         }
-        if let Some(earlier) = self.writes.iter().find(|earlier| Some(&earlier.text) == found.as_ref()) {
+        if let Some(earlier) =
+            self.writes[self.forgotten..].iter().find(|earlier| Some(&earlier.text) == found.as_ref())
+        {
             let is_same = (&earlier.tag, earlier.build) == (&write.tag, write.build);
             let is_asked = if earlier.tag == write.tag {
                 consent.follows_tag && earlier.build < write.build
