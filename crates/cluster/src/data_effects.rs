@@ -9,11 +9,13 @@
 //! * `writers`: who writes the data, and with which image
 //! * `copies`: backups, standbys and deletions
 //! * `elsewhere`: data under another stack's name, or on another node
+//! * `ownerless`: found or restored volumes with the earlier name of a service
 //! * `text`: the words for an effect
 
 mod contents;
 mod copies;
 mod elsewhere;
+mod ownerless;
 mod text;
 mod uses;
 mod writers;
@@ -125,6 +127,7 @@ pub fn list_data_effects(
     effects.extend(writers::list_effects(&comparison));
     effects.extend(copies::list_effects(&comparison));
     effects.extend(elsewhere::list_other_stacks(&comparison));
+    effects.extend(ownerless::list_effects(&comparison));
     effects.sort_by(|first, second| first.kind.cmp(&second.kind).then_with(|| first.cmp(second)));
     effects.dedup();
     effects
@@ -154,8 +157,12 @@ pub fn apply_command(state: &State, command: &Command) -> Result<State, Rejectio
 }
 
 /// Returns the images whose `VOLUME` instructions can change the effects: the old and the new image of each
-/// service with data whose image or mounts change.
+/// service with data whose image or mounts change, and that of a new service beside ownerless volumes.
 #[must_use]
 pub fn list_images_to_read(before: &State, after: &State, stack: &str) -> BTreeSet<String> {
-    contents::list_deciding_images(&Comparison::new(before, after, stack, &DeclaredVolumes::new()))
+    let declared = DeclaredVolumes::new();
+    let comparison = Comparison::new(before, after, stack, &declared);
+    let mut images = contents::list_deciding_images(&comparison);
+    images.extend(ownerless::list_deciding_images(&comparison));
+    images
 }

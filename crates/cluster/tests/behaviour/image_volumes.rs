@@ -485,6 +485,26 @@ fn a_slot_takes_the_found_volume_of_its_usual_name() {
 }
 
 #[test]
+fn a_new_service_does_not_start_empty_beside_a_found_volume_of_an_earlier_name() {
+    for (name, spec, is_loss) in [
+        ("shop_old_data-1", replicated("db:1", 1), true),
+        ("shop_old_data-1", with_anonymous_volume(1), true),
+        ("shop_old_cache-1", replicated("db:1", 1), false),
+        (VOLUME, replicated("db:1", 1), false),
+    ] {
+        let mut world = World::at_newest_level(1);
+        let node = world.node(0);
+        world.propose(Command::ReportVolumes { node, held: Some(vec![name.to_owned()]) }).unwrap();
+        let declared = DeclaredVolumes::from([("db:1".to_owned(), vec!["/data".to_owned()])]);
+        let services = [("db".to_owned(), spec)].into();
+        let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+        let command = Command::ApplyStack { spec, expected_version: None };
+        let effects = predict_data_effects(&world.state, &command, "shop", &declared).unwrap();
+        assert_eq!(effects.iter().any(|effect| !effect.is_shown_by_file), is_loss, "{name}: {effects:?}");
+    }
+}
+
+#[test]
 fn after_a_restore_a_slot_waits_for_the_node_that_may_have_its_volume() {
     let mut world = start(replicated("db:1", 1));
     write(&mut world, &[]);

@@ -113,3 +113,12 @@ fn data_follows_its_service_to_another_stack() {
 fn a_new_cluster_finds_the_data_on_its_nodes() {
     check_row(&async |story| story.replace_cluster(["a3", "a2", "a1"]).await);
 }
+
+#[test]
+fn a_new_cluster_starts_no_renamed_service_beside_its_data() {
+    check_row(&async |story| {
+        story.edit(&[Edit::RenameService]).await;
+        story.apply(/* has_failing_web */ false).await?;
+        story.replace_cluster(["a3", "a2", "a1"]).await
+    });
+}

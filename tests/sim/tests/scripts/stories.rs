@@ -2,6 +2,7 @@
 //! judges each start of the database. A failure prints the story as a script.
 
 use crate::{
+    disk::{Location, Storage},
     ledger::{Breach, Consent, Ledger},
     script,
     session::Session,
@@ -24,8 +25,6 @@ pub struct Story {
     ledger: Ledger,
     /// True if the files may name other data than the database has, as after an undo or a refusal.
     has_other_data_in_files: bool,
-    /// True in a new cluster, which cannot know the build that has written the data.
-    has_lost_images: bool,
 }
 
 impl Story {
@@ -36,7 +35,6 @@ impl Story {
             project: Project::new(kind),
             ledger: Ledger::default(),
             has_other_data_in_files: false,
-            has_lost_images: false,
         }
     }
 
@@ -65,6 +63,10 @@ impl Story {
                     let mut nodes = NODES;
                     self.rng.shuffle(&mut nodes);
                     self.replace_cluster(nodes).await?;
+                    // The data is in a named volume now, which the stories of that kind cover.
+                    if self.project.kept_volume.is_some() {
+                        return Ok(());
+                    }
                 }
                 _ => self.edit_and_apply().await?,
             }
@@ -126,7 +128,7 @@ impl Story {
             takes_other_data: self.has_other_data_in_files && has_warned,
             tag: Some(self.project.format_tag()),
             follows_tag: self.project.follows_tag,
-            takes_any_image: mem::take(&mut self.has_lost_images),
+            takes_any_image: false,
         };
         // A rollback may come before the database has started on the data that the files name.
         self.has_other_data_in_files &= self.project.has_failing_web;
@@ -189,23 +191,40 @@ impl Story {
     pub async fn replace_cluster(&mut self, nodes: [&str; 3]) -> Outcome {
         // The files are then all that names the data.
         self.apply(/* has_failing_web */ false).await?;
+        let usual = format!("{}_{}_", self.project.stack, self.project.get_database());
+        let under_earlier_name = match &self.locate_last_write().storage {
+            Storage::Volume(name) if self.project.kind == StorageKind::Image && !name.starts_with(&usual) => {
+                Some(name.clone())
+            }
+            _ => None,
+        };
         self.run(&format!("new-cluster {}\nwait 10s\n", nodes.join(" "))).await;
-        self.has_lost_images = true;
+        self.ledger.begin_new_cluster();
+        // Nothing ties the volume of a renamed service to it any more, so the plan has to name the mount.
+        if let Some(name) = under_earlier_name {
+            self.run("apply\n").await;
+            let advice = format!("\"name: {name}\"");
+            if self.session.was_refused && self.session.output.contains(&advice) {
+                self.project.kept_volume = Some(name);
+            }
+        }
         self.apply(/* has_failing_web */ false).await
     }
 
     /// Gives the database a stack of its own, and then removes the first stack.
     pub async fn split(&mut self, options: &str) -> Outcome {
         self.apply(/* has_failing_web */ false).await?;
-        let text = self.ledger.find_last_text().expect("the database has started");
-        let mut machines = self.session.cluster.machines.values();
-        let location =
-            machines.find_map(|machine| machine.disk.find_text(text)).expect("a disk has the write");
-        let files = self.project.format_split(location);
+        let files = self.project.format_split(self.locate_last_write());
         self.run(&format!("{files}apply -f web.yaml --accept-loss{options}\napply -f data.yaml\n")).await;
         assert!(!self.session.was_refused, "a split is refused:\n{}", self.session.output);
         self.run(&format!("down {}\n", self.project.stack)).await;
         self.judge(Consent { tag: Some(self.project.format_tag()), ..Consent::default() })
+    }
+
+    fn locate_last_write(&self) -> &Location {
+        let text = self.ledger.find_last_text().expect("the database has started");
+        let mut machines = self.session.cluster.machines.values();
+        machines.find_map(|machine| machine.disk.find_text(text)).expect("a disk has the write")
     }
 
     fn record_starts(&mut self, mut consent: Consent) -> Outcome {

@@ -68,6 +68,8 @@ pub struct Project {
     pub has_failing_web: bool,
     /// True if the database has `x-wharf-update`.
     pub follows_tag: bool,
+    /// Volume of the image's path that the file mounts by its name, as a plan has advised.
+    pub kept_volume: Option<String>,
 }
 
 impl Project {
@@ -83,6 +85,7 @@ impl Project {
             replicas: 1,
             has_failing_web: false,
             follows_tag: false,
+            kept_volume: None,
         }
     }
 
@@ -144,6 +147,7 @@ impl Project {
             StorageKind::Named => format!("'data{number}:/data'"),
             StorageKind::Project => format!("'./data{number}:/data'"),
             StorageKind::Absolute => format!("'/srv/data{number}:/data'"),
+            StorageKind::Image if self.kept_volume.is_some() => format!("'kept:{}'", self.format_path()),
             StorageKind::Image => String::new(),
         };
         let (database, tag) = (self.get_database(), self.format_tag());
@@ -160,6 +164,7 @@ impl Project {
         if self.kind == StorageKind::Named {
             lines.push(format!("volumes: {{data{number}: {{}}}}"));
         }
+        lines.extend(self.kept_volume.iter().map(|name| format!("volumes: {{kept: {{name: {name}}}}}")));
         format!("file compose.yaml\n  {}\n", lines.join("\n  "))
     }
 
