@@ -39,9 +39,15 @@ pub fn find_missing_data_problem(state: &State, data: &DataId) -> Option<Problem
         None => "no backups are made until a task has found it again".to_owned(),
     };
     let reason = format!("{place} does not have the data that was there, so {consequence}.");
-    let text =
-        format!("If its disk is only not mounted, the tasks start when it is. On {}, check:", node.name);
+    let text = format!(
+        "The tasks start when the disk with their last writes is mounted on top. On {}, check:",
+        node.name
+    );
     let mut remedies = vec![advise_on_machine(&text, &["findmnt"])];
+    if let Some(service) = service {
+        remedies
+            .push(advise("To see what the node has found:", &["get", "tasks", &service.name.to_string()]));
+    }
     if volume.is_some_and(|volume| volume.backups.last_good.is_some()) {
         let restore = ["volume", "restore", name, "--backup", "latest"];
         remedies.push(advise("If the data is lost, restore its backup:", &restore));

@@ -38,6 +38,8 @@ pub(super) struct Identity {
 pub(super) struct Sighting {
     /// Top of the file system that has the path, or else its nearest parent.
     pub(super) mount_point: PathBuf,
+    /// Id of that file system. Some derive it from the device number, so another one alone is no loss.
+    pub(super) file_system: Option<u64>,
     /// `None` if the path does not exist.
     pub(super) identity: Option<Identity>,
     /// Set if there is more than empty directories.
@@ -71,7 +73,7 @@ pub(super) struct Look {
 pub(super) enum Loss {
     /// The data was on a file system at this mount point.
     Unmounted(PathBuf),
-    /// A file system that a user has given up is back at this mount point, above the later data.
+    /// A file system that a user has given up is back at this mount point, in place of the later data.
     Covered(PathBuf),
     /// The path does not exist.
     Vanished,
@@ -150,12 +152,9 @@ fn find_loss(seen: &Sighting, abandoned: Option<&Sighting>, look: &Look) -> Opti
         let is_copy = now.has_files && (!seen.has_files || is_recent);
         return (!is_copy).then(|| Loss::Unmounted(seen.mount_point.clone()));
     }
+    let is_other_disk = (&now.mount_point, now.file_system) != (&seen.mount_point, seen.file_system);
     let is_abandoned = |old: &Sighting| old.mount_point == now.mount_point && old.identity == now.identity;
-    if now.mount_point != seen.mount_point
-        && abandoned.is_some_and(is_abandoned)
-        && seen.has_files
-        && !is_recent
-    {
+    if is_other_disk && abandoned.is_some_and(is_abandoned) && seen.has_files && !is_recent {
         return Some(Loss::Covered(now.mount_point.clone()));
     }
     let was_cleared = seen.scratch.is_some() && now.scratch != seen.scratch;
@@ -255,7 +254,7 @@ impl Memory {
             };
             let is_same = (&seen.mount_point, seen.identity, seen.has_files, &seen.scratch)
                 == (&now.mount_point, now.identity, now.has_files, &now.scratch);
-            is_same && is_recent && seen.disks == now.disks
+            is_same && is_recent && seen.disks == now.disks && seen.file_system == now.file_system
         };
         if !self.sighting.as_ref().is_some_and(is_current) {
             // A path that has never existed has nothing to lose.
@@ -278,6 +277,7 @@ mod tests {
             names: modified.iter().map(|_| "rows".to_owned()).collect(),
             modified,
             disks: BTreeSet::new(),
+            file_system: None,
             since: Some(50),
             scratch: None,
         };
@@ -428,6 +428,22 @@ mod tests {
         assert_eq!(check(&mut memory, disk(100), &task("1", &[])), Some(Loss::Covered("/mnt".into())));
         memory.accept(8);
         assert_eq!(check(&mut memory, disk(100), &task("1", &[])), None);
+    }
+
+    #[test]
+    fn a_directory_that_was_given_up_may_return_only_on_the_same_disk() {
+        for (later_disk, expected) in [(1, None), (2, Some(Loss::Covered("/mnt".into())))] {
+            let on_disk = |disk, inode, modified| {
+                let mut found = look("/mnt", inode, modified);
+                found.sighting.file_system = Some(disk);
+                found
+            };
+            let mut memory = remember(on_disk(1, 5, Some(100)));
+            assert!(check(&mut memory, on_disk(later_disk, 9, None), &task("1", &[])).is_some());
+            memory.accept(7);
+            assert_eq!(check(&mut memory, on_disk(later_disk, 9, Some(200)), &task("1", &[])), None);
+            assert_eq!(check(&mut memory, on_disk(1, 5, Some(100)), &task("1", &[])), expected);
+        }
     }
 
     #[test]

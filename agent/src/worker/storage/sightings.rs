@@ -36,7 +36,8 @@ pub(super) fn look_at(path: &Path, last: &Sighting) -> io::Result<Look> {
     let scratch = describe_scratch(&nearest, &mount_point);
     // The times of files lag behind the clock by a tick.
     let since = UNIX_EPOCH.elapsed().ok().map(|time| time.as_secs().cast_signed() - 1);
-    let mut sighting = Sighting { mount_point, since, scratch, ..Sighting::default() };
+    let file_system = rustix::fs::statvfs(directory).ok().map(|found| found.f_fsid);
+    let mut sighting = Sighting { mount_point, file_system, since, scratch, ..Sighting::default() };
     // Sockets, pipes and devices come and go with their programs.
     if !is_found || !(found.is_dir() || found.is_file()) {
         return Ok(Look { sighting, ..Look::default() });
