@@ -212,7 +212,9 @@ impl MountCall {
         let (reason, is_permanent) = match (error, self.server) {
             (Errno::ENOENT, None) => {
                 // A new directory would let the service start without its data.
-                let hint = "if it had data, mount its disk or bring it back; otherwise create it on the node";
+                let hint = "if it had data, mount its disk or bring it back; if it has moved with its project, \
+                            remove the stack and this volume, which deletes no file, and apply at the new \
+                            place; otherwise create it on the node";
                 (format!("{device} does not exist (driver_opts.device): {hint}"), true)
             }
             (Errno::ENOENT, Some(server)) => (format!("the server {server} does not have {device}"), true),
@@ -398,7 +400,8 @@ mod tests {
         assert_eq!(
             missing,
             "node a1: volume v: /srv/not-there does not exist (driver_opts.device): if it had data, mount its \
-             disk or bring it back; otherwise create it on the node"
+             disk or bring it back; if it has moved with its project, remove the stack and this volume, which \
+             deletes no file, and apply at the new place; otherwise create it on the node"
         );
         let unknown = fail(&[("type", "nosuchfs"), ("device", "/dev/null")]);
         assert!(unknown.contains("the kernel does not support the file system nosuchfs"), "{unknown}");

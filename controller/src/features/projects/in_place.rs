@@ -292,9 +292,13 @@ impl<'a> Staging<'a> {
         };
         let fact = format!("{place} {}", state.node_name(node));
         let explanation = "No files from another place reach it";
-        if !is_same_path && self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders()) {
-            let text =
-                format!("{fact}. {explanation}. To use these files instead of that directory, {remedy}");
+        let has_files = offer.content() == Content::Data
+            || self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders());
+        if !is_same_path && has_files {
+            let text = format!(
+                "{fact}. {explanation}. If you have moved that directory, its tasks fail after the next reboot. To \
+                 use these files instead of that directory, {remedy}"
+            );
             self.staged.warn(service, text);
         } else {
             self.staged.remind(service, fact, explanation);
