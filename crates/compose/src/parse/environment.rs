@@ -51,12 +51,15 @@ pub(super) fn read_environment(
                     let message = format!("{}: expected KEY=VALUE", field.path());
                     session.report.error_hint(pos, message, format!("write {pair}"));
                 }
-                None => session.report.warn_about(
-                    pos,
-                    &join_path(field.path(), &name),
-                    "is ignored because it has no value here or in the environment",
-                    Some("write \"\" for an empty value".to_owned()),
-                ),
+                None => {
+                    let subject = join_path(field.path(), session.report.find_written(pos, &name));
+                    session.report.warn_about(
+                        pos,
+                        &subject,
+                        "is ignored because it has no value here or in the environment",
+                        Some("write \"\" for an empty value".to_owned()),
+                    );
+                }
             }
         }
     }

@@ -11,6 +11,10 @@ use crate::report::{Pos, Report};
 use crate::schema::{find_similar, join_path};
 use crate::tree::{Map, Node, Scalar, Style, Value, is_bool};
 
+/// Keys whose errors quote a text without the values of its variables.
+const KEYS_WITH_PASSWORDS: [&str; 6] =
+    ["annotations", "args", "driver_opts", "environment", "labels", "options"];
+
 /// Mapping with its path from the root.
 pub(super) struct Object<'a> {
     map: &'a Map,
@@ -156,7 +160,12 @@ impl<'a> Field<'a> {
     }
 
     fn report_unexpected(&self, report: &mut Report, expected: impl Display) {
-        self.error(report, format_args!("expected {expected}, found {}", self.node.describe()));
+        let may_be_secret = self.path.split(['.', '[']).any(|key| KEYS_WITH_PASSWORDS.contains(&key));
+        let found = match report.find_written(self.node.pos, "") {
+            written if may_be_secret && !written.is_empty() => format!("the string {written:?}"),
+            _ => self.node.describe(),
+        };
+        self.error(report, format_args!("expected {expected}, found {found}"));
     }
 
     pub(super) fn parse_object(&self, report: &mut Report) -> Option<Object<'a>> {

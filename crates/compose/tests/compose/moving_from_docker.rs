@@ -129,6 +129,8 @@ fn programs_end_in_files_for_docker_compose() {
 #[test]
 fn messages_show_no_value_of_an_env_file() {
     for (settings, env, expected) in [
+        ("environment: ['PW:${PW}']", "PW=s3cret", "is ignored"),
+        ("environment: 'PW=${PW}'", "PW=s3cret", "found the string \"PW=${PW}\""),
         ("environment: ['PW: ${PW}']", "PW=s3cret", "write PW=${PW}"),
         ("environment: [{PW: '${PW}'}]", "PW=s3cret", "write \"PW=${PW}\""),
         ("healthcheck: {test: [CMD-SHELL, check, '-p${PW}']}", "PW=s3cret", "only the first entry"),
