@@ -247,8 +247,15 @@ fn find_left_data(
         let replacement = at_target.filter(|used| used.service == *service).map(|used| used.data.clone());
         DataEffect::new(service, &past.data, EffectKind::OtherData { target, replacement })
     };
-    if successors.taken_over.contains(&*past.root) || comparison.index_writers().contains_key(&past.root) {
-        return None;
+    if let Some(writers) = comparison.index_writers().get(&past.root) {
+        // Others go on with the data, such as a job for dumps. A renamed service may still start without it.
+        let renamed = *successors.new_targets.get(&*past.target)?;
+        let is_cut_off = !was_named
+            && find_program(&renamed.image) == program
+            && writers.iter().all(|writer| writer.target != past.target);
+        let kind =
+            EffectKind::OtherData { target: past.target.clone(), replacement: Some(renamed.data.clone()) };
+        return is_cut_off.then(|| DataEffect::new(&renamed.service, &past.data, kind));
     }
     Some(DataEffect { is_shown_by_file: was_named || namesake.is_none(), ..effect })
 }

@@ -260,6 +260,19 @@ fn two_services_that_swap_their_names_lose_their_data() {
 }
 
 #[test]
+fn a_further_writer_does_not_hide_that_a_renamed_service_starts_empty() {
+    let dump = || {
+        modify(create_service("dump:1", VOLUME), |spec| {
+            "/source".clone_into(&mut spec.template.container.mounts[0].target);
+        })
+    };
+    let world = start(vec![("db", create_service("db:1", VOLUME)), ("dump", dump())]);
+    let renamed = ("postgres", create_service("db:1", "shop_other"));
+    assert_eq!(predict(&world, vec![renamed, ("dump", dump())]), ["postgres other-data"]);
+    assert_eq!(predict(&world, vec![("dump", dump())]), NONE);
+}
+
+#[test]
 fn a_rename_in_two_steps_is_named_again_when_its_service_starts_empty() {
     let web = || ("web", replicated("web:1", 1));
     let named = (start(vec![("db", create_service("db:1", VOLUME))]), create_service("db:1", "shop_other"));
