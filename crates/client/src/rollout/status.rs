@@ -4,7 +4,7 @@
 //! If a release replaces the tasks of a service, `released_status` follows the leader's verdict. For other
 //! changes, such as scaling, `service_status` checks, in this order:
 //!
-//! 1. The service is being removed: pending.
+//! 1. The service is being removed: pending, or done if only tasks on nodes that are down remain.
 //! 2. No node can ever run the service: failed.
 //! 3. The state of its rollout, if that decides the outcome.
 //! 4. A slot has used up its restart attempts: failed.
@@ -55,7 +55,7 @@ pub enum ServiceStatus {
 /// Returns the status of a service for which no release has a verdict, as after scaling. `is_old` returns
 /// whether a task had already ended before the change.
 pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task) -> bool) -> ServiceStatus {
-    if let Some(status) = find_obstacle(service).or_else(|| decide_by_rollout(service)) {
+    if let Some(status) = find_obstacle(service, tasks).or_else(|| decide_by_rollout(service)) {
         return status;
     }
     if let Some(reason) = explain_exhausted_attempts(service, tasks) {
@@ -72,7 +72,7 @@ pub fn service_status(service: &Service, tasks: &[&Task], is_old: impl Fn(&Task)
 /// Returns the status of a service whose tasks a release replaces. Only the leader decides that they have
 /// failed. `is_pending` is true until it has decided that they work.
 pub fn released_status(service: &Service, tasks: &[&Task], is_pending: bool) -> ServiceStatus {
-    if let Some(status) = find_obstacle(service) {
+    if let Some(status) = find_obstacle(service, tasks) {
         return status;
     }
     let rollout =
@@ -112,9 +112,16 @@ pub(super) fn explain_later_failures(
 
 /// Returns the status of a service that is being removed, or that no node can run. The cluster would wait for
 /// a suitable node for ever.
-fn find_obstacle(service: &Service) -> Option<ServiceStatus> {
+fn find_obstacle(service: &Service, tasks: &[&Task]) -> Option<ServiceStatus> {
     if service.removing {
-        return Some(ServiceStatus::Pending("removing".to_owned()));
+        // Its record stays until the node returns, while the rest of the change is complete.
+        let waits_for_lost_node =
+            tasks.iter().any(|task| !is_final(task)) && !tasks.iter().any(|task| is_active(task));
+        return Some(if waits_for_lost_node {
+            ServiceStatus::Done
+        } else {
+            ServiceStatus::Pending("removing".to_owned())
+        });
     }
     explain_no_matching_node(service).map(ServiceStatus::Failed)
 }

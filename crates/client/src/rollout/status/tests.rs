@@ -240,3 +240,16 @@ fn the_verdict_of_the_controller_replaces_the_counting() {
     let failed = ServiceStatus::Failed("shop/web.1 failed 3 times: reason 13".to_owned());
     assert_eq!(status(&judge(&["1-11", "1-12", "1-13"]), &tasks), failed);
 }
+
+#[test]
+fn a_removed_service_is_not_awaited_if_its_last_task_is_on_a_lost_node() {
+    let removed = Service { removing: true, ..service("", 0) };
+    let lost = Task { node_state: "down".to_owned(), ..task(1, "running", 1) };
+    let (stopping, ended) = (task(2, "running", 1), task(3, "shutdown", 1));
+    let judge = |tasks: &[&Task]| service_status(&removed, tasks, |_| false);
+    assert_eq!(judge(&[&lost, &ended]), ServiceStatus::Done);
+    let pending = ServiceStatus::Pending("removing".to_owned());
+    assert_eq!(judge(&[&lost, &stopping]), pending);
+    assert_eq!(judge(&[&ended]), pending);
+    assert_eq!(judge(&[]), pending);
+}

@@ -118,6 +118,9 @@ impl Display {
 fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool, is_asleep: bool) -> String {
     let awaits_promotion = service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion);
     match status {
+        ServiceStatus::Done if service.removing => {
+            "removed, except for tasks on a node that is down".to_owned()
+        }
         ServiceStatus::Done if is_idle_job => match service.runs.last() {
             // A scheduled job also shows the result of its last run.
             Some(run) if service.parameters().is_empty() => {
