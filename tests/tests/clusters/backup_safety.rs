@@ -57,6 +57,7 @@ fn a_volume_on_a_nearly_full_disk_is_saved_while_its_programs_run() {
     let image = import_busybox(&cluster, "1");
     apply(&cluster, "shop", &image, &format!("repository: {}", create_repository(&cluster)));
     let orders = fs::File::create(find_orders(&cluster, 0)).expect("create a file");
+    cluster.allow_error("this node takes no new tasks");
     // Restic cannot compress these bytes, so its temporary file is larger than the free space.
     let disk = nix::sys::statvfs::fstatvfs(&orders).expect("measure the disk");
     let size = disk.blocks_available() * disk.fragment_size() - (3 << 20);
