@@ -86,8 +86,10 @@ fn a_service_that_changes_its_mount_gets_the_image_of_the_data_there() {
 fn unwritten_data_holds_no_image() {
     let world = start(DataFinding::Unwritten, create_writer("db:latest@old", "shop_data"));
     assert_eq!(find_kept(&world, "db", create_writer("db:latest@new", "shop_data")), None);
-    let world = start(DataFinding::Written, create_writer("db:latest@old", "shop_data"));
     assert_eq!(find_kept(&world, "db", create_writer("db:latest@new", "shop_empty")), None);
+    // Only a service that has written data may have had it copied to its new mount.
+    let world = start(DataFinding::Written, create_writer("db:latest@old", "shop_data"));
+    assert_eq!(find_kept(&world, "other", create_writer("db:latest@new", "shop_empty")), None);
 }
 
 #[test]
