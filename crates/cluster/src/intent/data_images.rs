@@ -72,15 +72,17 @@ fn find_earlier_image<'a>(
         return own_image;
     }
     let written = Vec::from_iter(mounted.keys().filter(|data| state.may_be_written(data)));
-    let of_data = written.iter().find_map(|data| {
-        let mut others = present_writers.get(*data).into_iter().flatten().copied();
-        others.find(|other| has_same_tag(other, wanted)).or_else(|| {
-            let record = state.find_data(data)?;
-            // A run may have copied the service's present data there.
-            let is_copy =
-                !own_data.is_empty() && record.list_writers().last().is_some_and(DataWriter::is_run);
-            if is_copy { None } else { find_recorded_image(record, wanted) }
-        })
+    let others = written.iter().filter_map(|data| present_writers.get(*data)).flatten();
+    let of_data = others.copied().find(|other| has_same_tag(other, wanted)).or_else(|| {
+        // A run may have copied the service's present data there.
+        let is_copy = |record: &DataRecord| {
+            !own_data.is_empty() && record.list_writers().last().is_some_and(DataWriter::is_run)
+        };
+        let records = written.iter().filter_map(|data| state.find_data(data));
+        let originals = records.filter(|record| !is_copy(record));
+        let writers = originals.filter_map(|record| find_recorded_writer(record, wanted));
+        // The service may also get a volume that it has stopped writing long ago.
+        writers.max_by_key(|writer| writer.task).map(|writer| &*writer.image)
     });
     // Data of an unknown image may be such a copy too.
     if written.is_empty() && own_data.is_empty() { None } else { of_data.or(own_image) }
@@ -101,14 +103,13 @@ fn find_present_image<'a>(state: &'a State, service: &ServiceName) -> Option<&'a
     state.service_named(service).map(|present| get_image(&present.spec))
 }
 
-/// Returns the image of the repository of `wanted` that has last written the data, if it has the same tag.
-/// Another tag is the user's choice.
-fn find_recorded_image<'a>(record: &'a DataRecord, wanted: &str) -> Option<&'a str> {
+/// Returns the last writer of the data with the repository of `wanted`, if it has the same tag. Another tag
+/// is the user's choice.
+fn find_recorded_writer<'a>(record: &'a DataRecord, wanted: &str) -> Option<&'a DataWriter> {
     let repository = ImageParts::split(wanted).repository;
-    let writers = record.list_writers().iter().filter(|writer| !writer.is_run());
-    let mut images = writers.map(|writer| &*writer.image);
-    let last = images.rfind(|image| ImageParts::split(image).repository == repository)?;
-    has_same_tag(last, wanted).then_some(last)
+    let mut writers = record.list_writers().iter().filter(|writer| !writer.is_run());
+    let last = writers.rfind(|writer| ImageParts::split(&writer.image).repository == repository)?;
+    has_same_tag(&last.image, wanted).then_some(last)
 }
 
 fn has_same_tag(first: &str, second: &str) -> bool {

@@ -35,6 +35,26 @@ pub(super) fn avoid_risks(
     has_changed
 }
 
+/// Keeps the services with written data that the rollback would remove, if another one cannot return. That
+/// may be an earlier name of theirs, so the stack would end up without its database. Returns false if there
+/// is none.
+pub(super) fn avoid_abandoned_data(scope: Scope<'_>, targets: &Targets, limits: &mut Limits) -> bool {
+    let absent = || targets.iter().filter(|(_, target)| target.spec.is_none());
+    if absent().all(|(_, target)| target.obstacle.is_none()) {
+        return false;
+    }
+    let mut has_changed = false;
+    for (name, _) in absent().filter(|(name, _)| !is_forced(scope, name)) {
+        let Some(service) = scope.find_service(name) else { continue };
+        let data = scope.state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
+        if data.keys().any(|data| scope.state.may_be_written(data)) {
+            let reason = "it has data, and a service that it may have replaced cannot return".to_owned();
+            has_changed |= raise(limits, name, u64::MAX, reason);
+        }
+    }
+    has_changed
+}
+
 /// Limits the return of the services whose earlier version would wait for one that does not return. Returns
 /// false if there is none.
 pub(super) fn avoid_missing_dependencies(scope: Scope<'_>, targets: &Targets, limits: &mut Limits) -> bool {

@@ -9,7 +9,7 @@
 
 use super::{
     data_risks::{find_unstarted_image, list_risks},
-    limits::{avoid_missing_dependencies, avoid_risks},
+    limits::{avoid_abandoned_data, avoid_missing_dependencies, avoid_risks},
     protections::restore_protections,
     targets::{Limits, Scope, Target, Targets},
 };
@@ -48,7 +48,9 @@ pub(super) fn plan_rollback(
     loop {
         let mut targets = scope.find_targets(&limits);
         targets.extend(scope.subject.map(str::to_owned).zip(chosen.cloned()));
-        if avoid_missing_dependencies(scope, &targets, &mut limits) {
+        if avoid_missing_dependencies(scope, &targets, &mut limits)
+            || avoid_abandoned_data(scope, &targets, &mut limits)
+        {
             continue;
         }
         let mut rollback = create_rollback(scope, targets.clone(), failure.cloned())?;

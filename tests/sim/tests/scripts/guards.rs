@@ -122,3 +122,26 @@ fn a_new_cluster_starts_no_renamed_service_beside_its_data() {
         story.replace_cluster(["a3", "a2", "a1"]).await
     });
 }
+
+#[test]
+fn data_that_was_left_behind_gives_no_renamed_service_an_earlier_image() {
+    check_row(&async |story| {
+        story.edit(&[Edit::ChangeMount]).await;
+        story.apply(/* has_failing_web */ false).await?;
+        story.update_unattended(NewBuild::Good).await?;
+        story.edit(&[Edit::MoveTag, Edit::RenameService]).await;
+        story.apply(/* has_failing_web */ false).await
+    });
+}
+
+#[test]
+fn an_undo_removes_no_database_whose_earlier_name_cannot_return() {
+    check_row(&async |story| {
+        let rename = [Edit::RenameService, Edit::Upgrade];
+        for edits in [&[Edit::RenameService][..], &[Edit::ChangeMount], &rename] {
+            story.edit(edits).await;
+            story.apply(/* has_failing_web */ false).await?;
+        }
+        story.undo("").await
+    });
+}

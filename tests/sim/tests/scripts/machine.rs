@@ -101,6 +101,8 @@ pub struct Machine {
     /// Files of the host paths, while their disk is not mounted.
     pub unmounted: Option<Disk>,
     known_paths: KnownPaths,
+    /// Number of earlier clusters, whose tasks had the same ids.
+    resets: usize,
 }
 
 impl Machine {
@@ -114,6 +116,7 @@ impl Machine {
             off_since: None,
             volumes,
             unmounted: None,
+            resets: 0,
             known_paths: KnownPaths::default(),
         }
     }
@@ -125,7 +128,12 @@ impl Machine {
                 self.disk.delete(&storage);
             }
         }
-        Machine { disk: self.disk, known_paths: self.known_paths, ..Machine::new(node) }
+        Machine {
+            disk: self.disk,
+            known_paths: self.known_paths,
+            resets: self.resets + 1,
+            ..Machine::new(node)
+        }
     }
 
     pub fn is_on(&self) -> bool {
@@ -234,7 +242,7 @@ impl Machine {
         if let Some(path) = &image.writes {
             let (location, _) = locate(&list_mounts(state, task, image), Path::new(path))?;
             let found = self.disk.read(&location).last().cloned();
-            let text = format!("{name} (task {}, {tag}#{build})", task.id);
+            let text = format!("{name} (task {}{}, {tag}#{build})", task.id, "'".repeat(self.resets));
             self.disk.append(location, &text);
             self.starts.push(Start { found, rivals, write: Write { text, tag: tag.clone(), build: *build } });
         }
