@@ -3,7 +3,7 @@
 use super::{CopyState, DataRecord, DataWriter, MAX_DATA_WRITERS, NoticeKind};
 use crate::ids::{NodeId, TaskId, Timestamp};
 
-/// What a node says about its copy.
+/// Report of a node about its copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataObservation {
     /// This task waits, because the data that was there is not there.
