@@ -56,7 +56,7 @@ pub use machine::{
 pub use network::{CreateNetwork, NetworkCommand};
 pub use notify::{AddTarget, NotifyCommand, Severity, SilencedProblems};
 pub use proxy::{ProxyCommand, ProxySettings};
-pub use query::{Describe, Events, Get, Logs, Status};
+pub use query::{Describe, Events, Get, LabelFilter, Logs, Status};
 pub use registry::{Login, RegistryCommand, ReplaceRegistry, SetRegistry};
 pub use registry_user::{GrantArgs, RegistryUserCommand};
 pub use shortcut::{Shortcut, suggest_alternative};

@@ -16,7 +16,7 @@ pub use advice::{
 };
 pub use cells::measure;
 pub use fit::{find_terminal_width, fit_table};
-pub use jobs::{describe_next_run, describe_schedule, job_table, run_table};
+pub use jobs::{describe_next_run, describe_schedule, find_job_result, job_table, run_table};
 pub use lines::{clean_lines, print_exact, print_json_line, print_line, print_name, print_sentence};
 pub use rows::{fit_rows, format_value, object_table};
 pub use style::{Ink, Style};
@@ -172,23 +172,35 @@ impl ObjectPrinter {
     pub fn print_change(&mut self, object: &Object) -> Result<()> {
         match self.format {
             Format::Table | Format::Wide => self.print_rows(std::slice::from_ref(object)),
-            Format::Json => print_json_line(&to_message(object)),
-            Format::Yaml => {
-                print_line("---")?;
-                print_value(&to_message(object), Format::Yaml)
-            }
+            Format::Json | Format::Yaml => self.print_document(&to_message(object)),
             Format::Name => print_name(&object_name(object)),
         }
     }
 
-    /// Prints the removal of an object. Formats for scripts do not contain removals.
+    fn print_document(&self, value: &impl Serialize) -> Result<()> {
+        if self.format == Format::Json {
+            return print_json_line(value);
+        }
+        print_line("---")?;
+        print_value(value, Format::Yaml)
+    }
+
+    /// Prints that an object has left the list. `cause` follows its name in a table. A list of names has no
+    /// way to say it.
     ///
     /// # Errors
     /// If standard output cannot be written.
-    pub fn print_removal(&mut self, object: &Object) -> Result<()> {
+    pub fn print_removal(&mut self, object: &Object, cause: &str) -> Result<()> {
         match self.format {
-            Format::Table | Format::Wide => print_sentence(&format!("{} was removed", object_name(object))),
-            Format::Json | Format::Yaml | Format::Name => Ok(()),
+            Format::Table | Format::Wide => print_sentence(&format!("{} {cause}", object_name(object))),
+            Format::Json | Format::Yaml => {
+                let mut document = to_json(object)?;
+                if let Some(fields) = document.as_object_mut() {
+                    fields.insert("removed".to_owned(), true.into());
+                }
+                self.print_document(&document)
+            }
+            Format::Name => Ok(()),
         }
     }
 }

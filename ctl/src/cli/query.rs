@@ -13,7 +13,8 @@ Examples:
   wharf get tasks -w
   wharf get tasks shop/web --all -o wide
   wharf get services shop/web shop/db -o json
-  wharf get nodes")]
+  wharf get tasks -l tier=db --state pending,failed
+  wharf get nodes --service shop/web")]
 pub struct Get {
     /// Kind of objects to list
     #[arg(value_parser = create_kind_parser())]
@@ -30,18 +31,45 @@ pub struct Get {
     /// Include tasks that have ended
     #[arg(short, long)]
     pub all: bool,
-    /// Only list objects of this stack
+    /// Only list objects of this stack, or the nodes of its tasks
     #[arg(long)]
     pub stack: Option<String>,
-    /// Only list tasks of this service
+    /// Only list what this service has or uses, or the nodes of its tasks
     #[arg(long)]
     pub service: Option<String>,
     /// Only list objects on this node
     #[arg(long)]
     pub node: Option<String>,
+    /// Only list objects with this label, or with this key; repeat it to require several
+    #[arg(short, long, value_name = "KEY[=VALUE]", value_parser = parse_label_filter)]
+    pub label: Vec<LabelFilter>,
+    /// Only list objects for which the table shows one of these states
+    #[arg(long, value_delimiter = ',')]
+    pub state: Vec<String>,
     /// Read from any controller; the answer may be stale
     #[arg(long)]
     pub stale: bool,
+}
+
+/// Label that listed objects must have.
+#[derive(Clone, Debug)]
+pub struct LabelFilter {
+    pub key: String,
+    /// `None` accepts any value.
+    pub value: Option<String>,
+}
+
+fn parse_label_filter(text: &str) -> Result<LabelFilter, &'static str> {
+    let (key, value) = text.split_once('=').map_or((text, None), |(key, value)| (key, Some(value)));
+    // These are the operators of kubectl, which would otherwise select nothing without a word.
+    if key.is_empty()
+        || key.starts_with('!')
+        || key.ends_with('!')
+        || value.is_some_and(|value| value.starts_with('='))
+    {
+        return Err("expected KEY=VALUE or KEY; there are no other operators");
+    }
+    Ok(LabelFilter { key: key.to_owned(), value: value.map(str::to_owned) })
 }
 
 fn create_kind_parser() -> impl TypedValueParser<Value = &'static Description> {
@@ -57,7 +85,20 @@ impl Get {
         let stack = None;
         let service = None;
         let node = None;
-        Get { kind, names, output, watch: false, all: false, stack, service, node, stale: false }
+        let (label, state) = (Vec::new(), Vec::new());
+        Get {
+            kind,
+            names,
+            output,
+            watch: false,
+            all: false,
+            stack,
+            service,
+            node,
+            label,
+            state,
+            stale: false,
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 pub(super) mod describe;
 pub(super) mod events;
+mod filters;
 pub(super) mod get;
 pub(super) mod inspect;
 pub(super) mod routes;
 mod states;
 pub(super) mod status;
+mod watch;

@@ -17,21 +17,27 @@ const SHORT_TIME: &str = "%b %d %H:%M %Z";
 
 /// Returns the table of jobs, with the next and the last run of each.
 pub fn job_table(jobs: &[Service], problems: &[Problem]) -> Table {
-    let create_row = |job: &Service| {
-        let mut row = job_row(job);
-        let is_overdue =
-            |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
-        if let Some(problem) = problems.iter().find(is_overdue) {
-            // Replace the columns RESULT and MESSAGE.
-            row.truncate(row.len() - 2);
-            row.extend(["overdue".to_owned(), problem.reason.clone()]);
-        }
-        row
-    };
     fit_table(
         vec!["NAME", "SCHEDULE", "NEXT", "LAST", "RESULT", "MESSAGE"],
-        jobs.iter().map(create_row).collect(),
+        jobs.iter().map(|job| create_row_with_problems(job, problems)).collect(),
     )
+}
+
+/// Returns what the column RESULT shows for a job.
+pub fn find_job_result(job: &Service, problems: &[Problem]) -> String {
+    create_row_with_problems(job, problems).into_iter().nth_back(1).unwrap_or_default()
+}
+
+fn create_row_with_problems(job: &Service, problems: &[Problem]) -> Vec<String> {
+    let mut row = job_row(job);
+    let is_overdue =
+        |problem: &&Problem| problem.service == job.name && problem.kind() == Some(Kind::JobOverdue);
+    if let Some(problem) = problems.iter().find(is_overdue) {
+        // Replace the columns RESULT and MESSAGE.
+        row.truncate(row.len() - 2);
+        row.extend(["overdue".to_owned(), problem.reason.clone()]);
+    }
+    row
 }
 
 /// Returns the cells NAME, SCHEDULE, NEXT, LAST, RESULT and MESSAGE of a job.

@@ -10,6 +10,12 @@ use std::borrow::Cow;
 pub(super) const NODES: Description =
     Description { has_details: true, ..Description::new(Kind::Node, "node", "nodes", &["node", "no"]) };
 
+/// Formats a part of a capacity; empty if the capacity is unknown.
+fn format_percentage(part: u64, capacity: u64) -> String {
+    let rounded = (u128::from(part) * 100 + u128::from(capacity / 2)).checked_div(capacity.into());
+    rounded.map(|percent| format!("{percent}%")).unwrap_or_default()
+}
+
 impl Described for Node {
     fn name(&self) -> Cow<'_, str> {
         Cow::from(&self.name)
@@ -22,6 +28,7 @@ impl Described for Node {
     fn row(&self) -> Row {
         let machine = self.description.clone().unwrap_or_default();
         let platform = machine.platform.unwrap_or_default();
+        let reserved = self.reserved.unwrap_or_default();
         Row::default()
             .with("NAME", &self.name)
             .with("STATE", node_state(self))
@@ -30,6 +37,8 @@ impl Described for Node {
             .with("ADDRESS", machine.address)
             .with_wide("CPUS", format_cpus(machine.nano_cpus))
             .with_wide("MEMORY", format_bytes(machine.memory))
+            .with_wide("RESERVED CPUS", format_percentage(reserved.nano_cpus, machine.nano_cpus))
+            .with_wide("RESERVED MEMORY", format_percentage(reserved.memory, machine.memory))
             .with_wide("PLATFORM", format!("{}/{}", platform.os, platform.architecture))
             .with_wide("KERNEL", machine.kernel)
             .with_wide("CGROUPS", machine.cgroups)

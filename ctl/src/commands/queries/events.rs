@@ -1,12 +1,15 @@
 //! `wharf events`: prints what happened to the objects of the cluster.
 
-use super::get::{self, Selection};
+use super::get;
 use crate::{
     cli::{Events, Format},
     client::Client,
     failure::{Failure, Result},
-    output::{advise_wharf, time},
+    output::{ObjectPrinter, advise_wharf, time},
+    watch::{Update, Watch},
 };
+use futures::StreamExt;
+use std::pin::pin;
 use wharf_proto::v1::{Event, Kind, Object, object};
 
 /// Number of events in a table, unless the user selects another number.
@@ -25,13 +28,29 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
     };
     let is_table = matches!(args.output, Format::Table | Format::Wide);
     let default_tail = (is_table && args.since.is_none()).then_some(DEFAULT_TAIL);
-    let selection = Selection { filter: Some(&is_selected), tail: args.tail.or(default_tail) };
+    let tail = args.tail.or(default_tail).unwrap_or(usize::MAX);
     if args.follow {
-        return get::watch(client, request, args.output, &selection).await;
+        let mut updates = pin!(Watch::new(client, request).updates());
+        let mut found = Vec::new();
+        while let Some(Update::Set(event)) = updates.next().await.transpose()? {
+            found.push(event);
+        }
+        found.retain(is_selected);
+        let mut printer = ObjectPrinter::new(args.output);
+        printer.print_list(&found[found.len().saturating_sub(tail)..])?;
+        while let Some(update) = updates.next().await {
+            if let Update::Set(event) = update?
+                && is_selected(&event)
+            {
+                printer.print_change(&event)?;
+            }
+        }
+        return Ok(());
     }
-    let found = client.get(&request).await?;
-    let selected = found.iter().filter(|object| is_selected(object)).count();
-    let shown = selection.apply(found);
+    let mut found = client.get(&request).await?;
+    found.retain(is_selected);
+    let selected = found.len();
+    let shown = &found[selected.saturating_sub(tail)..];
     if args.tail.is_none() && shown.len() < selected {
         eprintln!(
             "the last {} of {selected} events; to show all, use: {}",
@@ -39,7 +58,7 @@ pub(crate) async fn print_events(client: &Client, args: Events) -> Result<()> {
             advise_wharf(["events", "-n", &selected.to_string()])
         );
     }
-    get::print_list(&shown, args.output)
+    get::print_list(shown, args.output)
 }
 
 /// Returns whether an event matches one of the `names` on the command line. Without names, all events match.

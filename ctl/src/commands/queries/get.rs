@@ -2,17 +2,15 @@
 //!
 //! Most kinds are listed with a `GetRequest`. Routes, certificates and images have calls of their own.
 
-use super::states;
+use super::{filters::Filters, states, watch::watch};
 use crate::{
     cli::{Format, Get},
     client::{Client, into_services},
     failure::{Failure, Result},
     names::{self, ResolvedName},
-    output::{self, ObjectPrinter},
-    watch::{Update, Watch},
+    output,
 };
-use futures::StreamExt;
-use std::{collections::BTreeSet, pin::pin};
+use std::collections::BTreeSet;
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::{
     kinds::{CERTIFICATES, JOBS, ROUTES},
@@ -24,14 +22,10 @@ use wharf_proto::{
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
+    let filters = Filters::resolve(client, &args).await?;
     if [&ROUTES, &CERTIFICATES].contains(&args.kind) {
-        if args.node.is_some() || args.service.is_some() {
-            return Err(Failure::usage(
-                "routes and certificates can only be selected by their names and by --stack",
-            ));
-        }
         if !args.watch {
-            return super::routes::list(client, &args).await;
+            return super::routes::list(client, &args, &filters).await;
         }
     } else if args.kind.has_own_call {
         // The only other kind with its own call is images.
@@ -44,16 +38,7 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
     }
     let kind = args.kind.kind;
     let lists_jobs = *args.kind == JOBS;
-    let mut filters = GetRequest {
-        node: args.node.unwrap_or_default(),
-        stale: args.stale,
-        all: args.all,
-        ..names::select_stack(kind, args.stack.unwrap_or_default())
-    };
-    if let Some(service) = &args.service {
-        filters.service = names::resolve_service(client, service).await?;
-    }
-    let mut requests = build_requests(client, kind, &args.names, &filters).await?;
+    let mut requests = build_requests(client, kind, &args.names, &filters.request).await?;
     if args.watch {
         if lists_jobs {
             return Err(Failure::usage(
@@ -62,19 +47,22 @@ pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
         }
         // A watch follows a single request, so no other request may remain after `pop`.
         return match requests.pop() {
-            Some(request) if requests.is_empty() => {
-                watch(client, request, args.output, &Selection::default()).await
-            }
+            Some(request) if requests.is_empty() => watch(client, request, args.output, &filters).await,
             _ => Err(Failure::usage(
                 "--watch accepts the names of several tasks, but only one stack or service",
             )),
         };
     }
-    // The column STATE is only added on a terminal, so that scripts get the columns that they know.
+    // The column STATE is only added on a terminal or on request, so that scripts get the columns that they
+    // know.
     let shows_states = matches!(args.output, Format::Table | Format::Wide)
         && !args.stale
-        && output::find_terminal_width().is_some();
+        && (output::find_terminal_width().is_some() || filters.has_states());
     let mut objects = fetch(client, &requests).await?;
+    if lists_jobs {
+        objects.retain(is_job);
+    }
+    filters.retain(&mut objects, &filters.read_related(client).await?);
     if lists_jobs {
         let problems = if shows_states { states::read_problems(client).await } else { None };
         return print_jobs(objects, &problems.unwrap_or_default(), args.output);
@@ -181,65 +169,14 @@ pub fn print_list(objects: &[Object], format: Format) -> Result<()> {
     output::print_objects(objects, format)
 }
 
-/// Prints the services that are jobs. The containers of `wharf run`, which are in the stack `run`, are left
-/// out.
-fn print_jobs(mut services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
-    services.retain(|object| match &object.object {
-        Some(object::Object::Service(service)) => service.is_job() && service.stack != RUN_STACK,
-        _ => false,
-    });
+/// Returns whether an object is a job. The containers of `wharf run`, which are in the stack `run`, are none.
+fn is_job(object: &Object) -> bool {
+    matches!(&object.object, Some(object::Object::Service(service)) if service.is_job() && service.stack != RUN_STACK)
+}
+
+fn print_jobs(services: Vec<Object>, problems: &[Problem], format: Format) -> Result<()> {
     if services.is_empty() || !matches!(format, Format::Table | Format::Wide) {
         return print_list(&services, format);
     }
     output::print_line(output::job_table(&into_services(services), problems).render().trim_end())
-}
-
-/// Selection of the objects in a list that are printed.
-#[derive(Default)]
-pub struct Selection<'a> {
-    /// Function that returns whether to print an object. `None` prints all objects.
-    pub filter: Option<&'a dyn Fn(&Object) -> bool>,
-    /// Number of initial objects to print, from the end of the list.
-    pub tail: Option<usize>,
-}
-
-impl Selection<'_> {
-    /// Returns the initial objects that are selected.
-    pub fn apply(&self, mut objects: Vec<Object>) -> Vec<Object> {
-        objects.retain(|object| self.matches(object));
-        let first = self.tail.map_or(0, |tail| objects.len().saturating_sub(tail));
-        objects.split_off(first)
-    }
-
-    fn matches(&self, object: &Object) -> bool {
-        self.filter.is_none_or(|filter| filter(object))
-    }
-}
-
-/// Prints the selected objects, then their changes and every removal.
-///
-/// # Errors
-/// If no controller is reachable any more.
-pub(crate) async fn watch(
-    client: &Client,
-    request: GetRequest,
-    format: Format,
-    selection: &Selection<'_>,
-) -> Result<()> {
-    let mut updates = pin!(Watch::new(client, request).updates());
-    let mut printer = ObjectPrinter::new(format);
-    // Objects of the initial list, or `None` once the list is complete and has been printed.
-    let mut initial = Some(Vec::new());
-    while let Some(update) = updates.next().await {
-        match (update?, &mut initial) {
-            (Update::Set(object), Some(objects)) => objects.push(object),
-            (Update::Set(object), None) if selection.matches(&object) => printer.print_change(&object)?,
-            (Update::Set(_), None) => {}
-            (Update::Removed(object), _) => printer.print_removal(&object)?,
-            (Update::Listed, _) => {
-                printer.print_list(&selection.apply(initial.take().unwrap_or_default()))?;
-            }
-        }
-    }
-    Ok(())
 }

@@ -2,7 +2,10 @@
 //! the cluster's HTTP proxies which requests go to a service. The certificates are those for the host names
 //! of routes.
 
-use super::states::{explain_route, read_problems};
+use super::{
+    filters::{Filters, Related},
+    states::{explain_route, read_problems},
+};
 use crate::{
     cli::{Format, Get},
     client::Client,
@@ -10,8 +13,8 @@ use crate::{
     output::{find_terminal_width, fit_rows, print_line, print_name, print_value},
 };
 use wharf_problems::find_certificate_problems;
-use wharf_proto::kinds::{Described, ROUTES};
-use wharf_proto::v1::{ListRoutesRequest, ListSiteCertificatesRequest, Routes, SiteCertificates};
+use wharf_proto::kinds::{Described, FromObject, ROUTES};
+use wharf_proto::v1::{ListRoutesRequest, ListSiteCertificatesRequest, Object, Routes, SiteCertificates};
 use wharf_units::text::escape_value;
 
 /// Width at which problems are wrapped without a terminal.
@@ -21,18 +24,18 @@ const PROBLEM_WIDTH: usize = 70;
 ///
 /// # Errors
 /// If the request fails, or a name is unknown.
-pub(super) async fn list(client: &Client, args: &Get) -> Result<()> {
+pub(super) async fn list(client: &Client, args: &Get, filters: &Filters) -> Result<()> {
     let stack = args.stack.as_deref().unwrap_or_default();
     if *args.kind == ROUTES {
-        list_routes(client, stack, args).await
+        list_routes(client, stack, args, filters).await
     } else {
-        list_certificates(client, stack, args).await
+        list_certificates(client, stack, args, filters).await
     }
 }
 
-async fn list_routes(client: &Client, stack: &str, args: &Get) -> Result<()> {
+async fn list_routes(client: &Client, stack: &str, args: &Get, filters: &Filters) -> Result<()> {
     let Routes { routes, problems, .. } = fetch_routes(client, stack).await?;
-    let mut routes = select(routes, &args.names)?;
+    let mut routes = select(routes, &args.names, filters)?;
     // Only tables are sorted by name. Scripts get the routes in the order in which the proxy tries them.
     if matches!(args.output, Format::Table | Format::Wide) {
         routes.sort_by(|one, other| (&one.stack, &one.name).cmp(&(&other.stack, &other.name)));
@@ -51,7 +54,7 @@ async fn list_routes(client: &Client, stack: &str, args: &Get) -> Result<()> {
     Ok(())
 }
 
-async fn list_certificates(client: &Client, stack: &str, args: &Get) -> Result<()> {
+async fn list_certificates(client: &Client, stack: &str, args: &Get, filters: &Filters) -> Result<()> {
     let mut certificates = fetch_certificates(client).await?.certificates;
     certificates
         .retain(|certificate| stack.is_empty() || certificate.stacks.iter().any(|name| name == stack));
@@ -62,7 +65,7 @@ async fn list_certificates(client: &Client, stack: &str, args: &Get) -> Result<(
             }
         }
     }
-    print_list(&select(certificates, &args.names)?, args.output)
+    print_list(&select(certificates, &args.names, filters)?, args.output)
 }
 
 pub(crate) async fn fetch_routes(client: &Client, stack: &str) -> Result<Routes> {
@@ -79,15 +82,22 @@ pub(crate) async fn fetch_certificates(client: &Client) -> Result<SiteCertificat
     client.call_proxy(async |mut api| api.list_site_certificates(ListSiteCertificatesRequest {}).await).await
 }
 
-/// Returns the items with these names, or all items without names. Fails for a name that no item has.
-fn select<T: Described>(mut items: Vec<T>, names: &[String]) -> Result<Vec<T>> {
+/// Returns the items with these names, or all items without names, as far as the filters select them. Fails
+/// for a name that no item has.
+fn select<T: Described + FromObject + Into<Object>>(
+    mut items: Vec<T>,
+    names: &[String],
+    filters: &Filters,
+) -> Result<Vec<T>> {
     if let Some(missing) = names.iter().find(|wanted| !items.iter().any(|item| item.name() == **wanted)) {
         return Err(Failure::not_found(format!(
             "{missing} is not in the list; to see all of it, leave out the name"
         )));
     }
     items.retain(|item| names.is_empty() || names.iter().any(|name| item.name() == *name));
-    Ok(items)
+    let mut objects = Vec::from_iter(items.into_iter().map(Into::into));
+    filters.retain(&mut objects, &Related::default());
+    Ok(objects.into_iter().filter_map(T::from_object).collect())
 }
 
 fn print_list<T: Described + serde::Serialize>(items: &[T], format: Format) -> Result<()> {

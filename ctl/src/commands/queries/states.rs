@@ -10,7 +10,7 @@ use std::time::Duration;
 use wharf_problems::{Subject, find_subject, judge_service, judge_stack};
 use wharf_proto::{
     kinds::{Cell, Row},
-    v1::{Kind, Object, Problem, object},
+    v1::{Kind, Object, Problem, Service, object},
 };
 
 /// Longest wait for the problems. After it, the table is printed without states.
@@ -36,23 +36,33 @@ pub(super) async fn print_with_states(
     };
     let create_row = |object: &Object| -> Option<Row> {
         let mut row = object.message()?.row();
-        let Some(problems) = &problems else { return Some(row) };
-        let (_, state) = match object.object.as_ref()? {
-            object::Object::Service(service) => judge_service(service, problems),
-            object::Object::Stack(stack) => {
-                let own = services.iter().filter(|service| {
-                    // `owner` also covers containers that name their stack in a label. Older controllers do
-                    // not send it.
-                    service.owner == stack.name || (service.owner.is_empty() && service.stack == stack.name)
-                });
-                judge_stack(&stack.name, own, problems)
-            }
-            _ => return Some(row),
-        };
-        row.0.insert(1, Cell { heading: "STATE", is_wide: false, value: state.into() });
+        if let Some(state) = problems.as_ref().and_then(|problems| judge(object, &services, problems)) {
+            row.0.insert(1, Cell { heading: "STATE", is_wide: false, value: state.into() });
+        }
         Some(row)
     };
     print_line(fit_rows(objects.iter().filter_map(create_row), wide).render().trim_end())
+}
+
+/// Returns the state of a service or stack. A stack needs `services` to contain its own.
+pub(super) fn judge<'a>(
+    object: &Object,
+    services: impl IntoIterator<Item = &'a Service>,
+    problems: &[Problem],
+) -> Option<&'static str> {
+    let (_, state) = match object.object.as_ref()? {
+        object::Object::Service(service) => judge_service(service, problems),
+        object::Object::Stack(stack) => {
+            let own = services.into_iter().filter(|service| {
+                // `owner` also covers containers that name their stack in a label. Older controllers do not
+                // send it.
+                service.owner == stack.name || (service.owner.is_empty() && service.stack == stack.name)
+            });
+            judge_stack(&stack.name, own, problems)
+        }
+        _ => return None,
+    };
+    Some(state)
 }
 
 /// Returns the reason of a route's problem; empty if it has none.

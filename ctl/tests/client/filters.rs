@@ -1,0 +1,133 @@
+//! The filters of `wharf get`, in lists and watches. The controllers are fakes.
+
+use crate::support::{Cluster, network, node, service, stack, task};
+use std::collections::BTreeMap;
+use wharf_proto::{
+    kinds::FromObject,
+    v1::{Node, NodeDescription, Object, Reservation, Service, ServiceSpec, Task, Volume},
+};
+
+fn edit<T: FromObject + Into<Object>>(object: Object, change: impl FnOnce(&mut T)) -> Object {
+    let mut message = T::from_object(object).unwrap();
+    change(&mut message);
+    message.into()
+}
+
+fn label(key: &str, value: &str) -> BTreeMap<String, String> {
+    BTreeMap::from([(key.to_owned(), value.to_owned())])
+}
+
+fn place(name: &str, state: &str, node: &str, node_state: &str) -> Object {
+    edit(task(name, name, state, ""), |task: &mut Task| {
+        node.clone_into(&mut task.node);
+        node_state.clone_into(&mut task.node_state);
+    })
+}
+
+/// `shop/web` runs on a1, `shop/db` on the lost node a2, and `blog/web` has failed on a3.
+fn list_objects() -> Vec<Object> {
+    let create_volume = |name: &str, user: &str| {
+        Object::from(Volume { name: name.to_owned(), used_by: vec![user.to_owned()], ..Volume::default() })
+    };
+    vec![
+        edit(node("a1", "ready"), |node: &mut Node| node.labels = label("zone", "north")),
+        edit(node("a2", "down"), |node: &mut Node| node.labels = label("zone", "south")),
+        edit(node("a3", "ready"), |node: &mut Node| node.availability = "drained".to_owned()),
+        stack("shop"),
+        stack("blog"),
+        service("shop/web", 1, 1),
+        edit(service("shop/db", 1, 1), |service: &mut Service| {
+            service.spec = Some(ServiceSpec { labels: label("tier", "data"), ..ServiceSpec::default() });
+        }),
+        service("blog/web", 0, 1),
+        place("shop/web.1", "running", "a1", "ready"),
+        place("shop/db.1", "running", "a2", "down"),
+        place("blog/web.1", "failed", "a3", "ready"),
+        create_volume("shop_data", "shop/db"),
+        create_volume("shop_uploads", "shop/web"),
+        network("shop_back", "shop", &["shop/db", "shop/web"]),
+        network("shop_front", "shop", &["shop/web"]),
+    ]
+}
+
+fn start_cluster() -> Cluster {
+    let cluster = Cluster::start(1);
+    cluster.script.set_objects(list_objects());
+    cluster
+}
+
+#[test]
+fn each_filter_selects() {
+    let cluster = start_cluster();
+    for (query, expected) in [
+        ("services --node a1", "shop/web"),
+        ("services --node a3", ""),
+        ("services -l tier=data", "shop/db"),
+        ("services --state starting", "blog/web"),
+        ("stacks --node a2", "shop"),
+        ("stacks --service blog/web", "blog"),
+        ("stacks --state running", "shop"),
+        ("nodes --stack shop", "a1 a2"),
+        ("nodes --service shop/db", "a2"),
+        ("nodes -l zone", "a1 a2"),
+        ("nodes -l zone -l zone=south", "a2"),
+        ("nodes --state down,Drained", "a2 a3"),
+        ("tasks -l tier=data", "shop/db.1"),
+        ("tasks --state running", "shop/web.1"),
+        ("tasks --state unknown", "shop/db.1"),
+        ("volumes --service shop/db", "shop_data"),
+        ("networks --service shop/db", "shop_back"),
+    ] {
+        let words = Vec::from_iter(["get", "-o", "name"].into_iter().chain(query.split(' ')));
+        let names = cluster.run(&words).expect_success();
+        assert_eq!(Vec::from_iter(names.lines()).join(" "), expected, "{query}");
+    }
+}
+
+#[test]
+fn a_filter_that_cannot_select_says_so() {
+    let cluster = start_cluster();
+    let outcome = cluster.run(&["get", "networks", "--state", "ready", "-o", "name"]);
+    assert!(outcome.err.starts_with("warning: --state means nothing for networks"), "{}", outcome.err);
+    assert_eq!(outcome.expect_success(), "shop_back\nshop_front\n");
+    let outcome = cluster.run(&["get", "tasks", "--state", "runing"]);
+    assert!(outcome.err.contains("the states in this list are: failed, running, unknown"), "{}", outcome.err);
+    cluster.run(&["get", "nodes", "-l", "zone!=north"]).expect_failure(2, &["no other operators"]);
+}
+
+#[test]
+fn a_watch_says_what_enters_and_leaves_its_selection() {
+    let cluster = start_cluster();
+    let mut nodes = cluster.background(&["get", "nodes", "--service", "shop/web", "-w", "-o", "json"]);
+    let mut tasks = cluster.background(&["get", "tasks", "--state", "running", "-w", "-o", "json"]);
+    let read = |line: String| {
+        let record: serde_json::Value = serde_json::from_str(&line).unwrap();
+        format!("{} {}", record["name"].as_str().unwrap(), record["removed"])
+    };
+    assert_eq!(read(nodes.read_line()), "a1 null");
+    assert_eq!(read(tasks.read_line()), "shop/web.1 null");
+    let replace_task = |task: Option<Object>| {
+        let others = list_objects().into_iter().filter(|object| object.name() != "shop/web.1");
+        cluster.script.set_objects(others.chain(task).collect());
+    };
+    replace_task(Some(place("shop/web.1", "starting", "a3", "ready")));
+    assert_eq!([read(nodes.read_line()), read(nodes.read_line())], ["a1 true", "a3 null"]);
+    assert_eq!(read(tasks.read_line()), "shop/web.1 true");
+    replace_task(Some(place("shop/web.1", "running", "a3", "ready")));
+    assert_eq!(read(tasks.read_line()), "shop/web.1 null");
+    replace_task(None);
+    assert_eq!(read(tasks.read_line()), "shop/web.1 true");
+}
+
+#[test]
+fn the_wide_list_of_nodes_shows_what_is_reserved() {
+    let cluster = Cluster::start(1);
+    cluster.script.set_objects(vec![edit(node("a1", "ready"), |node: &mut Node| {
+        node.description =
+            Some(NodeDescription { nano_cpus: 4_000_000_000, memory: 3000, ..NodeDescription::default() });
+        node.reserved = Some(Reservation { nano_cpus: 1_000_000_000, memory: 2000 });
+    })]);
+    let table = cluster.run(&["get", "nodes", "-o", "wide"]).expect_success();
+    let shares = Vec::from_iter(table.split_whitespace().filter(|word| word.ends_with('%')));
+    assert_eq!(shares, ["25%", "67%"], "{table}");
+}
