@@ -8,6 +8,7 @@
 //!
 //! Stacks, services and tasks arrive in separate watches, so each can be slightly ahead of the others.
 
+mod last_change;
 mod legacy;
 mod legacy_counts;
 mod legacy_monitor;
@@ -23,6 +24,7 @@ use crate::{
     watch::{Update, Watch},
 };
 use futures::StreamExt;
+pub use last_change::{find_last_release, recall_state};
 use monitoring::Monitoring;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};
@@ -171,12 +173,6 @@ impl StateBeforeChange {
     #[must_use]
     pub fn for_rollback(self, is_rollback: bool) -> Self {
         StateBeforeChange { is_rollback, ..self }
-    }
-
-    /// Makes earlier failures of tasks count, to follow a change that has already begun.
-    #[must_use]
-    pub fn for_running_change(self) -> Self {
-        StateBeforeChange { releases: self.releases, ..StateBeforeChange::default() }
     }
 }
 

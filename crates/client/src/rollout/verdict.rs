@@ -19,6 +19,11 @@ impl EarlierReleases {
         }
     }
 
+    /// Lets the release with this number and all later ones count as new.
+    pub(super) fn forget_since(&mut self, first: u64) {
+        self.0.retain(|(_, number, _), _| *number < first);
+    }
+
     /// Returns the first new release, which is the command's own if it has made one. Otherwise it is one
     /// that the command has waited for.
     fn find_own<'a>(&self, stack: &'a Stack) -> Option<&'a Release> {

@@ -17,7 +17,7 @@ use crate::commands::{
 use crate::{
     cli::{Format, RolloutCommand},
     client::{Client, into_services, list_request, request_id},
-    failure::{Failure, Result},
+    failure::{Failure, NOT_FOUND, Result},
     names,
     output::{self, Table, print_line, strip_digest, time::format_age},
 };
@@ -26,10 +26,13 @@ use std::{
     io::{Write, stdout},
     time::Duration,
 };
-use wharf_client::release_changes::{Builds, describe_images, fetch_builds, find_moved_digests};
+use wharf_client::{
+    release_changes::{Builds, describe_images, fetch_builds, find_moved_digests},
+    rollout::{find_last_release, recall_state},
+};
 use wharf_cluster::{
     diff::Disclosure,
-    model::{MASK, RolloutState},
+    model::{MASK, ReleaseOutcome, RolloutState},
 };
 use wharf_proto::display::{compare_versions, find_release_of};
 use wharf_proto::v1::{
@@ -99,38 +102,58 @@ pub(crate) fn is_requested_rollback(rollout: &wharf_proto::v1::Rollout) -> bool 
         && rollout.message.is_empty()
 }
 
-/// Prints the state of the last rollout, and waits until a running one ends. With `now`, does not wait.
+/// Prints the state of the last rollout. Without `now`, then waits for the last change of the service, and
+/// gives the verdict of the command that has made it.
 async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Duration) -> Result<()> {
-    let service = get_service(client, &name).await?;
-    let Some(rollout) = &service.rollout else {
-        return print_line(&format!(
-            "{name}: no rollout yet, {} of {} tasks running",
-            service.running, service.desired
-        ));
+    let service = match get_service(client, &name).await {
+        Err(failure) if failure.exit_code == NOT_FOUND && !now => {
+            return Err(explain_missing(client, &name).await.unwrap_or(failure));
+        }
+        found => found?,
     };
-    let message = if rollout.message.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", clean_output_line(&rollout.message))
-    };
-    print_line(&format!(
-        "{name}: {} (version {} to {}), {} of {} tasks updated{message}",
-        rollout.state, rollout.from, rollout.to, service.up_to_date, service.desired
-    ))?;
-    // A rollout that has stopped or was rolled back is a failure, unless a user has requested the rollback.
-    match rollout.state() {
-        Some(RolloutState::RolledBack | RolloutState::Paused | RolloutState::RollbackPaused)
-            if !is_requested_rollback(rollout) =>
-        {
+    let mut is_rollback = false;
+    if let Some(rollout) = &service.rollout {
+        let message = if rollout.message.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", clean_output_line(&rollout.message))
+        };
+        print_line(&format!(
+            "{name}: {} (version {} to {}), {} of {} tasks updated{message}",
+            rollout.state, rollout.from, rollout.to, service.up_to_date, service.desired
+        ))?;
+        is_rollback = is_requested_rollback(rollout);
+        let has_stopped = matches!(
+            rollout.state(),
+            Some(RolloutState::RolledBack | RolloutState::Paused | RolloutState::RollbackPaused)
+        );
+        if now && has_stopped && !is_rollback {
             return Err(Failure::failed(format!("the update of {name} is {}{message}", rollout.state)));
         }
-        Some(state) if state.is_active() && !now => {}
-        _ => return Ok(()),
+    } else {
+        print_line(&format!(
+            "{name}: no rollout yet, {} of {} tasks running",
+            service.running, service.desired
+        ))?;
     }
-    // The rollout has started before this command, so its previous failures count as well.
-    let before = follow::record_state(client, &[&service.stack]).await?;
-    let before = before.for_running_change().for_rollback(is_requested_rollback(rollout));
+    if now {
+        return Ok(());
+    }
+    let before = recall_state(client, &service).await?.for_rollback(is_rollback);
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
+}
+
+/// Returns the verdict on a new service that the rollback of its release has removed.
+async fn explain_missing(client: &Client, name: &str) -> Option<Failure> {
+    let releases = follow::list_releases(client, name.split_once('/')?.0).await.ok()?;
+    let release = find_last_release(&releases, name)?;
+    (release.outcome() == Some(ReleaseOutcome::RolledBack)).then(|| {
+        let reason = clean_output_line(&release.reason);
+        Failure::failed(format!(
+            "release {} is rolled back, which has removed {name}: {reason}",
+            release.number
+        ))
+    })
 }
 
 /// Prints the versions of a service, oldest first.

@@ -1,0 +1,53 @@
+//! Finds the last change of a service, so that a later command gives the verdict that the command which made
+//! it would have given.
+
+use super::{StateBeforeChange, record_state, request_verdicts};
+use crate::{Client, Result};
+use std::collections::BTreeSet;
+use wharf_cluster::model::ReleaseOutcome;
+use wharf_proto::v1::{Release, Service, Stack};
+
+/// Returns the state of a stack as it was before the last change of a service.
+///
+/// # Errors
+/// If a request fails.
+pub async fn recall_state(client: &Client, service: &Service) -> Result<StateBeforeChange> {
+    let mut before = record_state(client, &[&service.stack]).await?;
+    // The tasks that exist now may stem from the change.
+    before.ended = BTreeSet::new();
+    before.running = BTreeSet::new();
+    let stacks: Vec<Stack> = client.list(&request_verdicts(&service.stack)).await?;
+    let releases = stacks.first().map(|stack| &stack.releases[..]).unwrap_or_default();
+    match find_last_release(releases, &service.name) {
+        // Scaling makes no release. It ignores the rollouts and verdicts before it.
+        Some(release) if has_changed_after(service, release, releases) => {}
+        found => {
+            before.rollouts.clear();
+            if let Some(release) = found {
+                before.releases.forget_since(release.number);
+            }
+        }
+    }
+    Ok(before)
+}
+
+/// Returns the last release that has changed a service. A rollback by the cluster belongs to the release that
+/// it takes back.
+#[must_use]
+pub fn find_last_release<'a>(releases: &'a [Release], service: &str) -> Option<&'a Release> {
+    let own = || {
+        releases.iter().rev().filter(|release| release.services.iter().any(|change| change.name == service))
+    };
+    let last = own().next()?;
+    let is_taken_back = |release: &&Release| {
+        release.undone_by == last.number && release.outcome() == Some(ReleaseOutcome::RolledBack)
+    };
+    own().find(is_taken_back).or(Some(last))
+}
+
+/// Returns whether a service has changed after the verdict on a release, and after its rollback.
+fn has_changed_after(service: &Service, release: &Release, releases: &[Release]) -> bool {
+    let rollback = releases.iter().find(|other| other.number == release.undone_by);
+    let last = rollback.unwrap_or(release);
+    last.outcome() != Some(ReleaseOutcome::Open) && service.updated > last.since
+}

@@ -1,0 +1,67 @@
+//! `wharf rollout status` gives the verdict of a change that was made with `--detach`. The controllers are
+//! fakes.
+
+use crate::support::{Cluster, service};
+use wharf_proto::{
+    kinds::FromObject,
+    v1::{Object, Release, ReleaseService, Service, Stack},
+};
+
+const STATUS: [&str; 5] = ["--timeout", "20s", "rollout", "status", "shop/web"];
+
+/// Returns a release that has reached its outcome at the time 100.
+fn create_release(number: u64, outcome: &str, progress: &str) -> Release {
+    let change = ReleaseService {
+        name: "shop/web".to_owned(),
+        action: "create".to_owned(),
+        progress: progress.to_owned(),
+        ..ReleaseService::default()
+    };
+    let (outcome, reason) = (outcome.to_owned(), "exit code 3".to_owned());
+    Release { number, outcome, reason, since: 100, services: vec![change], ..Release::default() }
+}
+
+fn create_stack(releases: Vec<Release>) -> Object {
+    Stack { name: "shop".to_owned(), releases, ..Stack::default() }.into()
+}
+
+fn create_service(running: u32, desired: u32, updated: u64) -> Service {
+    Service { updated, ..Service::from_object(service("shop/web", running, desired)).unwrap() }
+}
+
+#[test]
+fn a_new_service_gets_the_verdict_of_its_release() {
+    let cluster = Cluster::start(1);
+    let set = |release, running| {
+        cluster.script.set_objects(vec![create_stack(vec![release]), create_service(running, 1, 50).into()]);
+    };
+    set(create_release(1, "failed", "failed"), 0);
+    cluster.run(&STATUS).expect_failure(1, &["release 1 has failed: exit code 3"]);
+    cluster.run(&["rollout", "status", "shop/web", "--now"]).expect_success();
+    set(create_release(1, "open", "started"), 1);
+    cluster.run(&["--timeout", "1s", "rollout", "status", "shop/web"]).expect_failure(1, &["after 1s"]);
+    set(create_release(1, "good", "done"), 1);
+    cluster.run(&STATUS).expect_success();
+}
+
+#[test]
+fn a_rollback_is_a_failure_until_the_service_is_changed_again() {
+    let cluster = Cluster::start(1);
+    let failed = Release { undone_by: 2, ..create_release(1, "rolled back", "failed") };
+    let stack = create_stack(vec![failed, create_release(2, "good", "done")]);
+    cluster.script.set_objects(vec![stack.clone(), create_service(1, 1, 100).into()]);
+    cluster.run(&STATUS).expect_failure(1, &["release 1 is rolled back"]);
+    cluster.script.set_objects(vec![stack.clone()]);
+    cluster.run(&STATUS).expect_failure(1, &["release 1 is rolled back, which has removed shop/web"]);
+    cluster.script.set_objects(vec![stack, create_service(2, 2, 200).into()]);
+    cluster.run(&STATUS).expect_success();
+}
+
+#[test]
+fn scaling_beyond_the_nodes_is_a_failure() {
+    let cluster = Cluster::start(1);
+    let unplaced = [(1, "3 of 3 nodes: a replica runs there".to_owned())].into();
+    let scaled = Service { unplaceable: true, unplaced, ..create_service(3, 4, 200) };
+    cluster.script.set_objects(vec![create_stack(vec![create_release(1, "good", "done")]), scaled.into()]);
+    cluster.run(&STATUS).expect_failure(1, &["no node matches"]);
+}
