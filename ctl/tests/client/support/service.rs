@@ -62,6 +62,9 @@ pub(crate) struct Script {
     pub(crate) usages: Mutex<BTreeMap<String, Usages>>,
     /// Chunks or errors that a backup sends.
     pub(crate) backup: Mutex<Vec<Result<Vec<u8>, Status>>>,
+    /// Answers about a paced drain, of which the last one is repeated. Without any, the cluster cannot pace a
+    /// drain.
+    pub(crate) drain: Mutex<VecDeque<Result<v1::DrainProgress, Status>>>,
 }
 
 impl Script {
@@ -80,6 +83,7 @@ impl Script {
             logs_of: Mutex::default(),
             usages: Mutex::default(),
             backup: Mutex::default(),
+            drain: Mutex::default(),
         })
     }
 
@@ -161,7 +165,10 @@ fn select_objects(all: &Objects, request: &GetRequest) -> BTreeMap<String, Objec
             _ => return None,
         };
         let named = request.names.is_empty() || request.names.contains(name) || request.names.contains(id);
+        let is_elsewhere =
+            matches!(&object.object, Some(object::Object::Task(task)) if task.node != request.node);
         let matches = named
+            && (request.node.is_empty() || !is_elsewhere)
             && kind == request.kind()
             && (request.stack.is_empty() || request.stack == *stack)
             && (request.service.is_empty() || request.service == *service);
@@ -395,7 +402,21 @@ impl ControlApi for FakeControl {
     }
 
     async fn set_availability(&self, request: Request<SetAvailabilityRequest>) -> Reply<WriteResponse> {
-        self.0.write("availability", &request.into_inner().request_id).await
+        let request = request.into_inner();
+        let is_paced = request.is_paced && !self.0.drain.lock().unwrap().is_empty();
+        let response =
+            self.0.write(if is_paced { "paced drain" } else { "availability" }, &request.request_id).await?;
+        Ok(Response::new(WriteResponse { is_paced, ..response.into_inner() }))
+    }
+
+    async fn get_drain(&self, _: Request<v1::GetDrainRequest>) -> Reply<v1::DrainProgress> {
+        let mut answers = self.0.drain.lock().unwrap();
+        let answer = if answers.len() > 1 { answers.pop_front() } else { answers.front().cloned() };
+        answer
+            .unwrap_or_else(|| {
+                Err(Status::unimplemented("controllers of feature level 8 do not have this call"))
+            })
+            .map(Response::new)
     }
 
     async fn set_node_labels(&self, request: Request<SetNodeLabelsRequest>) -> Reply<WriteResponse> {
