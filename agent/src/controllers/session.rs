@@ -17,7 +17,8 @@
 //! | any other error | the next in the list | continue |
 //!
 //! Messages can be lost when a session ends, so each session sends all task states again. `exchange` has the
-//! protocol, `order` fences off former leaders, and `connected` applies the messages.
+//! protocol, `order` fences off former leaders, `next_leader` finds the successor of a silent one, and
+//! `connected` applies the messages.
 
 pub mod backoff;
 mod coalesce;
@@ -26,6 +27,7 @@ mod connected;
 pub mod exchange;
 mod heartbeat;
 mod load;
+mod next_leader;
 pub mod order;
 
 use std::convert::Infallible;
@@ -79,7 +81,7 @@ pub enum SessionError {
     /// No controller could be reached.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The controller does not lead, and names the leader's address.
+    /// The controller does not lead. It or another controller has named the leader's address.
     #[error("the leader is {0}")]
     Redirected(String),
     /// The controller does not lead, and knows no leader.
@@ -246,7 +248,7 @@ impl Session {
         self.worker.secrets().project_files().set_controller(connected.channel.clone());
         self.worker.standbys().set_controller(connected.channel.clone());
         let client = exchange::create_client(connected.channel.clone());
-        let end = match self.run_session(client, connected.channel, was_connected).await {
+        let end = match self.run_session(client, &connected.address, connected.channel, was_connected).await {
             Ok(never) => match never {},
             Err(end) => end,
         };

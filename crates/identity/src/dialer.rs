@@ -50,6 +50,13 @@ impl Dialer {
         self.known.lock().in_order()
     }
 
+    /// Returns a dialer for all controllers but one. It has its own list.
+    #[must_use]
+    pub fn without(&self, address: &str) -> Self {
+        let others = self.addresses().into_iter().filter(|other| other != address);
+        Self::new(others.collect(), self.cell.clone())
+    }
+
     /// Replaces the addresses. The preferred controller stays preferred if it is still in the list.
     pub fn set_addresses(&self, addresses: Vec<String>) {
         self.known.lock().replace(addresses);

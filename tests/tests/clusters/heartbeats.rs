@@ -134,6 +134,27 @@ fn frozen_controllers_affect_no_task() {
 }
 
 #[test]
+fn agents_follow_an_election_without_waiting_for_their_timeout() {
+    // The sessions of this cluster have a timeout of minutes.
+    let cluster = Cluster::start();
+    let image = import_busybox(&cluster, "1");
+    cluster.apply(&stack::sleeper(&image, 3));
+    let before = processes(&cluster.wait_for_running("idle/sleeper", 3, 60));
+    let count_elections =
+        || ["a1", "a2", "a3"].map(|agent| cluster.read_log(agent).matches("a new one was elected").count());
+    let earlier = count_elections();
+
+    // Like a machine without power, this one closes no connection.
+    cluster.controller_host(cluster.leader()).disconnect();
+    wait_until("each agent learns of the election", 30, count_elections, |counts| {
+        counts.iter().zip(earlier).all(|(count, earlier)| *count > earlier)
+    });
+    cluster.run_ok(&["scale", "idle/sleeper=6"]);
+    let after = processes(&cluster.wait_for_running("idle/sleeper", 6, 60));
+    assert!(before.iter().all(|(task, pid)| after.get(task) == Some(pid)), "a task was replaced");
+}
+
+#[test]
 fn a_frozen_single_controller_declares_no_node_down() {
     let cluster = Cluster::start_with(options(1));
     let image = import_busybox(&cluster, "1");

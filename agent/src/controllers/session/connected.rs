@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tonic::transport::Channel;
 use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
@@ -25,6 +26,7 @@ use wharf_proto::v1::{
 
 use super::commands::end_unauthorized_commands;
 use super::exchange::{Exchange, send};
+use super::next_leader::find_next_leader;
 use super::{Session, SessionError};
 use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
@@ -41,6 +43,8 @@ static PROCESS_ID: LazyLock<String> = LazyLock::new(|| format!("{:032x}", fastra
 struct ConnectedSession<'a> {
     session: &'a Session,
     client: AgentApiClient<Channel>,
+    /// Address of the controller.
+    address: &'a str,
     /// Name of this node in the cluster.
     node: String,
     /// Description of the machine. Marked as changed if the controller does not have the current one.
@@ -70,6 +74,7 @@ impl Session {
     pub(super) async fn run_session(
         &self,
         mut client: AgentApiClient<Channel>,
+        address: &str,
         channel: Channel,
         was_connected: &mut bool,
     ) -> Result<Infallible, SessionError> {
@@ -131,6 +136,7 @@ impl Session {
         let connected = ConnectedSession {
             session: self,
             client,
+            address,
             node,
             description,
             volumes,
@@ -172,7 +178,10 @@ impl ConnectedSession<'_> {
         volumes_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut history = self.session.streams.watch_history();
         let mut next_usage = Instant::now();
+        // At most one search for another leader runs, and it ends with the session.
+        let mut search: JoinSet<Option<String>> = JoinSet::new();
         loop {
+            let late_time = exchange.find_late_time();
             tokio::select! {
                 event = exchange.wait() => {
                     let mut message = exchange.handle(event?).await?;
@@ -182,6 +191,15 @@ impl ConnectedSession<'_> {
                     if let Some(message) = message {
                         exchange.keep_alive_during(self.apply_message(message)).await?;
                     }
+                }
+                () = sleep_until(late_time), if search.is_empty() => {
+                    let others = self.session.dialer.without(self.address);
+                    search.spawn(find_next_leader(others, exchange.welcome.term));
+                }
+                // After a search without a result, the next one waits for another event, such as a heartbeat.
+                Some(Ok(Some(leader))) = search.join_next() => {
+                    tracing::info!(leader, "the leader is silent, and a new one was elected");
+                    return Err(SessionError::Redirected(leader));
                 }
                 Ok(()) = self.description.changed() => {
                     let description = self.description.borrow_and_update().clone();

@@ -139,6 +139,13 @@ impl<'a> Exchange<'a> {
         self.heartbeats.get_period()
     }
 
+    /// Returns the time from which the controller's next message is late. The controller answers each
+    /// heartbeat, so on a distant network its messages have the same interval.
+    pub(super) fn find_late_time(&self) -> Instant {
+        // The margin of a quarter covers the variation of the round trip.
+        self.last_received + self.get_period() + self.get_period() / 4
+    }
+
     /// Waits for the next event. Nothing is lost if the wait is cancelled.
     ///
     /// # Errors

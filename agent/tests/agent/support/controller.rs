@@ -17,7 +17,8 @@ use wharf_proto::v1::agent_api_server::{AgentApi, AgentApiServer};
 use wharf_proto::v1::controller_message::Message;
 use wharf_proto::v1::{
     AgentMessage, AssignedTask, AssignmentDifference, AssignmentFull, ControllerMessage, Generation, Hello,
-    NodeDescription, OwnedCommands, ReportsTaken, StreamData, TaskReport, Welcome, agent_message,
+    NextLeaderRequest, NodeDescription, OwnedCommands, Redirect, ReportsTaken, StreamData, TaskReport,
+    Welcome, agent_message,
 };
 
 use super::with_deadline;
@@ -88,6 +89,13 @@ impl AgentApi for Service {
 
     async fn check_commands(&self, _: Request<OwnedCommands>) -> Result<Response<OwnedCommands>, Status> {
         Err(Status::unimplemented("this controller has no accounts"))
+    }
+
+    async fn wait_for_next_leader(
+        &self,
+        _: Request<NextLeaderRequest>,
+    ) -> Result<Response<Redirect>, Status> {
+        Err(Status::unimplemented("this controller has no elections"))
     }
 
     /// Accepts a stream that the agent opens to answer a request, such as the request for a log.
