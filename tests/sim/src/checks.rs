@@ -4,6 +4,7 @@
 //! compared with it, and so is everything that clients and agents receive.
 
 mod agents;
+mod budgets;
 mod directories;
 mod failure_detection;
 mod history;
@@ -20,6 +21,7 @@ mod volumes;
 mod writers;
 
 pub use agents::Agents;
+pub use budgets::{Budgets, DEFAULT_START_DEADLINE};
 pub use directories::Directories;
 pub use failure_detection::FailureDetection;
 pub use history::ExpectedHistory;
@@ -69,6 +71,10 @@ pub enum Check {
     RunRepeated,
     /// A running task was stopped for a successor that no node can run.
     StoppedWithoutReplacement,
+    /// Planned changes took more serving replicas of a service than its `parallelism` and `order` allow.
+    BudgetExceeded,
+    /// A drain took no step, although each successor that could hold it has missed its deadline.
+    DrainUnfinished,
     /// A task was preempted although it is protected, or although that was not necessary or did not help.
     PreemptedInVain,
     /// A task was assigned to a node that cannot run it.
@@ -147,6 +153,8 @@ impl fmt::Display for Check {
             Check::RunLost => "a run of a job was lost",
             Check::RunRepeated => "a run of a job was repeated",
             Check::StoppedWithoutReplacement => "a running task was stopped for one without a node",
+            Check::BudgetExceeded => "planned changes took too many replicas",
+            Check::DrainUnfinished => "a drain did not end",
             Check::PreemptedInVain => "a task was preempted in vain",
             Check::BadPlacement => "a task was placed on a node that cannot run it",
             Check::StaleRead => "a stale read",

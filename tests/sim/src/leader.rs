@@ -10,6 +10,7 @@ mod members;
 mod proposals;
 
 use super::{
+    checks::Budgets,
     controller::{ControllerEvent, Proposer},
     moves::list_moves,
     time::{MILLI, Micros},
@@ -56,6 +57,8 @@ pub struct LeaderState {
     scheduler: Scheduler,
     /// Number of the scheduler's commands that have no result yet.
     pending_scheduler_commands: usize,
+    /// Check of the tasks that the orchestrators and the scheduler stop.
+    budgets: Budgets,
     dispatcher: DispatcherState,
     /// The dispatcher's proposals that have no result yet: kind and number of remaining commands.
     pending_dispatcher_proposals: BTreeMap<u64, (ProposalKind, usize)>,
@@ -197,6 +200,7 @@ impl World {
             pending_orchestrator_commands: 0,
             scheduler: Scheduler::default(),
             pending_scheduler_commands: 0,
+            budgets: Budgets::default(),
             dispatcher: DispatcherState::new(term, last_session, timings, &state, Duration::ZERO),
             pending_dispatcher_proposals: BTreeMap::new(),
             reachability: Reachability::new(Duration::ZERO, timings.node_timeout(state.nodes().count())),

@@ -185,6 +185,7 @@ pub mod copies;
 pub mod distance;
 #[cfg(test)]
 mod lost_nodes;
+pub mod planned;
 pub mod registries;
 pub mod sources;
 pub mod standbys;

@@ -219,7 +219,13 @@ impl World {
                     Availability::Cordoned,
                 ];
                 let availability = *self.rng.choose(&availabilities).unwrap_or(&Availability::Active);
-                Command::SetAvailability { node, availability }
+                // The other drains take all tasks at once. A cluster of an older level knows no others.
+                let is_newest = self.options.level == Level::NEWEST;
+                if availability == Availability::Drained && is_newest && self.rng.chance(0.8) {
+                    Command::DrainNode { node }
+                } else {
+                    Command::SetAvailability { node, availability }
+                }
             }
             _ => {
                 let zone = if self.rng.chance(0.5) { "a" } else { "b" };

@@ -7,7 +7,7 @@ mod quick;
 
 pub use full::FullCluster;
 pub(super) use hosted::HostedCluster;
-pub use quick::QuickCluster;
+pub use quick::{QuickCluster, STALLING_LABEL};
 
 use crate::{checks::Checked, time::Micros};
 use std::sync::Arc;

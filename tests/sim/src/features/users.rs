@@ -143,7 +143,7 @@ impl Scenario {
         };
         if self.climate != Climate::Healthy || (!has_data && !strands_task()) {
             self.findings.count("drains");
-            self.platform.request(Command::SetAvailability { node, availability: Availability::Drained });
+            self.platform.request(Command::DrainNode { node });
         }
     }
 

@@ -85,6 +85,7 @@ impl World {
             let commands = leader_state.orchestrator.decide(&state, wall_time);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
             checked = checked.and_then(|()| check_batches(&state, &commands, wall_time));
+            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time));
             leader_state.pending_orchestrator_commands = commands.len();
             proposals.push((Proposer::Orchestrator(number), commands));
         }
@@ -92,6 +93,7 @@ impl World {
             let commands = leader_state.scheduler.decide(&state);
             checked = checked.and_then(|()| check_replacements(&state, &commands));
             checked = checked.and_then(|()| check_preemptions(&state, &commands));
+            checked = checked.and(leader_state.budgets.check_decision(&state, &commands, wall_time));
             leader_state.pending_scheduler_commands = commands.len();
             proposals.push((Proposer::Scheduler(number), commands));
         }

@@ -23,6 +23,7 @@ use wharf_sim::{
     scenario::{
         automation::{Automation, run_automation_scenario},
         copies::{STORY_KINDS, run_copy_scenario},
+        planned::run_planned_changes,
         registries::run_registry_scenario,
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         run_task_move_scenario,
@@ -267,6 +268,14 @@ test_bugs! {
         |seed| run_source_scenario(seed).err();
     a_working_commit_that_fails_is_found: CommitGetsNoTime => DeploymentLost,
         |seed| run_source_scenario(seed).err();
+
+    // Planned changes
+    a_drain_that_takes_all_replicas_is_found: DrainTakesAll => BudgetExceeded "NodeDrained",
+        |seed| run_planned_changes(seed).err();
+    a_label_that_takes_all_replicas_is_found: LabelTakesAll => BudgetExceeded "Misplaced",
+        |seed| run_planned_changes(seed).err();
+    a_drain_that_never_ends_is_found: DrainNeverEnds => DrainUnfinished,
+        |seed| run_planned_changes(seed).err();
 
     // What users are told
     a_wrong_plan_is_found: UpdateUnplanned => PlanWrong, run_release(Defect::None, has_fixed_replicas);

@@ -13,6 +13,7 @@ use wharf_sim::{
     scenario::{
         automation::{Automation, run_automation_scenario},
         distance::DistantCluster,
+        planned::run_planned_changes,
         sources::run_source_scenario,
     },
     stats::Stats,
@@ -99,6 +100,15 @@ fn scaling_rebalancing_and_displacing_come_to_rest() {
     }
     println!("{scalings} scalings, {moves} moves ({reliefs} for memory), {preemptions} preempted tasks");
     assert!(scalings > 0 && moves > 0 && preemptions > 0);
+}
+
+#[test]
+fn planned_changes_keep_their_budgets_and_drains_end() {
+    let failures = Vec::from_iter(list_seeds(24, Share::All).into_iter().filter_map(|seed| {
+        let violation = run_planned_changes(seed).err()?;
+        Some(format!("seed {seed}: {}: {}", violation.check, violation.detail))
+    }));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]

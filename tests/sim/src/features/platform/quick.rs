@@ -5,7 +5,7 @@ mod control_plane;
 
 use super::{LeaderView, NODES, Platform};
 use crate::{
-    checks::{Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
+    checks::{Budgets, Checked, Releases, Runs, check_batches, check_preemptions, check_replacements},
     features::{Climate, compose::is_never_healthy},
     program::Program,
     rng::Rng,
@@ -24,6 +24,9 @@ use wharf_controller::{
     leader::decide::{Orchestrator, Scheduler},
     replica::{Batch, Change},
 };
+
+/// Label of a node on which starting tasks do not become healthy.
+pub const STALLING_LABEL: &str = "stalls";
 
 const CLOCK: Clock = Clock { offset_millis: 0, drift_ppm: 0 };
 /// Time after which a silent node is down.
@@ -67,7 +70,12 @@ pub struct QuickCluster {
     proposals: Vec<Command>,
     runs: Runs,
     releases: Releases,
+    budgets: Budgets,
     checked: Checked,
+}
+
+fn is_stalled(state: &State, task: &Task) -> bool {
+    task.node.and_then(|node| state.node(node)).is_some_and(|node| node.labels.contains_key(STALLING_LABEL))
 }
 
 impl Container {
@@ -98,7 +106,7 @@ impl Container {
                 return true;
             }
             TaskState::Preparing if is_due => self.state = TaskState::Ready,
-            TaskState::Starting if is_due && !is_never_healthy(state, task) => {
+            TaskState::Starting if is_due && !is_never_healthy(state, task) && !is_stalled(state, task) => {
                 let program = state.template_of(task).map(|template| Program::of(&template.container));
                 let exit = program.unwrap_or_default().draw_exit(rng, false);
                 self.due = exit.map_or(Micros::MAX, |(delay, _)| now + delay);
@@ -129,6 +137,7 @@ impl QuickCluster {
             proposals: Vec::new(),
             runs: Runs::default(),
             releases: Releases::default(),
+            budgets: Budgets::default(),
             checked: Ok(()),
         };
         let id = "simulated".to_owned();
@@ -281,6 +290,12 @@ impl QuickCluster {
             .collect()
     }
 
+    fn check_budgets(&mut self, commands: &[Command]) {
+        let now = self.time();
+        let checked = self.budgets.check_decision(&self.state, commands, now);
+        self.record_check(checked);
+    }
+
     fn decide(&mut self) {
         let now = self.time();
         for _ in 0..MAX_DECISIONS {
@@ -288,12 +303,14 @@ impl QuickCluster {
                 let commands = self.orchestrator.decide(&self.state, now);
                 self.record_check(check_replacements(&self.state, &commands));
                 self.record_check(check_batches(&self.state, &commands, now));
+                self.check_budgets(&commands);
                 self.execute_all(commands);
             }
             if self.scheduler.is_due() {
                 let commands = self.scheduler.decide(&self.state);
                 self.record_check(check_replacements(&self.state, &commands));
                 self.record_check(check_preemptions(&self.state, &commands));
+                self.check_budgets(&commands);
                 self.execute_all(commands);
             }
         }
