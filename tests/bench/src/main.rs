@@ -22,6 +22,7 @@ mod load;
 mod network;
 mod node;
 mod node_lost;
+mod nomad;
 mod plan;
 mod proxy;
 mod pull;
@@ -99,6 +100,9 @@ enum Benchmark {
     /// Time until the tasks of a lost node run elsewhere. The node is disconnected or killed with its
     /// containers
     NodeLost(node_lost::NodeLostArgs),
+    /// Starts, scaling, an update, a drain, and the loss of a node and of the leader, compared with Nomad. An
+    /// observer counts the containers that run
+    Nomad(nomad::NomadArgs),
     /// Rate of PostgreSQL and SQLite on a volume with a standby, compared with a plain volume. Then the
     /// outage and the lost writes when their node loses its power
     Failover(failover::FailoverArgs),
@@ -149,6 +153,7 @@ impl Benchmark {
             Benchmark::Docker(_) => &["docker-clients/complete"],
             Benchmark::Failover(_) => &["servers/orders"],
             Benchmark::Move(_) => &["servers/cache", "criu/complete"],
+            Benchmark::Nomad(args) if args.needs_nomad() => &[tools::NOMAD],
             Benchmark::Proxy(_) => &["peers/complete", "servers/web", "python-tools/complete"],
             Benchmark::Registry(_) => &[tools::DOCKER_REGISTRY],
             _ => &[],
@@ -181,6 +186,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Watch(args) => runtime()?.block_on(watch::measure(&args, &dir, &mut report))?,
         Benchmark::LeaderKill(args) => runtime()?.block_on(leader_kill::measure(&args, &dir, &mut report))?,
         Benchmark::NodeLost(args) => node_lost::measure(&args, &mut report),
+        Benchmark::Nomad(args) => nomad::measure(&args, &mut report)?,
         Benchmark::Failover(args) => failover::measure(&args, &mut report)?,
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
         Benchmark::Adopt(args) => adopt::measure(&args, &mut report)?,

@@ -12,6 +12,7 @@ pub const DOCKER_REGISTRY: &str = "peers/usr/bin/docker-registry";
 pub const ETCD: &str = "peers/usr/bin/etcd";
 pub const HAPROXY: &str = "peers/usr/sbin/haproxy";
 pub const NGINX: &str = "peers/usr/sbin/nginx";
+pub const NOMAD: &str = "nomad/bin/nomad";
 pub const WRK: &str = "peers/usr/bin/wrk";
 
 /// Returns the path of a file or directory below `target`, which may be missing.
