@@ -10,7 +10,8 @@
 //! * `interact`, `logs`, `node_images`: streams between a client and agents; `task_start` waits for tasks
 //!   that are about to start
 //! * `job_runs`: runs of jobs with parameters
-//! * `nodes`: changes of nodes; `node_down`: nodes that are lost; `drain_plan`: preview of a drain
+//! * `nodes`: changes of nodes; `node_down`: nodes that are lost; `drain_plan`: preview of a drain;
+//!   `drain_progress`: how far it has come
 //! * `removals`: what the removal of a node, a stack or volumes would lose, and the removal of nodes
 //! * `members`: controllers; `time_reset`: the cluster's time; `tokens`: join tokens
 //! * `access`: accounts, groups, permits and quotas; `visibility`: what a client may read;
@@ -24,6 +25,7 @@ mod access;
 mod activation;
 mod containers;
 mod drain_plan;
+mod drain_progress;
 mod get;
 mod interact;
 mod job_runs;
@@ -202,6 +204,10 @@ implement_calls! {
 
     async fn plan_drain(&self, request: Request<PlanDrainRequest>) -> ApiResult<PlanDrainResponse> {
         drain_plan::plan(&self.begin(&request)?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn get_drain(&self, request: Request<v1::GetDrainRequest>) -> ApiResult<v1::DrainProgress> {
+        drain_progress::describe(&self.begin(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn show_token(&self, request: Request<ShowTokenRequest>) -> ApiResult<TokenResponse> {

@@ -268,6 +268,7 @@ async fn an_agent_lists_only_containers_whose_service_it_can_read() {
         request_id: new_request_id(),
         node: "one".to_owned(),
         availability: "drained".to_owned(),
+        is_paced: false,
     };
     admin.set_availability(drain).await.unwrap();
     wait_for("the move of the task", || async {

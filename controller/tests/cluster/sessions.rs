@@ -180,6 +180,7 @@ async fn a_drained_node_is_emptied() {
         request_id: new_request_id(),
         node: "one".to_owned(),
         availability: "drained".to_owned(),
+        is_paced: false,
     };
     client.set_availability(drain).await.unwrap();
     one.wait("nothing left to run", |state| state.assigned.values().all(|task| task.desired != "running"))

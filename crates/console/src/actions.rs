@@ -129,6 +129,7 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
                 request_id,
                 node: name.clone(),
                 availability: availability.to_owned(),
+                is_paced: true,
             };
             // The node's tasks that no other node can run. The change is made anyway, but its notice looks
             // like an error.

@@ -8,8 +8,13 @@ use crate::{
     leader::offload::run_preview,
 };
 use wharf_cluster::{
-    preview::{DrainedTask, Fate, PlannedMove, Sleeper, plan_drain},
-    state::State,
+    level::Level,
+    model::TaskState,
+    preview::{
+        DrainedTask, Fate, Outage, OutageCause, Pace, PlannedMove, Sleeper, list_drain_outages,
+        list_interrupted_services, plan_drain,
+    },
+    state::{Rejection, State},
 };
 use wharf_proto::v1::{self, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task};
 
@@ -18,23 +23,68 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let moves_volumes = request.volumes;
     let state = call.published.state();
     let state_for_decision = state.clone();
+    let pace =
+        if request.is_paced && state.level() >= Level::PACED_DRAINS { Pace::Paced } else { Pace::AtOnce };
+    let decide = move || -> Result<_, Rejection> {
+        let plan = plan_drain(&state_for_decision, node, moves_volumes)?;
+        let outages = list_drain_outages(&state_for_decision, node, &plan, pace)?;
+        Ok((plan, outages))
+    };
     // `None` means that the planning has panicked.
-    let plan = run_preview(move || plan_drain(&state_for_decision, node, moves_volumes)).await;
+    let plan = run_preview(decide).await;
     let plan =
         plan.ok_or_else(|| Status::internal("cannot plan the drain; the leader's log has the cause"))?;
-    let plan = plan.map_err(WriteError::Rejected)?;
+    let (plan, outages) = plan.map_err(WriteError::Rejected)?;
     let sleepers = plan.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
     Ok(PlanDrainResponse {
         moves: plan.moves.into_iter().map(|planned| convert_move(&state, planned)).collect(),
         tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).chain(sleepers).collect(),
+        outages: outages.iter().map(convert_outage).collect(),
     })
+}
+
+fn convert_outage(outage: &Outage) -> v1::PlannedOutage {
+    let (reason, setting) = match outage.cause {
+        OutageCause::StopsFirst => {
+            ("a task stops before its successor starts", "deploy.update_config.order: start-first")
+        }
+        OutageCause::Parallelism => ("its replicas move together", "deploy.update_config.parallelism: 1"),
+        OutageCause::WritesData => {
+            ("it writes data, so it stops before its successor starts, also with order: start-first", "")
+        }
+        OutageCause::FollowsOthers => {
+            ("its successor has to wait for another task that moves", "deploy.replicas: 2")
+        }
+    };
+    v1::PlannedOutage {
+        service: outage.service.to_string(),
+        reason: reason.to_owned(),
+        setting: setting.to_owned(),
+    }
 }
 
 fn convert_move(state: &State, PlannedMove { volumes, to }: PlannedMove) -> PlannedVolumeMove {
     match to {
-        Ok(node) => PlannedVolumeMove { volumes, to: state.node_name(node), reason: String::new() },
-        Err(reason) => PlannedVolumeMove { volumes, to: String::new(), reason: reason.0 },
+        Ok(node) => {
+            let interrupted = describe_interrupted(state, &volumes);
+            PlannedVolumeMove { volumes, to: state.node_name(node), reason: String::new(), interrupted }
+        }
+        Err(reason) => PlannedVolumeMove { volumes, reason: reason.0, ..PlannedVolumeMove::default() },
     }
+}
+
+fn describe_interrupted(state: &State, volumes: &[String]) -> Vec<v1::InterruptedService> {
+    let services = list_interrupted_services(state, volumes).into_iter().map(|service| {
+        let running = state
+            .tasks_of(service.id)
+            .filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+        v1::InterruptedService {
+            service: service.name.to_string(),
+            running: u32::try_from(running.count()).unwrap_or(u32::MAX),
+            start_deadline: service.start_deadline().0,
+        }
+    });
+    services.collect()
 }
 
 fn convert_task(state: &State, planned: DrainedTask) -> v1::DrainedTask {

@@ -43,7 +43,8 @@ async fn derive_node_losses(client: &Client, removal: &NodeRemoval, volumes: &[V
     };
     let mut drain = PlanDrainResponse::default();
     if removal.drains {
-        let request = &PlanDrainRequest { node: node.id.clone(), volumes: removal.moves_volumes };
+        let request =
+            &PlanDrainRequest { node: node.id.clone(), volumes: removal.moves_volumes, is_paced: false };
         drain = client.call(|mut api| async move { api.plan_drain(request.clone()).await }).await?;
     }
     let mut losses = Vec::new();

@@ -9,7 +9,9 @@ use wharf_cluster::{
     command::Command,
     ids::NodeId,
     model::{Availability, FailureAction, Order, RestartCondition, ServiceSpec, TaskState},
-    preview::{DrainPlan, Fate, PlannedMove, plan_drain, preview_drain},
+    preview::{
+        DrainPlan, Fate, OutageCause, Pace, PlannedMove, list_drain_outages, plan_drain, preview_drain,
+    },
 };
 
 #[test]
@@ -218,4 +220,27 @@ fn tasks_return_to_an_activated_node_only_by_a_restart() {
     };
     assert_eq!(count_tasks_after(Command::SetAvailability { node, availability: Availability::Active }), 0);
     assert_eq!(count_tasks_after(Command::RestartService { service: "shop/web".parse().unwrap() }), 2);
+}
+
+#[test]
+fn the_plan_names_the_services_that_have_no_replica_for_a_moment() {
+    let overlapping = modify(replicated("web:1", 1), |spec| spec.update.order = Order::StartFirst);
+    let (world, [from, ..]) = start_on_first_node(vec![
+        ("db", database(0, &["data"])),
+        ("overlapping", overlapping),
+        ("pair", replicated("web:1", 2)),
+        ("single", replicated("web:1", 1)),
+    ]);
+    let list = |moves_volumes, pace| {
+        let plan = plan_drain(&world.state, from, moves_volumes).unwrap();
+        let outages = list_drain_outages(&world.state, from, &plan, pace).unwrap();
+        Vec::from_iter(outages.into_iter().map(|outage| (outage.service.to_string(), outage.cause)))
+    };
+    let stopping = |name: &str| (name.to_owned(), OutageCause::StopsFirst);
+    assert_eq!(list(false, Pace::Paced), [stopping("shop/single")]);
+    assert_eq!(list(false, Pace::AtOnce), [stopping("shop/pair"), stopping("shop/single")]);
+    assert_eq!(
+        list(true, Pace::Paced),
+        [("shop/db".to_owned(), OutageCause::WritesData), stopping("shop/single")]
+    );
 }

@@ -106,7 +106,7 @@ pub(crate) fn render_availability(node: &str, current: &str) -> Markup {
             "drained",
             "Drain",
             format!(
-                "Stop all tasks on {node}, and start them on other nodes? Tasks with data on {node} stay stopped."
+                "Move all tasks of {node} to other nodes, as in an update? Tasks with data on {node} stay stopped."
             ),
         ),
     ];

@@ -200,6 +200,8 @@ async fn update(engine: &Arc<Engine>, mut call: Call, name: &str) -> Reply {
             request_id: ids::request_id(),
             node: agent.id.clone(),
             availability: availability.to_owned(),
+            // Swarm takes all tasks at once.
+            is_paced: false,
         };
         engine.api().set_availability(request).await?;
     }

@@ -44,6 +44,9 @@ pub async fn plan(
     let Stack { mut spec, intent, warnings, .. } =
         load_stack(directory, options).map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
     output.extend(warnings.iter().map(|warning| format!("{warning}\n")));
+    if let Some(project) = spec.project.as_mut().filter(|_| options.hide_profiles) {
+        project.inactive_services.clear();
+    }
     let problems = client.pin_stack(&mut spec).await?;
     if !problems.is_empty() {
         return Err(Error::new(ErrorKind::Invalid, ApplyError::MissingImages(problems).to_string()));
@@ -96,8 +99,11 @@ pub async fn undo(
 
 /// Prints what the drain of a node will do to its tasks.
 pub async fn plan_drain(client: &Client, node: &str, output: &mut String) -> Result<()> {
-    let request = &PlanDrainRequest { node: node.to_owned(), ..PlanDrainRequest::default() };
+    let request = &PlanDrainRequest { node: node.to_owned(), volumes: false, is_paced: true };
     let plan = client.call(|mut api| async move { api.plan_drain(request.clone()).await }).await?;
     output.extend(plan.tasks.iter().map(text::format_fate));
+    output.extend(
+        plan.outages.iter().map(|outage| format!("{} has an outage: {}\n", outage.service, outage.reason)),
+    );
     Ok(())
 }

@@ -139,7 +139,11 @@ impl Session {
             Action::Undo { name, to } => self.notes = deploy::undo(client, name, *to, output).await?,
             Action::Scale { replicas } => {
                 let replicas = replicas.iter().cloned().collect();
-                write_request!(client, scale_services, ScaleServicesRequest { replicas: replicas });
+                let response =
+                    write_request!(client, scale_services, ScaleServicesRequest { replicas: replicas });
+                for note in response.notes {
+                    *output += &format!("{}: {}: {}\n", note.severity, note.service, note.text);
+                }
             }
             Action::Down { stack } => {
                 write_request!(
@@ -286,7 +290,11 @@ async fn set_availability(client: &Client, node: &str, availability: &str) -> Re
     write_request!(
         client,
         set_availability,
-        SetAvailabilityRequest { node: node.to_owned(), availability: availability.to_owned() }
+        SetAvailabilityRequest {
+            node: node.to_owned(),
+            availability: availability.to_owned(),
+            is_paced: true
+        }
     );
     Ok(())
 }
