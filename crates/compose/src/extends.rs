@@ -226,7 +226,7 @@ impl<'s, 'a> Extender<'s, 'a> {
         schema::check_keys(node, &SERVICE, &path, report);
         interpolate(node, self.settings.variables, report, budget);
         let file_settings =
-            FileSettings { dir: &self.files[file_index].dir, variables: self.settings.variables };
-        normalise::expand_service(node, &path, &file_settings, report, budget);
+            FileSettings { dir: &self.files[file_index].dir, variables: self.settings.variables, budget };
+        normalise::expand_service(node, &path, &file_settings, report);
     }
 }

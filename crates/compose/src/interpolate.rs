@@ -24,7 +24,7 @@ pub(crate) struct InterpolationError {
 }
 
 /// Replaces the variables in every scalar below `node`. Keys are not changed.
-pub(crate) fn interpolate(node: &mut Node, variables: &Variables, report: &mut Report, budget: &mut Budget) {
+pub(crate) fn interpolate(node: &mut Node, variables: &Variables, report: &mut Report, budget: &Budget) {
     match &mut node.value {
         Value::Null => {}
         Value::Scalar(scalar) => interpolate_scalar(scalar, node.pos, variables, report, budget),
@@ -46,25 +46,24 @@ fn interpolate_scalar(
     pos: Pos,
     variables: &Variables,
     report: &mut Report,
-    budget: &mut Budget,
+    budget: &Budget,
 ) {
     if !scalar.text.contains('$') {
         return;
     }
-    report.remember_written(pos, &scalar.text);
     if let Some(name) = find_make_variable(&scalar.text) {
         let message = format!("$({name}) is not replaced");
         report.warn(pos, message, Some(format!("write ${{{name}}} to insert the value of the variable")));
     }
     match substitute(&scalar.text, variables, &mut |name| report.warn_unset(pos, name)) {
         Ok(text) => {
-            // The budget limits the memory for a project: one unit for every 32 bytes, as in `Node::weight`.
-            if !budget.spend(text.len() / 32) {
+            if !budget.spend_on_copy(&text) {
                 report.error(pos, "the project is too large after replacing variables");
                 report.suppress(pos);
                 scalar.text.clear();
                 return;
             }
+            report.hidden_values.add(pos, &scalar.text, &text, variables);
             *scalar = Scalar { text, style: Style::Text };
         }
         Err(failure) => {

@@ -23,23 +23,36 @@ use crate::tree::{Budget, Entry, Map, MergeTag, Node, Value};
 
 pub(crate) use pairs::convert_pairs_to_map;
 
+/// Error if the directories that were put in front of paths exceed the budget.
+pub(crate) const TOO_LARGE_WITH_PATHS: &str = "the project is too large after making its paths absolute";
+
 /// Directory and variables of a file, for expanding its short forms.
 pub(crate) struct FileSettings<'a> {
     /// Directory for relative paths.
     pub(crate) dir: &'a Path,
     /// Variables for the home directory and for environment entries without a value.
     pub(crate) variables: &'a Variables,
+    /// Limits the size of the result. A short range can stand for thousands of ports, and a name for a large
+    /// variable.
+    pub(crate) budget: &'a Budget,
 }
 
-/// Expands the short forms of a service. `budget` limits the size of the result, because a short range can
-/// stand for thousands of ports.
-pub(crate) fn expand_service(
-    node: &mut Node,
-    path: &str,
-    settings: &FileSettings<'_>,
-    report: &mut Report,
-    budget: &mut Budget,
-) {
+impl FileSettings<'_> {
+    fn find_home(&self) -> Option<&str> {
+        self.variables.get("HOME").map(String::as_str)
+    }
+
+    /// Charges the budget for the directory that is put in front of the path `text`.
+    fn spend_on_path(&self, text: &str) -> bool {
+        self.budget.spend_on_directory(match self.find_home() {
+            Some(home) if text.starts_with('~') => Path::new(home),
+            _ => self.dir,
+        })
+    }
+}
+
+/// Expands the short forms of a service.
+pub(crate) fn expand_service(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     let Some(map) = node.as_map_mut() else { return };
     for name in ["annotations", "environment", "labels", "sysctls"] {
         if let Some(entry) = map.get_mut(name) {
@@ -47,7 +60,7 @@ pub(crate) fn expand_service(
         }
     }
     if let Some(environment) = map.get_mut("environment") {
-        inherit_variables(&mut environment.value, settings.variables);
+        inherit_variables(&mut environment.value, settings, report);
     }
     if let Some(entry) = map.get_mut("build") {
         expand_build(&mut entry.value, &join_path(path, "build"), settings, report);
@@ -104,7 +117,7 @@ pub(crate) fn expand_service(
         devices::expand_short_forms(&mut entry.value, &join_path(path, "devices"), report);
     }
     if let Some(entry) = map.get_mut("ports") {
-        ports::expand_short_forms(&mut entry.value, &join_path(path, "ports"), report, budget);
+        ports::expand_short_forms(&mut entry.value, &join_path(path, "ports"), report, settings.budget);
     }
     if let Some(entry) = map.get_mut("volumes") {
         mounts::expand_short_forms(&mut entry.value, &join_path(path, "volumes"), settings, report);
@@ -197,7 +210,7 @@ fn expand_hooks(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
     for (index, item) in items.iter_mut().enumerate() {
         let Some(entry) = item.as_map_mut().and_then(|map| map.get_mut("environment")) else { continue };
         convert_pairs_to_map(&mut entry.value, &format!("{path}[{index}].environment"), report);
-        inherit_variables(&mut entry.value, settings.variables);
+        inherit_variables(&mut entry.value, settings, report);
     }
 }
 
@@ -205,14 +218,19 @@ fn get_nested_value<'a>(map: &'a mut Map, outer: &str, key: &str) -> Option<&'a 
     map.get_mut(outer)?.value.as_map_mut()?.get_mut(key).map(|entry| &mut entry.value)
 }
 
-/// Sets environment entries without a value to the value in `variables`. Entries that `variables` does not
-/// have stay null.
-fn inherit_variables(environment: &mut Node, variables: &Variables) {
+/// Sets environment entries without a value to the value of the variable with their name. Entries without
+/// such a variable stay null.
+fn inherit_variables(environment: &mut Node, settings: &FileSettings<'_>, report: &mut Report) {
     let Some(entries) = environment.as_map_mut() else { return };
     for (name, entry) in entries {
         if entry.value.is_null()
-            && let Some(value) = variables.get(name)
+            && let Some(value) = settings.variables.get(name)
         {
+            if !settings.budget.spend_on_copy(value) {
+                report.error(entry.value.pos, "the project is too large after replacing variables");
+                report.suppress(entry.value.pos);
+                return;
+            }
             let tag = entry.value.tag;
             entry.value = Node { tag, ..Node::text(entry.value.pos, value.as_str()) };
         }
@@ -241,7 +259,7 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
         expand_ssh(&mut entry.value, &join_path(path, "ssh"), settings, report);
     }
     if let Some(args) = map.get_mut("args") {
-        inherit_variables(&mut args.value, settings.variables);
+        inherit_variables(&mut args.value, settings, report);
     }
     if let Some(context) = map.get_mut("context")
         && !context.value.as_text().is_some_and(|text| text.is_empty() || is_remote(text))
@@ -268,11 +286,17 @@ fn expand_build(node: &mut Node, path: &str, settings: &FileSettings<'_>, report
 fn expand_ssh(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     wrap_in_list(node);
     convert_pairs_to_map(node, path, report);
-    let home = settings.variables.get("HOME").map(String::as_str);
-    // A path such as `~/key` is no error where there is no home directory, because nothing there uses keys.
-    let resolve = |key: &str| resolve_host_path(settings.dir, key, home).unwrap_or_else(|_| key.to_owned());
     for (_, entry) in node.as_map_mut().into_iter().flatten() {
         let Some(text) = entry.value.as_text().filter(|text| !text.is_empty()) else { continue };
+        let resolve = |key: &str| {
+            if !settings.spend_on_path(key) {
+                report.error(entry.value.pos, TOO_LARGE_WITH_PATHS);
+                return String::new();
+            }
+            // A path such as `~/key` is no error where there is no home directory, because nothing there uses
+            // keys.
+            resolve_host_path(settings.dir, key, settings.find_home()).unwrap_or_else(|_| key.to_owned())
+        };
         let keys: Vec<String> = text.split(',').map(resolve).collect();
         entry.value = Node::text(entry.value.pos, keys.join(","));
     }
@@ -336,8 +360,11 @@ fn resolve_seccomp_profiles(node: &mut Node, path: &str, settings: &FileSettings
 /// the user's home directory.
 fn make_absolute(node: &mut Node, path: &str, settings: &FileSettings<'_>, report: &mut Report) {
     let Some(text) = node.as_text() else { return };
-    let home = settings.variables.get("HOME").map(String::as_str);
-    match resolve_host_path(settings.dir, text, home) {
+    if !settings.spend_on_path(text) {
+        report.error(node.pos, TOO_LARGE_WITH_PATHS);
+        return;
+    }
+    match resolve_host_path(settings.dir, text, settings.find_home()) {
         Ok(absolute) => *node = Node::text(node.pos, absolute),
         Err(reason) => report.error(node.pos, format!("{path}: {reason}")),
     }

@@ -123,10 +123,17 @@ pub(crate) fn parse_project(
     });
     // These steps look at several services at once, so they run when all services are parsed.
     container_names::add_aliases(&mut services, &definitions, &mut session.report);
-    links::add_aliases(&mut services, &definitions, &mut session.report);
+    links::add_aliases(&mut services, &definitions, &mut session.report, &session.budget);
     let completing_services = completion::add_restart_policies(&mut services, &definitions);
     let has_swarm_keys = definitions.iter().any(|(_, definition)| completion::is_for_swarm(definition));
-    volumes_from::add_mounts(&mut services, &mut declared.volumes, &definitions, &name, &mut session.report);
+    volumes_from::add_mounts(
+        &mut services,
+        &mut declared.volumes,
+        &definitions,
+        &name,
+        &mut session.report,
+        &session.budget,
+    );
     // The caller has already determined the project's name. This only reports a `name` that is not a string.
     if let Some(name_field) = root.field("name") {
         name_field.parse_text(&mut session.report);
@@ -142,6 +149,7 @@ pub(crate) fn parse_project(
     let variables_with_braces = std::mem::take(&mut session.variables_with_braces);
     let project =
         Project { name, services, networks, volumes, secrets, configs, encrypted, variables_with_braces };
+    volumes::warn_about_renamed_directories(&project, &root, &mut session.report);
     labels::report_warnings(&project, &definitions, &mut session.report);
     let inactive_services = disabled_services.into_iter().map(str::to_owned).collect();
     ParsedProject { project, completing_services, has_swarm_keys, inactive_services }

@@ -12,6 +12,10 @@ use crate::schema::{self, ROOT};
 use crate::session::{ComposeDocument, Session};
 use crate::tree::{Entry, Map, Node, Value};
 
+/// Weight of the earlier documents for which a merge costs one unit of the budget. A merge copies nothing,
+/// but goes through their lists.
+const MERGED_WEIGHT_PER_UNIT: usize = 8;
+
 /// Directory, variables and parents of a project.
 pub(crate) struct ProjectSettings<'a> {
     /// Directory for relative paths.
@@ -31,16 +35,22 @@ pub(crate) fn load_files(
 ) -> Map {
     let mut merged = Map::new();
     for file in files {
+        let weight: usize = merged.values().map(|entry| entry.value.weight()).sum();
+        if !session.budget.spend(weight / MERGED_WEIGHT_PER_UNIT) {
+            let pos = file.root.values().next().map_or(Pos::UNKNOWN, |entry| entry.key_pos);
+            session.report.error(pos, "the project is too large after merging its files and documents");
+            break;
+        }
         let root = load_file(session, file, settings);
         merged = merge::merge_files(merged, root);
     }
-    set_default_build_contexts(&mut merged, settings.dir);
+    set_default_build_contexts(session, &mut merged, settings.dir);
     merged
 }
 
 /// Sets the context of builds that do not specify a context to the project directory. For included files,
 /// this is the directory of their own project.
-fn set_default_build_contexts(root: &mut Map, dir: &Path) {
+fn set_default_build_contexts(session: &mut Session<'_>, root: &mut Map, dir: &Path) {
     let Some(services) = root.get_mut("services").and_then(|entry| entry.value.as_map_mut()) else { return };
     for service in services.values_mut().filter_map(|entry| entry.value.as_map_mut()) {
         let Some(build) = service.get_mut("build") else { continue };
@@ -48,6 +58,10 @@ fn set_default_build_contexts(root: &mut Map, dir: &Path) {
         let Some(build) = build.value.as_map_mut() else { continue };
         let is_given =
             build.get("context").is_some_and(|entry| !matches!(entry.value.as_text(), None | Some("")));
+        if !is_given && !session.budget.spend_on_directory(dir) {
+            session.report.error(pos, normalise::TOO_LARGE_WITH_PATHS);
+            return;
+        }
         if !is_given && let Some(dir) = dir.to_str() {
             build.insert("context".to_owned(), Entry { key_pos: pos, value: Node::text(pos, dir) });
         }
@@ -97,7 +111,7 @@ fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSett
     let mut node = Node::new(Pos::UNKNOWN, Value::Map(root));
     schema::check_keys(&mut node, &ROOT, "", report);
     interpolate(&mut node, settings.variables, report, budget);
-    let file_settings = FileSettings { dir: settings.dir, variables: settings.variables };
+    let file_settings = FileSettings { dir: settings.dir, variables: settings.variables, budget };
     let Some(root) = node.as_map_mut() else { return Map::new() };
     // Interpolation has inserted a mark such as `<encrypted:NAME>` for each encrypted variable. Report the
     // marks in places that cannot keep a secret now, because later steps would only say that the value is
@@ -105,13 +119,7 @@ fn prepare_document(session: &mut Session<'_>, root: Map, settings: &ProjectSett
     encrypted.reject_visible_marks(root, report);
     let services = root.get_mut("services").and_then(|entry| entry.value.as_map_mut());
     for (name, entry) in services.into_iter().flatten() {
-        normalise::expand_service(
-            &mut entry.value,
-            &format!("services.{name}"),
-            &file_settings,
-            report,
-            budget,
-        );
+        normalise::expand_service(&mut entry.value, &format!("services.{name}"), &file_settings, report);
     }
     for section in ["volumes", "networks", "secrets", "configs"] {
         let members = root.get_mut(section).and_then(|entry| entry.value.as_map_mut());

@@ -23,8 +23,8 @@ const NAME_RULE: &str =
 /// 2. the key `name` of the files, from the last file to the first;
 /// 3. the name of the project directory.
 ///
-/// An invalid name is reported, but returned anyway. The result is empty if the directory's name is needed
-/// and yields no name, which is reported, too.
+/// An invalid name is reported, but its start is returned anyway. The result is empty if the directory's name
+/// is needed and yields no name, which is reported, too.
 pub(crate) fn find_project_name(
     input: &LoadInput,
     files: &[ComposeDocument],
@@ -34,7 +34,7 @@ pub(crate) fn find_project_name(
 ) -> String {
     let given = input.project_name.clone().or_else(|| variables.get(NAME_VARIABLE).cloned());
     if let Some(name) = given.filter(|name| !name.is_empty()) {
-        return check_name(name, Pos::UNKNOWN, report);
+        return check_name(&name, Pos::UNKNOWN, report);
     }
     for file in files.iter().rev() {
         let Some(entry) = file.root.get("name") else { continue };
@@ -44,7 +44,7 @@ pub(crate) fn find_project_name(
             let normalised = normalise_name(&name);
             // Without any valid character, the error shows the name as written.
             let name = if normalised.is_empty() { name } else { normalised };
-            return check_name(name, entry.value.pos, report);
+            return check_name(&name, entry.value.pos, report);
         }
     }
     let directory = project_dir.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
@@ -72,12 +72,13 @@ fn normalise_name(name: &str) -> String {
     name.trim_start_matches(['-', '_']).to_owned()
 }
 
-fn check_name(name: String, pos: Pos, report: &mut Report) -> String {
+fn check_name(name: &str, pos: Pos, report: &mut Report) -> String {
     let has_valid_start = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
     if !has_valid_start || !name.chars().all(is_name_character) || name.len() > MAX_NAME_LENGTH {
         report.error_hint(pos, format!("{name:?} is not a valid project name"), NAME_RULE);
     }
-    name
+    // The name is copied into the default names of all objects, so one that is too long must not stay so.
+    name.chars().take(MAX_NAME_LENGTH).collect()
 }
 
 fn is_name_character(c: char) -> bool {

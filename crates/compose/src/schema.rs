@@ -296,7 +296,7 @@ mod tests {
     fn check_text(text: &str) -> Vec<String> {
         let mut report = Report::default();
         let file = report.add_file("t.yaml".into(), text);
-        let mut root = parse_documents(text, file, &mut report, &mut Budget::new(10_000)).unwrap().remove(0);
+        let mut root = parse_documents(text, file, &mut report, &Budget::new(10_000)).unwrap().remove(0);
         check_keys(&mut root, &ROOT, "", &mut report);
         let line = |d: &crate::Diagnostic| {
             format!("{}:{} {} / {}", d.line, d.column, d.message, d.hint.as_deref().unwrap_or("-"))

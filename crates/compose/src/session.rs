@@ -22,6 +22,16 @@ const TOTAL_BUDGET: usize = 400_000;
 /// Cost of reading one file in addition to its content. It limits the number of included files.
 const FILE_COST: usize = 400;
 
+/// Number of bytes of a file that cost one unit, as far as that exceeds `FILE_COST`. It limits how often the
+/// comments of a large file are read.
+const FILE_BYTES_PER_UNIT: usize = 128;
+
+/// Number of bytes of variables whose temporary copy costs one unit. Each env file and included project
+/// starts with such a copy.
+const SCOPE_BYTES_PER_UNIT: usize = 4096;
+/// Number of bytes as which a variable counts in that copy, in addition to its name and value.
+const VARIABLE_OVERHEAD: usize = 256;
+
 /// Handling of a file that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MissingFile {
@@ -70,6 +80,17 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Charges the budget for a temporary copy of `variables`. Reports an error at `pos` if it is used up.
+    fn spend_on_scope(&mut self, variables: &Variables, pos: Pos) -> bool {
+        let bytes: usize =
+            variables.iter().map(|(name, value)| VARIABLE_OVERHEAD + name.len() + value.len()).sum();
+        let is_affordable = self.budget.spend(bytes / SCOPE_BYTES_PER_UNIT);
+        if !is_affordable {
+            self.report.error(pos, "the project is too large after replacing variables");
+        }
+        is_affordable
+    }
+
     /// Reads a Compose file that is referred to at `pos`. Each YAML document in it is handled like a separate
     /// file.
     pub(crate) fn read_compose_file(&mut self, path: &Path, pos: Pos) -> Option<Vec<ComposeDocument>> {
@@ -77,7 +98,7 @@ impl<'a> Session<'a> {
         let name = display_path(&self.working_dir, path);
         let file = self.report.add_file(name, &text);
         let mut documents = Vec::new();
-        for root in parse_documents(&text, file, &mut self.report, &mut self.budget)? {
+        for root in parse_documents(&text, file, &mut self.report, &self.budget)? {
             match root.value {
                 Value::Map(root) => documents.push(ComposeDocument { path: path.to_owned(), root }),
                 Value::Null => {}
@@ -106,6 +127,9 @@ impl<'a> Session<'a> {
         outer: &Variables,
     ) -> Option<EnvFile> {
         let text = self.read_text(path, pos, missing)?;
+        if !self.spend_on_scope(outer, pos) {
+            return None;
+        }
         let name = display_path(&self.working_dir, path);
         let file = self.report.add_file(name.clone(), &hide_values(&text));
         let line_pos = |line| Pos { file: Some(file), line, column: 1 };
@@ -158,6 +182,9 @@ impl<'a> Session<'a> {
         missing: MissingFile,
         outer: &Variables,
     ) -> Variables {
+        if !self.spend_on_scope(outer, Pos::UNKNOWN) {
+            return Variables::new();
+        }
         for (name, value) in outer {
             self.note_braces(name, value);
         }
@@ -188,6 +215,11 @@ impl<'a> Session<'a> {
         if bytes.len() > MAX_FILE_BYTES {
             let limit = MAX_FILE_BYTES >> 20;
             self.report.error(pos, format!("{name:?} is larger than {limit} MiB"));
+            return None;
+        }
+        if !self.budget.spend((bytes.len() / FILE_BYTES_PER_UNIT).saturating_sub(FILE_COST)) {
+            self.report
+                .error(pos, format!("cannot read {name:?}: the files of the project are too large together"));
             return None;
         }
         match decode(bytes) {

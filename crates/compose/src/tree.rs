@@ -2,6 +2,9 @@
 
 mod builder;
 
+use std::cell::Cell;
+use std::path::Path;
+
 use indexmap::IndexMap;
 
 use crate::report::Pos;
@@ -174,25 +177,28 @@ fn is_number(text: &str) -> bool {
 /// Remaining cost of all trees in one load. It limits the memory that a small input can use.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    remaining: usize,
+    remaining: Cell<usize>,
 }
 
 impl Budget {
     pub(crate) fn new(units: usize) -> Budget {
-        Budget { remaining: units }
+        Budget { remaining: Cell::new(units) }
     }
 
     /// Subtracts a cost. Returns false if the remaining budget is too small.
-    pub(crate) fn spend(&mut self, units: usize) -> bool {
-        match self.remaining.checked_sub(units) {
-            Some(left) => {
-                self.remaining = left;
-                true
-            }
-            None => {
-                self.remaining = 0;
-                false
-            }
-        }
+    pub(crate) fn spend(&self, units: usize) -> bool {
+        let left = self.remaining.get().checked_sub(units);
+        self.remaining.set(left.unwrap_or(0));
+        left.is_some()
+    }
+
+    /// Subtracts the cost of copying a text into a value that is paid for already.
+    pub(crate) fn spend_on_copy(&self, text: &str) -> bool {
+        self.spend(text.len() / 32)
+    }
+
+    /// Subtracts the cost of copying a directory into a path. One of a usual length is free.
+    pub(crate) fn spend_on_directory(&self, directory: &Path) -> bool {
+        self.spend(directory.as_os_str().len().saturating_sub(256) / 32)
     }
 }

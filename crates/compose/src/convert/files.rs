@@ -92,20 +92,30 @@ pub(super) fn used_files(
 /// Reads the file of a secret or config.
 pub type ReadFile<'a> = &'a dyn Fn(&Path, FileKind) -> io::Result<Vec<u8>>;
 
+/// Largest total size of the contents. Many entries can name the same file, and no request is larger.
+const MAX_TOTAL_CONTENT_BYTES: usize = 256 << 20;
+
 /// Adds the contents of the project's secrets and configs to `spec`.
 ///
 /// # Errors
-/// If a file cannot be read.
+/// If a file cannot be read, or all of them are too large together.
 pub fn add_file_contents(
     project: &compose::Project,
     spec: &mut cluster::StackSpec,
     read_file: ReadFile<'_>,
 ) -> Result<()> {
+    let mut total = 0;
     for (kind, files) in [(FileKind::Secret, &project.secrets), (FileKind::Config, &project.configs)] {
         for (key, file) in files {
             if let Some(stored) = spec.files_mut(kind).get_mut(&file.name)
                 && let Some(data) = read_content(key, file, kind, read_file)?
             {
+                total += data.len();
+                anyhow::ensure!(
+                    total <= MAX_TOTAL_CONTENT_BYTES,
+                    "{kind}s.{key}: the secrets and configs have more than {} MiB together; put large files into an image",
+                    MAX_TOTAL_CONTENT_BYTES >> 20
+                );
                 stored.size = data.len() as u64;
                 stored.data = Some(data.into());
             }

@@ -19,7 +19,7 @@ const FORM_HINT: &str =
     "write [[address:]published:]target[/protocol], such as 8080:80 or 127.0.0.1:53:53/udp";
 
 /// Expands the short forms in a list of ports.
-pub(crate) fn expand_short_forms(node: &mut Node, path: &str, report: &mut Report, budget: &mut Budget) {
+pub(crate) fn expand_short_forms(node: &mut Node, path: &str, report: &mut Report, budget: &Budget) {
     let Value::List(items) = &mut node.value else { return };
     let mut long = Vec::with_capacity(items.len());
     for (index, item) in std::mem::take(items).into_iter().enumerate() {

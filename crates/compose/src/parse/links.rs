@@ -6,6 +6,7 @@ use super::field::Field;
 use super::names::is_host_name;
 use crate::model::{NetworkMode, Service};
 use crate::report::Report;
+use crate::tree::Budget;
 
 /// Adds the link names as aliases in the networks that both services use. An alias is visible to all services
 /// in a network, so a name that is already in use there is an error. `definitions` contains the services as
@@ -14,6 +15,7 @@ pub(super) fn add_aliases(
     services: &mut IndexMap<String, Service>,
     definitions: &[(&str, Field<'_>)],
     report: &mut Report,
+    budget: &Budget,
 ) {
     for (name, field) in definitions {
         // Services of disabled profiles are defined, but not part of the project.
@@ -31,6 +33,12 @@ pub(super) fn add_aliases(
             if !is_host_name(alias) {
                 link.error(report, format_args!("{alias:?} is not a valid host name"));
                 continue;
+            }
+            // The alias is copied into each network of the other service, at most.
+            let networks = services.get(other).map_or(0, |service| service.network.networks().count());
+            if !budget.spend(networks * (1 + alias.len() / 32)) {
+                link.error(report, "the project is too large after adding the aliases of links");
+                return;
             }
             add_alias(services, name, other, alias, &link, report);
         }

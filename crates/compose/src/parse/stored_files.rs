@@ -14,6 +14,7 @@ use crate::model::{FileUse, Origin, StoredFile};
 use crate::report::Report;
 use crate::schema::find_similar;
 use crate::session::Session;
+use crate::tree::Budget;
 
 /// Returns the top-level key that declares secrets or configs.
 fn section(kind: FileKind) -> &'static str {
@@ -31,6 +32,12 @@ fn default_directory(kind: FileKind) -> &'static str {
     }
 }
 
+/// Variables from which contents can be copied, with the budget for these copies.
+struct Environment<'a> {
+    variables: &'a Variables,
+    budget: &'a Budget,
+}
+
 /// Parses the project's secrets or configs.
 pub(super) fn parse_files(
     session: &mut Session<'_>,
@@ -42,9 +49,10 @@ pub(super) fn parse_files(
     let mut files = IndexMap::new();
     for (key, field) in parse_named_entries(session, root, section(kind)) {
         let report = &mut session.report;
+        let environment = Environment { variables, budget: &session.budget };
         let object = field.parse_object(report);
         let file =
-            object.and_then(|object| parse_file(&field, &object, key, kind, project, variables, report));
+            object.and_then(|object| parse_file(&field, &object, key, kind, project, &environment, report));
         // A config is not kept secret, so its content must not come from an encrypted variable.
         if kind == FileKind::Config
             && let Some(StoredFile { origin: Origin::Environment { value, .. }, .. }) = &file
@@ -66,7 +74,7 @@ fn parse_file(
     key: &str,
     kind: FileKind,
     project: &str,
-    variables: &Variables,
+    variables: &Environment<'_>,
     report: &mut Report,
 ) -> Option<StoredFile> {
     let external = object.field("external").map(|field| parse_external(&field, report)).unwrap_or_default();
@@ -133,7 +141,7 @@ fn format_default_name(project: &str, key: &str) -> String {
 /// Parses the first of the keys `file`, `environment` and `content` that is set.
 fn parse_content_source(
     [file, environment, content]: &[Option<Field<'_>>; 3],
-    variables: &Variables,
+    Environment { variables, budget }: &Environment<'_>,
     report: &mut Report,
 ) -> Option<Origin> {
     if let Some(field) = file {
@@ -141,11 +149,14 @@ fn parse_content_source(
     }
     if let Some(field) = environment {
         let variable = field.parse_non_empty_text(report)?;
-        let Some(value) = variables.get(&variable).cloned() else {
+        let Some(value) = variables.get(&variable) else {
             let message = format!("the variable {variable:?} is not set");
             return field.reject_with_hint(report, message, "set it in the environment or in the file .env");
         };
-        return Some(Origin::Environment { variable, value });
+        if !budget.spend_on_copy(value) {
+            return field.reject(report, "the project is too large after replacing variables");
+        }
+        return Some(Origin::Environment { variable, value: value.clone() });
     }
     content.as_ref()?.parse_text(report).map(Origin::Content)
 }

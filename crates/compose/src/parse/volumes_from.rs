@@ -8,6 +8,7 @@ use super::field::Field;
 use crate::implied_dependencies::CONTAINER_PREFIX;
 use crate::model::{Mount, MountKind, Service, Volume};
 use crate::report::Report;
+use crate::tree::Budget;
 
 /// Largest number of services in a chain of `volumes_from`.
 const MAX_CHAIN: usize = 32;
@@ -30,6 +31,7 @@ pub(super) fn add_mounts(
     definitions: &[(&str, Field<'_>)],
     project: &str,
     report: &mut Report,
+    budget: &Budget,
 ) {
     // Services that do not have their inherited mounts yet.
     let mut waiting: BTreeMap<&str, Vec<VolumesFrom>> = BTreeMap::new();
@@ -58,6 +60,12 @@ pub(super) fn add_mounts(
         }
         for (name, sources) in ready {
             for source in sources {
+                if !budget.spend(calculate_cost(services, name, &source)) {
+                    if let Some((_, field)) = definitions.iter().find(|(member, _)| *member == name) {
+                        field.error(report, "the project is too large after resolving volumes_from");
+                    }
+                    return;
+                }
                 inherit_mounts(services, volumes, name, &source, project);
             }
         }
@@ -88,6 +96,21 @@ fn parse_source(entry: &Field<'_>, report: &mut Report) -> Option<VolumesFrom> {
     Some(VolumesFrom { service: service.to_owned(), read_only: mode == "ro" })
 }
 
+/// Returns the cost of copying the mounts of `source`, and of comparing them with those of the service
+/// `name`.
+fn calculate_cost(services: &IndexMap<String, Service>, name: &str, source: &VolumesFrom) -> usize {
+    let list_mounts = |name: &str| services.get(name).map(|service| &service.volumes[..]).unwrap_or_default();
+    let weigh = |mount: &Mount| {
+        let origin = match &mount.kind {
+            MountKind::Bind { source, .. } => source.len(),
+            MountKind::Volume { subpath, .. } => MAX_NAME_LENGTH + subpath.as_ref().map_or(0, String::len),
+            MountKind::Tmpfs { .. } => 0,
+        };
+        2 + (origin + mount.target.len()) / 32
+    };
+    list_mounts(&source.service).iter().map(weigh).sum::<usize>() + list_mounts(name).len() / 16
+}
+
 /// Adds the mounts of the service in `source` to the service `name`, except for targets that it already uses.
 fn inherit_mounts(
     services: &mut IndexMap<String, Service>,
@@ -106,8 +129,9 @@ fn inherit_mounts(
     }
     let mounts: Vec<Mount> = from.volumes.clone();
     let Some(service) = services.get_mut(name) else { return };
+    let mut targets: BTreeSet<String> = service.volumes.iter().map(|own| own.target.clone()).collect();
     for mount in mounts {
-        if service.volumes.iter().all(|own| own.target != mount.target) {
+        if targets.insert(mount.target.clone()) {
             service.volumes.push(Mount { read_only: mount.read_only || source.read_only, ..mount });
         }
     }

@@ -27,7 +27,7 @@ pub(crate) fn parse_documents(
     text: &str,
     file: FileId,
     report: &mut Report,
-    budget: &mut Budget,
+    budget: &Budget,
 ) -> Option<Vec<Node>> {
     let options = options! {
         emit_comments: false,
@@ -44,7 +44,7 @@ struct Builder<'a, 'input> {
     parser: Parser<'input, StrInput<'input>>,
     file: FileId,
     report: &'a mut Report,
-    budget: &'a mut Budget,
+    budget: &'a Budget,
     /// Values of the anchors so far, by the parser's number of the anchor.
     anchors: BTreeMap<usize, AnchorValue>,
     /// Length of the file in characters, if its last line has no line break.
@@ -394,7 +394,7 @@ mod tests {
         let mut report = Report::default();
         let file = report.add_file("t.yaml".into(), text);
         let node =
-            parse_documents(text, file, &mut report, &mut Budget::new(100_000)).and_then(|mut all| all.pop());
+            parse_documents(text, file, &mut report, &Budget::new(100_000)).and_then(|mut all| all.pop());
         let messages =
             report.finish().iter().map(|d| format!("{}:{} {}", d.line, d.column, d.message)).collect();
         (node, messages)

@@ -4,6 +4,7 @@
 
 mod allowed_sources;
 mod backups;
+mod budget;
 mod canary;
 mod common;
 mod container_settings;
@@ -11,6 +12,7 @@ mod csi;
 mod device_shares;
 mod encrypted_files;
 mod fixtures;
+mod hidden_values;
 mod image_policy;
 mod merging;
 mod moving_from_docker;
