@@ -205,7 +205,7 @@ struct BuilderResources {
     cache_mounts: PathBuf,
     /// Directory for temporary files. It is in memory, because it contains secrets.
     scratch: PathBuf,
-    /// File with the keys of SSH servers.
+    /// File with the keys of SSH servers for the builds of admins. Those of users are beside it.
     known_hosts: PathBuf,
     /// Locks by cache key. Equal steps of parallel builds run only once.
     step_locks: KeyedLocks<String>,

@@ -292,7 +292,10 @@ impl Git {
             // `file` is not allowed, so that a submodule cannot be a directory of this node.
             ("GIT_ALLOW_PROTOCOL", "http:https:git:ssh".into()),
             // A submodule may use SSH even if its repository does not.
-            ("GIT_SSH_COMMAND", format_ssh_command(&state.inner.known_hosts).into()),
+            (
+                "GIT_SSH_COMMAND",
+                format_ssh_command(&state.spec.choose_known_hosts(&state.inner.known_hosts)).into(),
+            ),
         ];
         for name in PROXIES {
             if let Some(value) = std::env::var_os(name) {

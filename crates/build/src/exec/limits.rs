@@ -78,6 +78,15 @@ impl BuildSpec {
         Ok(())
     }
 
+    /// Returns the file with the keys of SSH servers, given that of admins. A build can map any name to its
+    /// own server, so a key counts only for the builds that also share its cache.
+    pub(super) fn choose_known_hosts(&self, of_admins: &std::path::Path) -> std::path::PathBuf {
+        match &self.limits {
+            Some(limits) => of_admins.with_extension(Digest::of(limits.cache_scope.as_bytes()).hex()),
+            None => of_admins.to_owned(),
+        }
+    }
+
     /// Returns the key under which this node stores the result of a step, or a cache mount. For non-admin
     /// users, the key includes their scope. By importing a cache, a user can store any result under any key.
     /// So without the scope, one user could poison the cache of others.

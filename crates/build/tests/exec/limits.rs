@@ -5,6 +5,8 @@ use std::fs;
 use wharf_build::dockerfile::RunNetwork;
 use wharf_build::exec::{BuildSpec, Container, MountSource, UserLimits};
 
+use tokio::net::TcpListener;
+
 use super::git_server::GitServer;
 use super::support::{BuildTest, new_spec, text};
 
@@ -137,4 +139,32 @@ async fn cache_mounts_are_deleted_unless_a_command_has_mounted_them() {
     assert_eq!(build("b").await, ("ab".to_owned(), 0));
     assert_eq!(test.builder.delete_caches(std::time::Duration::ZERO).await.unwrap(), 2);
     assert_eq!(build("c").await, ("c".to_owned(), 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_of_different_stacks_share_no_keys_of_ssh_servers() {
+    let test = BuildTest::new(|_| 0);
+    let mut files = Vec::new();
+    for scope in [None, Some("shop"), Some("blog"), Some("shop")] {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().unwrap();
+        // While `ssh` waits for the server's greeting, its arguments can be read.
+        let read_file = async move {
+            let _connection = server.accept().await.unwrap();
+            drop(server);
+            let port = format!("\0{}\0", address.port());
+            let processes = fs::read_dir("/proc").unwrap().flatten();
+            let mut lines =
+                processes.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
+            let line = lines.find(|line| line.starts_with("ssh\0") && line.contains(&port)).unwrap();
+            line.split('\0').find(|word| word.starts_with("UserKnownHostsFile=")).unwrap().to_owned()
+        };
+        let mut spec = new_spec(&format!("FROM scratch\nADD ssh://git@{address}/app.git /x\n"));
+        if let Some(scope) = scope {
+            spec = limit(spec, scope, true);
+        }
+        files.push(tokio::join!(test.build(spec), read_file).1);
+    }
+    assert_eq!(files.pop().as_ref(), files.get(1), "one stack keeps its keys");
+    assert_eq!(std::collections::BTreeSet::from_iter(&files).len(), 3, "{files:?}");
 }
