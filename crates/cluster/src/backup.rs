@@ -31,7 +31,7 @@ pub use origin::{
     StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
 };
 pub use repository::Repository;
-pub use restic_errors::reports_missing_repository;
+pub use restic_errors::{reports_missing_repository, retries_missing_bucket};
 pub use retention::find_expired;
 
 use crate::{

@@ -15,7 +15,7 @@ use wharf_cluster::backup::{Repository, reports_missing_repository};
 use wharf_proto::v1::OpenRepository;
 
 use super::confinement::Confinement;
-use super::supervision::supervise;
+use super::supervision::{Ending, supervise};
 use crate::volumes::progress::Progress;
 
 /// Variables of the agent that restic gets. Others may contain secrets, such as a join token.
@@ -146,7 +146,7 @@ impl Launcher {
         // SAFETY: The closure makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let name = args.first().copied().unwrap_or_default();
-        let output = supervise(command, name, &self.progress).await.map_err(|error| {
+        let ending = supervise(command, name, &self.progress).await.map_err(|error| {
             let message = match error.kind() {
                 io::ErrorKind::NotFound => {
                     "backups need the program restic: install it on the node".to_owned()
@@ -156,6 +156,10 @@ impl Launcher {
             };
             ResticError { code: None, output: Vec::new(), message }
         })?;
+        let Ending::Exited(output) = ending else {
+            let message = format!("restic {name}: the bucket of the repository does not exist");
+            return Err(ResticError { code: Some(NO_REPOSITORY), output: Vec::new(), message });
+        };
         if output.status.success() {
             return Ok(output.stdout);
         }

@@ -18,3 +18,11 @@ pub fn reports_missing_repository(errors: &str) -> bool {
     let is_absent = MISSING_ENDINGS.iter().any(|ending| cause.trim_end_matches('.').ends_with(ending));
     cause.contains("unable to open config file") && is_absent
 }
+
+/// Returns whether a line of restic's errors says that it will retry, because the bucket of the repository
+/// does not exist. Version 0.18 does so for 15 minutes.
+#[must_use]
+pub fn retries_missing_bucket(line: &str) -> bool {
+    line.starts_with("Stat(<config/>) returned error, retrying")
+        && line.trim_end().trim_end_matches('.').ends_with("specified bucket does not exist")
+}

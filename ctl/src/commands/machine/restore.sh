@@ -25,6 +25,10 @@ with_repository() {
     # The original cluster may have a lock, and nothing may change its repository.
     restic_options=(--no-cache --no-lock --quiet)
     [ -z "$3" ] || restic_options+=("--option=sftp.command=$ssh -s $3 sftp")
+    # restic 0.18 would keep asking for a missing bucket for 15 minutes.
+    [[ $1 != s3:* ]] ||
+        ! grep -q 'specified bucket does not exist' < <(timeout 20 restic "${restic_options[@]}" cat config </dev/null 2>&1) ||
+        die "the bucket of $1 does not exist; check the location"
     "${@:8}"
 }
 

@@ -12,9 +12,13 @@ use std::{
     fs::File,
     io::{ErrorKind, Write},
     path::Path,
+    process::Stdio,
 };
-use tokio::process::Command;
-use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+};
+use wharf_cluster::backup::{Repository, STATE_FILE, STATE_TAG, Section, retries_missing_bucket};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::SavedCopy;
 use wharf_units::text::clean_output_line;
@@ -120,16 +124,30 @@ async fn run_restic(location: &str, key: &RepositoryKey, args: &[&str]) -> Resul
     }
     restic.env("RESTIC_REPOSITORY", Section::State.locate(location));
     restic.env("RESTIC_PASSWORD", key.derive_password(&Section::State.to_path()));
-    let output = restic.output().await.map_err(|error| match error.kind() {
+    let describe = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => {
             Failure::failed("--repository needs the program restic: install it on this machine")
         }
         _ => Failure::failed(format!("cannot run restic: {error}")),
-    })?;
+    };
+    let reject = |reason: &str| Failure::failed(format!("cannot read the backups in {location}: {reason}"));
+    let mut child = restic.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(describe)?;
+    let stderr = child.stderr.take().ok_or_else(|| reject("restic has no output"))?;
+    let read_errors = async {
+        let mut lines = BufReader::new(stderr).lines();
+        let mut errors = Vec::new();
+        while let Ok(Some(line)) = lines.next_line().await {
+            if retries_missing_bucket(&line) {
+                return Err(reject("its bucket does not exist; check the location"));
+            }
+            errors.push(line);
+        }
+        Ok(errors.join("\n"))
+    };
+    let wait = async { child.wait_with_output().await.map_err(describe) };
+    let (output, errors) = tokio::try_join!(wait, read_errors)?;
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let reason = clean_output_line(&errors);
-    Err(Failure::failed(format!("cannot read the backups in {location}: {reason}")))
+    Err(reject(&clean_output_line(&errors)))
 }
