@@ -110,6 +110,7 @@ async fn execute<'a>(
     wait_timeout: Duration,
     given_timeout: Option<Duration>,
 ) -> Result<()> {
+    let limit = cluster::drain_progress::WaitLimit { time: wait_timeout, is_given: given_timeout.is_some() };
     match command {
         Command::Apply(args) => stacks::apply::apply(open_client, args, wait_timeout).await,
         Command::Plan(args) if !args.without_node.is_empty() => {
@@ -154,9 +155,9 @@ async fn execute<'a>(
         Command::Stats(args) => tasks::stats::print_usage(open_client()?, args).await,
         Command::Wait(args) => tasks::wait::wait(open_client()?, &args).await,
         Command::Logs(args) => tasks::logs::print_logs(open_client()?, args).await,
-        Command::Node(command) => cluster::node::run(open_client()?, command, wait_timeout).await,
+        Command::Node(command) => cluster::node::run(open_client()?, command, limit).await,
         Command::Controller(command) => cluster::controller::run(open_client()?, command).await,
-        Command::Machine(command) => machine::run(open_client, options, command, wait_timeout).await,
+        Command::Machine(command) => machine::run(open_client, options, command, limit).await,
         Command::Upgrade(args) => machine::upgrade::upgrade(open_client()?, &args).await,
         Command::Doctor(args) => machine::doctor::diagnose(open_client, options, &args).await,
         Command::Backup(args) => cluster::backup::backup(open_client, args).await,

@@ -20,7 +20,11 @@ Example:
         /// Name or ID of the node
         node: String,
     },
-    /// Move all tasks off a node, and wait until they have stopped there
+    /// Move all tasks off a node, and wait until their successors run
+    ///
+    /// Moves as many replicas of a service at a time as an update replaces, in the same order. Global tasks
+    /// stop last. The default timeout counts from the last progress. Before an explicit --timeout ends, the
+    /// rest goes at once.
     ///
     /// Lists the services whose tasks fit on no other node, with the reason, and the standalone containers
     /// (those of docker run), which stay on the node. With --live or --volumes, such tasks keep running
@@ -32,9 +36,12 @@ Examples:
     Drain {
         /// Name or ID of the node
         node: String,
-        /// Exit immediately instead of waiting until the tasks have stopped
+        /// Exit immediately instead of waiting until the tasks have moved
         #[arg(short, long)]
         detach: bool,
+        /// Stop all tasks at once, and do not wait for their successors
+        #[arg(long)]
+        at_once: bool,
         /// First move tasks and containers with their memory where that is possible, as wharf move does
         #[arg(long, conflicts_with = "detach")]
         live: bool,

@@ -93,6 +93,9 @@ pub struct RemoveMachine {
     /// First move the volumes that services use to other nodes
     #[arg(long)]
     pub volumes: bool,
+    /// Stop all tasks at once, and do not wait for their successors
+    #[arg(long)]
+    pub at_once: bool,
     /// Leave data on the machine, and stop tasks that cannot run elsewhere
     #[arg(long)]
     pub force: bool,

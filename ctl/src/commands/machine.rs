@@ -27,6 +27,7 @@ pub(super) mod upgrade;
 use crate::{
     cli::MachineCommand,
     client::Client,
+    commands::cluster::drain_progress::WaitLimit,
     failure::{Failure, Result},
     login::GlobalOptions,
 };
@@ -47,12 +48,12 @@ pub(crate) async fn run<'a>(
     open_client: impl Fn() -> Result<&'a Client>,
     options: GlobalOptions<'_>,
     command: MachineCommand,
-    wait_timeout: Duration,
+    limit: WaitLimit,
 ) -> Result<()> {
     match command {
-        MachineCommand::Add(args) => Box::pin(add::add(open_client, options, &args, wait_timeout)).await,
+        MachineCommand::Add(args) => Box::pin(add::add(open_client, options, &args, limit.time)).await,
         MachineCommand::Command(args) => join_command::print(open_client()?, &args).await,
-        MachineCommand::Rm(args) => remove::remove(open_client()?, &args, wait_timeout).await,
+        MachineCommand::Rm(args) => remove::remove(open_client()?, &args, limit).await,
     }
 }
 

@@ -6,6 +6,7 @@ mod applying;
 mod backups;
 mod calls;
 mod contexts;
+mod draining;
 mod events;
 mod files;
 mod filters;

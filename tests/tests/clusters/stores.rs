@@ -328,12 +328,16 @@ fn a_careful_drain_leaves_a_database_running_or_moves_all_its_volumes() {
     assert!(error.contains(&format!("wharf node drain {from} --volumes")), "{error}");
     assert_eq!(
         cluster.run_ok(&["node", "drain", from, "--volumes", "--dry-run"]),
-        format!("volumes keep_data, keep_log move to {to}\nkeep/db.1 restarts on {to}\n")
+        format!(
+            "volumes keep_data, keep_log move to {to}\nkeep/db.1 restarts on {to}\nkeep/db will have no replica \
+             for a moment: it writes data, so it stops before its successor starts, also with order: start-first\n"
+        )
     );
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].id, task.id);
     assert!(cluster.nodes().iter().all(|node| node.availability == "active"));
 
     cluster.run_ok(&["node", "drain", from, "--live", "--volumes"]);
+    assert_eq!(cluster.running_tasks("keep/db").len(), 1, "the drain has waited for the successor");
     assert_eq!(cluster.wait_for_running("keep/db", 1, 60)[0].node, to);
     let read_notes = || cluster.run_ok(&["exec", "keep/db", "--", "cat", "/data/notes"]);
     wait_until("the volume has the notes of both tasks", 60, read_notes, |notes| notes.lines().count() == 2);

@@ -1,9 +1,10 @@
-//! `wharf node drain --live` and `--volumes`: moves tasks with their memory, or volumes, before the drain. It
-//! refuses the drain if a task would be *stranded*: unable to start on any other node.
+//! Shows the plan of a drain. With `--live` and `--volumes`, moves tasks with their memory, or volumes,
+//! before the drain, and refuses the drain if a task would be *stranded*: unable to start on any other node.
 //!
 //! The node is not cordoned during the moves. If it were, a task whose volume is still there could not start
 //! again after a failed move or a crash.
 
+use super::drain_progress::{WaitLimit, wait_for_restart};
 use crate::{
     client::{Client, explain_unknown_call},
     commands::{confirm, tasks::moves, volume::move_together},
@@ -11,8 +12,10 @@ use crate::{
     output::{advise_wharf, print_sentence},
 };
 use std::io::{IsTerminal, stderr, stdin};
+use tokio::time::Instant;
 use wharf_proto::v1::{
-    DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedVolumeMove, drained_task::Fate,
+    DrainedTask, PlanDrainRequest, PlanDrainResponse, PlannedOutage, PlannedVolumeMove, StrandedService,
+    drained_task::Fate,
 };
 use wharf_units::text::clean_output_line;
 
@@ -24,6 +27,9 @@ pub(crate) struct Drain<'a> {
     pub(crate) live: bool,
     /// `--volumes`: first move the volumes that services use.
     pub(crate) volumes: bool,
+    /// `--at-once`: stop all tasks together, and do not wait for their successors.
+    pub(crate) at_once: bool,
+    pub(crate) limit: WaitLimit,
 }
 
 impl Drain<'_> {
@@ -32,7 +38,7 @@ impl Drain<'_> {
         self.live || self.volumes
     }
 
-    /// Prints what happens to each volume and task.
+    /// Prints what happens to each volume and task, and which services have no replica for a moment.
     ///
     /// # Errors
     /// If the cluster rejects the request.
@@ -40,19 +46,25 @@ impl Drain<'_> {
         let plan = self.request_plan(self.volumes).await?;
         let moves = plan.moves.iter().map(|planned| self.describe_move(planned));
         let tasks = plan.tasks.iter().map(|task| self.describe_task(task));
-        moves.chain(tasks).try_for_each(|line| print_sentence(&line))
+        let outages = plan.outages.iter().map(|outage| self.describe_outage(outage));
+        moves.chain(tasks).chain(outages).try_for_each(|line| print_sentence(&line))
     }
 
-    /// Asks a user at a terminal before the drain strands tasks. Scripts are not asked.
+    /// Names the services that will have no replica for a moment. Unless `yes` is set, asks a user at a
+    /// terminal before the drain strands tasks. Scripts are not asked.
     ///
     /// # Errors
     /// If the user declines.
-    pub(crate) async fn confirm_stranding(&self) -> Result<()> {
-        if !stdin().is_terminal() || !stderr().is_terminal() {
+    pub(crate) async fn announce_harm(&self, yes: bool) -> Result<()> {
+        // An older cluster cannot plan a drain. The request for the drain reports all other errors itself.
+        let PlanDrainResponse { mut tasks, outages, .. } =
+            self.request_plan(/* volumes */ false).await.unwrap_or_default();
+        for outage in &outages {
+            eprintln!("{}", self.describe_outage(outage));
+        }
+        if yes || !stdin().is_terminal() || !stderr().is_terminal() {
             return Ok(());
         }
-        // An older cluster cannot plan a drain. The request for the drain reports all other errors itself.
-        let mut tasks = self.request_plan(/* volumes */ false).await.unwrap_or_default().tasks;
         tasks.retain(|task| matches!(task.fate, Some(Fate::Stranded(_))));
         if tasks.is_empty() {
             return Ok(());
@@ -69,19 +81,17 @@ impl Drain<'_> {
     }
 
     /// Prints the plan, makes its moves, and checks that the drain would strand no task. The caller then
-    /// drains the node.
+    /// drains the node. Returns the same as [`Drain::move_volumes`].
     ///
     /// # Errors
     /// If a request or the move of a volume fails, or a task would be stranded. The node must not be drained
     /// then.
-    pub(crate) async fn prepare(&self) -> Result<()> {
+    pub(crate) async fn prepare(&self) -> Result<Vec<StrandedService>> {
         self.print_plan().await?;
         if self.live {
             moves::move_all_from(self.client, self.node).await?;
         }
-        if self.volumes {
-            self.move_volumes().await?;
-        }
+        let late = if self.volumes { self.move_volumes().await? } else { Vec::new() };
         // Some moves may have failed, so the plan is requested again. It must assume no further moves of
         // volumes, because none will follow.
         let may_move_volumes = false;
@@ -93,7 +103,7 @@ impl Drain<'_> {
         let stranded = stranded.collect::<Vec<_>>().concat();
         let node = self.node;
         if stranded.is_empty() {
-            return Ok(());
+            return Ok(late);
         }
         let offer = if self.volumes {
             String::new()
@@ -108,8 +118,11 @@ impl Drain<'_> {
     }
 
     /// Moves the volumes that services use, and that fit on another node. It requests a new plan, because
-    /// earlier moves may have changed what fits where.
-    pub(crate) async fn move_volumes(&self) -> Result<()> {
+    /// earlier moves may have changed what fits where. Each move waits for the successors of the previous
+    /// one. Returns the services whose successors have not started in time.
+    pub(crate) async fn move_volumes(&self) -> Result<Vec<StrandedService>> {
+        let mut late = Vec::new();
+        let started = Instant::now();
         let may_move_volumes = true;
         let plan = self.request_plan(may_move_volumes).await?;
         // `to` is empty if no node can take the volumes.
@@ -118,27 +131,39 @@ impl Drain<'_> {
             moved.map_err(|failure| {
                 Failure::failed(format!("{} is not drained: {}", self.node, failure.message))
             })?;
+            if !self.at_once {
+                for service in &planned.interrupted {
+                    late.extend(wait_for_restart(self.client, service, self.limit, started).await?);
+                }
+            }
         }
-        Ok(())
+        Ok(late)
     }
 
     /// Asks the cluster what a drain would do now. With `volumes`, the plan also chooses new nodes for the
     /// volumes.
     pub(crate) async fn request_plan(&self, volumes: bool) -> Result<PlanDrainResponse> {
         let explain = |status| explain_unknown_call(status, "cannot plan a drain");
-        let request = &PlanDrainRequest { node: self.node.to_owned(), volumes };
+        let request = &PlanDrainRequest { node: self.node.to_owned(), volumes, is_paced: !self.at_once };
         self.client
             .call(|mut api| async move { api.plan_drain(request.clone()).await.map_err(explain) })
             .await
     }
 
-    fn describe_move(&self, PlannedVolumeMove { volumes, to, reason }: &PlannedVolumeMove) -> String {
+    fn describe_move(&self, PlannedVolumeMove { volumes, to, reason, .. }: &PlannedVolumeMove) -> String {
         let (noun, ending) = if volumes.len() == 1 { ("volume", "s") } else { ("volumes", "") };
         if to.is_empty() {
             format!("{noun} {} stay{ending} on {}: {reason}", volumes.join(", "), self.node)
         } else {
             format!("{noun} {} move{ending} to {to}", volumes.join(", "))
         }
+    }
+
+    fn describe_outage(&self, PlannedOutage { service, reason, setting }: &PlannedOutage) -> String {
+        let condition = if self.live { ", unless it moves with its memory" } else { "" };
+        let remedy =
+            if setting.is_empty() { String::new() } else { format!("; to prevent that, set {setting}") };
+        format!("{service} will have no replica for a moment{condition}: {reason}{remedy}")
     }
 
     /// Says what the drain does to a task. A task is *asleep* if its service has been stopped for being idle,

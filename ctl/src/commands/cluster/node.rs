@@ -1,6 +1,11 @@
 //! `wharf node`: changes the availability and the labels of nodes, and replaces or removes nodes.
 
-use super::{dns_withdrawal::Withdrawal, drain::Drain, registry_identity::warn_if_registry_stays};
+use super::{
+    dns_withdrawal::Withdrawal,
+    drain::Drain,
+    drain_progress::{Outcome, PacedDrain, WaitLimit},
+    registry_identity::warn_if_registry_stays,
+};
 use crate::commands::{confirm, losses, queries::get};
 use crate::{
     cli::NodeCommand,
@@ -9,50 +14,43 @@ use crate::{
     output::{advise_wharf, print_line},
     watch::{Update, Watch},
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::try_join};
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
     time::Duration,
 };
 use tokio::time::timeout;
-use wharf_cluster::{
-    model::RUN_STACK,
-    trust::{TRUST_LABEL, is_labelled_trusted},
-};
+use wharf_cluster::{model::RUN_STACK, trust::TRUST_LABEL};
 use wharf_proto::v1::{
-    DeclareNodesDownRequest, GetRequest, Kind, Node, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
-    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, object,
+    DeclareNodesDownRequest, GetRequest, Kind, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
+    SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, WriteResponse, object,
 };
 
 /// Runs a subcommand of `wharf node`.
 ///
 /// # Errors
 /// If the cluster rejects the request.
-pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Duration) -> Result<()> {
+pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit) -> Result<()> {
     match command {
         NodeCommand::Ls { output } => get::list(client, &list_request(Kind::Node), output).await,
         NodeCommand::Cordon { node } => {
-            set_availability(client, &node, "cordoned").await?;
+            set_availability(client, &node, "cordoned", /* is_paced */ false).await?;
             print_line(&format!(
                 "{node} is cordoned: it gets no new tasks; to change that: {}",
                 advise_wharf(["node", "activate", &node])
             ))
         }
         NodeCommand::Activate { node } => {
-            set_availability(client, &node, "active").await?;
+            set_availability(client, &node, "active", /* is_paced */ false).await?;
             print_line(&format!(
                 "{node} is active: it gets new tasks; to spread running tasks again: {}",
                 advise_wharf(["rebalance"])
             ))
         }
-        NodeCommand::Drain { node, detach, live, volumes, dry_run, yes } => {
-            let drain = Drain { client, node: &node, live, volumes };
-            if dry_run {
-                drain.print_plan().await
-            } else {
-                drain_node(&drain, detach, yes, wait_timeout).await
-            }
+        NodeCommand::Drain { node, detach, at_once, live, volumes, dry_run, yes } => {
+            let drain = Drain { client, node: &node, live, volumes, at_once, limit };
+            if dry_run { drain.print_plan().await } else { drain_node(&drain, detach, yes).await }
         }
         NodeCommand::Down { nodes, yes } => {
             confirm(
@@ -80,7 +78,7 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
         }
         NodeCommand::Rm { node, force, yes } => {
             let accepted_losses = losses::report_node(client, &node).await?;
-            warn_if_last_trusted(client, &node).await?;
+            super::trust::warn_of_loss(&into_nodes(client.get(&list_request(Kind::Node)).await?), &node);
             warn_if_registry_stays(client, &node).await;
             confirm(&format!("Remove node {node}?"), yes).await?;
             remove(client, &node, force, accepted_losses).await
@@ -88,29 +86,18 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, wait_timeout: Dur
     }
 }
 
-async fn warn_if_last_trusted(client: &Client, node: &str) -> Result<()> {
-    let nodes = into_nodes(client.get(&list_request(Kind::Node)).await?);
-    if is_last_trusted(&nodes, node) {
-        eprintln!(
-            "warning: without {node}, all nodes without the label {TRUST_LABEL} are trusted; to prevent that, first run: {}",
-            advise_wharf(["node", "label", "NODE", &format!("{TRUST_LABEL}=true")])
-        );
-    }
-    Ok(())
-}
-
-/// Drains a node. Unless `detach` is set, waits until it has left the DNS records and has no tasks.
-async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Duration) -> Result<()> {
-    let Drain { client, node, .. } = *drain;
+/// Drains a node. Unless `detach` is set, waits until it has left the DNS records and its tasks have moved.
+async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool) -> Result<()> {
+    let node = drain.node;
     // `--live` and `--volumes` first move what they can, and refuse the drain if a task could run nowhere
     // else.
-    if drain.moves_first() {
-        drain.prepare().await?;
-    } else if !yes {
-        drain.confirm_stranding().await?;
-    }
-    let stranded =
-        evacuate(client, node, (!detach).then_some(wait_timeout), /* prints_impact */ true).await?;
+    let late = if drain.moves_first() {
+        drain.prepare().await?
+    } else {
+        drain.announce_harm(yes).await?;
+        Vec::new()
+    };
+    let stranded = join_shortfalls(evacuate(drain, detach, /* prints_impact */ true).await?, late);
     let effect = summarize_impact(&stranded);
     if detach {
         return print_line(&format!(
@@ -125,35 +112,80 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool, wait_timeout: Du
     ))
 }
 
-/// Marks a node as drained, and returns the services that lose tasks. With a timeout, also waits for the end
-/// of the drain.
+/// Marks a node as drained, and returns the services that lack replicas. Unless `detach` is set, also waits
+/// for the end of the drain.
 ///
 /// # Errors
 /// If a request fails, or the drain takes too long.
 pub(crate) async fn evacuate(
-    client: &Client,
-    node: &str,
-    wait_timeout: Option<Duration>,
+    drain: &Drain<'_>,
+    detach: bool,
     prints_impact: bool,
 ) -> Result<Vec<StrandedService>> {
+    let Drain { client, node, at_once, limit, .. } = *drain;
+    let paced_drain = PacedDrain::begin(client, node, limit);
     report_jobs(client, node).await;
     // The public DNS records that lead to the node must be read now, because the drain removes them.
     let withdrawal = Withdrawal::expect(client, node).await;
-    let stranded = set_availability(client, node, "drained").await?;
+    let WriteResponse { stranded, is_paced, .. } =
+        set_availability(client, node, "drained", !at_once).await?;
+    if !at_once && !is_paced {
+        eprintln!(
+            "warning: all tasks of {node} go at once; to move them one by one, upgrade all controllers"
+        );
+    }
     if prints_impact {
         stranded.iter().try_for_each(|service| print_line(&describe_impact(service)))?;
     }
-    if let Some(wait_timeout) = wait_timeout {
-        if let Some(withdrawal) = withdrawal {
-            withdrawal.wait(wait_timeout).await?;
-        }
-        wait_until_drained(client, node, wait_timeout).await?;
+    if detach {
+        return Ok(stranded);
     }
-    Ok(stranded)
+    let leave_dns = async {
+        match withdrawal {
+            Some(withdrawal) => withdrawal.wait(limit.time).await,
+            None => Ok(()),
+        }
+    };
+    let follow = async {
+        let outcome = if is_paced { paced_drain.follow().await? } else { Outcome::Finished };
+        if outcome == Outcome::MustHurry {
+            eprintln!("draining {node}: the timeout is near, so the rest goes at once");
+            set_availability(client, node, "drained", /* is_paced */ false).await?;
+        }
+        Ok::<_, Failure>(outcome)
+    };
+    let ((), outcome) = try_join(leave_dns, follow).await?;
+    // Tasks that go at once get the whole timeout to stop, however late the drain has begun to hurry.
+    wait_until_drained(client, node, limit.time).await?;
+    if !is_paced {
+        return Ok(stranded);
+    }
+    let end = paced_drain.finish(outcome).await?;
+    for shortfall in &end.shortfalls {
+        if prints_impact && stranded.iter().all(|known| known.service != shortfall.service) {
+            print_line(&describe_impact(shortfall))?;
+        }
+    }
+    // The prediction remains for the other services, such as global ones and those that sleep.
+    let predicted = stranded.into_iter().filter(|service| !end.examined.contains(&service.service)).collect();
+    Ok(join_shortfalls(end.shortfalls, predicted))
+}
+
+/// Adds the services of `more` that `shortfalls` does not name yet.
+pub(crate) fn join_shortfalls(
+    mut shortfalls: Vec<StrandedService>,
+    more: Vec<StrandedService>,
+) -> Vec<StrandedService> {
+    for shortfall in more {
+        if shortfalls.iter().all(|known| known.service != shortfall.service) {
+            shortfalls.push(shortfall);
+        }
+    }
+    shortfalls
 }
 
 /// Returns the part of a drain's last line that names the services which lose tasks; empty if none does.
-fn summarize_impact(stranded: &[StrandedService]) -> String {
+pub(crate) fn summarize_impact(stranded: &[StrandedService]) -> String {
     let effects = Vec::from_iter(stranded.iter().map(
         |StrandedService { service, tasks, running, .. }| match running {
             0 => format!("{service} is down"),
@@ -161,16 +193,6 @@ fn summarize_impact(stranded: &[StrandedService]) -> String {
         },
     ));
     if effects.is_empty() { String::new() } else { format!(", but {}", effects.join(", ")) }
-}
-
-/// Returns whether the removal of a node would make the cluster trust nodes that it does not trust now. Nodes
-/// without the trust label are only untrusted while some node is labelled as trusted.
-fn is_last_trusted(nodes: &[Node], name: &str) -> bool {
-    let (removed, others): (Vec<_>, Vec<_>) =
-        nodes.iter().partition(|node| node.name == name || node.id == name);
-    removed.iter().any(|node| is_labelled_trusted(&node.labels))
-        && !others.iter().any(|node| is_labelled_trusted(&node.labels))
-        && others.iter().any(|node| !node.labels.contains_key(TRUST_LABEL))
 }
 
 /// Names the tasks of jobs on a node that is being drained, because their work is interrupted.
@@ -223,25 +245,39 @@ fn describe_impact(service: &StrandedService) -> String {
     }
 }
 
-/// Sets the availability of a node. Returns the services whose tasks cannot run on other nodes.
-async fn set_availability(client: &Client, node: &str, availability: &str) -> Result<Vec<StrandedService>> {
+async fn set_availability(
+    client: &Client,
+    node: &str,
+    availability: &str,
+    is_paced: bool,
+) -> Result<WriteResponse> {
     let request = SetAvailabilityRequest {
         request_id: request_id(),
         node: node.to_owned(),
         availability: availability.to_owned(),
+        is_paced,
     };
-    let response =
-        client.write(request, async |mut api, request| api.set_availability(request).await).await?;
-    Ok(response.stranded)
+    client.write(request, async |mut api, request| api.set_availability(request).await).await
 }
 
 async fn set_labels(client: &Client, node: &str, labels: &[String]) -> Result<()> {
     let (set, remove) = parse_labels(labels)?;
-    if set.get(TRUST_LABEL).is_some_and(|value| value != "true") {
+    let distrusts = set.get(TRUST_LABEL).is_some_and(|value| value != "true");
+    let unlabels = !set.contains_key(TRUST_LABEL) && remove.iter().any(|key| key == TRUST_LABEL);
+    let nodes = if distrusts || unlabels {
+        into_nodes(client.get(&list_request(Kind::Node)).await?)
+    } else {
+        Vec::new()
+    };
+    if distrusts {
+        super::trust::warn_of_loss(&nodes, node);
         warn_if_registry_stays(client, node).await;
     }
     let request = SetNodeLabelsRequest { request_id: request_id(), node: node.to_owned(), set, remove };
     client.write(request, async |mut api, request| api.set_node_labels(request).await).await?;
+    if unlabels {
+        super::trust::warn_of_end(&nodes, node);
+    }
     print_line(&format!("node {node} labelled"))
 }
 
@@ -307,7 +343,7 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
     Ok(())
 }
 
-fn count_tasks(tasks: usize) -> String {
+pub(super) fn count_tasks(tasks: usize) -> String {
     if tasks == 1 { "1 task".to_owned() } else { format!("{tasks} tasks") }
 }
 
@@ -354,22 +390,6 @@ mod tests {
         );
         let fewer = StrandedService { running: 2, reason: "no room".to_owned(), ..lost };
         assert_eq!(describe_impact(&fewer), "shop/db lost 1 of 3 tasks: no room");
-    }
-
-    #[test]
-    fn only_the_last_trusted_node_leaves_its_trust_to_others() {
-        let judge = |values: [Option<&str>; 2]| {
-            let nodes = [("a1", values[0]), ("a2", values[1])].map(|(name, value)| Node {
-                name: name.to_owned(),
-                labels: value.iter().map(|value| (TRUST_LABEL.to_owned(), (*value).to_owned())).collect(),
-                ..Node::default()
-            });
-            is_last_trusted(&nodes, "a1")
-        };
-        assert!(judge([Some("true"), None]));
-        for values in [[None, None], [Some("true"), Some("true")], [Some("true"), Some("false")]] {
-            assert!(!judge(values), "{values:?}");
-        }
     }
 
     #[test]

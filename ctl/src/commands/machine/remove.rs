@@ -30,7 +30,7 @@ use crate::{
     cli::RemoveMachine,
     client::{Client, into_tasks, into_volumes, list_request, request_id},
     commands::{
-        cluster::{drain::Drain, node, registry_identity::revoke_registry},
+        cluster::{drain::Drain, drain_progress::WaitLimit, node, registry_identity::revoke_registry},
         confirm,
     },
     failure::{Failure, Result},
@@ -42,8 +42,8 @@ use tokio::time::{Instant, sleep};
 use wharf_client::{removals::list_losses, rollout::is_final};
 use wharf_cluster::{ids::Timestamp, model::NodeState};
 use wharf_proto::v1::{
-    Controller, GetRequest, Kind, Loss, LossKind, Node, NodeRemoval, RemoveControllerRequest, Volume,
-    plan_removal_request::Target,
+    Controller, GetRequest, Kind, Loss, LossKind, Node, NodeRemoval, RemoveControllerRequest,
+    StrandedService, Volume, plan_removal_request::Target,
 };
 use wharf_units::text::clean_message_line;
 
@@ -52,7 +52,7 @@ const LOST_ADVICE: &str = "If ssh has another name for the machine, give that on
 const DISTRUST_ADVICE: &str =
     "To remove a member without asking its machine, use wharf node rm and wharf controller rm";
 
-pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
+pub(super) async fn remove(client: &Client, args: &RemoveMachine, limit: WaitLimit) -> Result<()> {
     let members = Members::fetch(client).await?;
     let machine = Machine::inspect(members.find_destination(&args.machine), &[]).await;
     let machine = machine.map_err(|failure| advise(failure, LOST_ADVICE))?;
@@ -66,16 +66,16 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     let has_registry = facts.find_id(REGISTRY).is_some();
     verify_members(client, &machine, &members).await.map_err(|failure| refuse(failure.message))?;
     if last::is_last(facts, &members) {
-        return last::end_cluster(client, args, &machine, &members, wait_timeout).await;
+        return last::end_cluster(client, args, &machine, &members, limit).await;
     }
 
     // Print the plan for the node, the controller and the registry.
     let mut losses = Vec::new();
     if let Some(node) = node {
         check_containers(client, node).await.map_err(|failure| refuse(failure.message))?;
-        let drain = Drain { client, node: &node.name, live: false, volumes: args.volumes };
         print_sentence(&format!("node {}: drain and remove", node.name))?;
-        drain.print_plan().await?;
+        crate::commands::cluster::trust::warn_of_loss(&members.nodes, &node.name);
+        create_drain(client, node, args, limit).print_plan().await?;
         losses = list_obstacles(client, node, args.volumes, /* prints_spares */ true).await?;
     }
     if let Some(controller) = controller {
@@ -105,9 +105,10 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     }
     confirm(&format!("Remove {}?", shell.name), args.yes).await?;
 
+    let mut shortfalls = Vec::new();
     let steps = async {
         if let Some(node) = node {
-            drain(client, node, args, wait_timeout).await?;
+            shortfalls = drain(&create_drain(client, node, args, limit), node, args.force).await?;
         }
         // Remove the controller before the node, because the cluster can still refuse that. The controller's
         // process must keep running until it is removed.
@@ -145,7 +146,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveMachine, wait_timeout: 
     let kept = steps.await.map_err(|failure| advise(failure, &advice))?;
     kept.lines().try_for_each(|line| print_sentence(&format!("{}: {line}", shell.name)))?;
     close_own_ports(shell).await;
-    print_line(&format!("{} has left the cluster", shell.name))
+    print_line(&format!("{} has left the cluster{}", shell.name, node::summarize_impact(&shortfalls)))
 }
 
 /// Fails unless the machine has the key of each member that it claims to be.
@@ -328,16 +329,19 @@ fn accept_losses(losses: &[String], force: bool) -> Result<()> {
     )))
 }
 
-/// Moves everything off the node that can move.
-async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout: Duration) -> Result<()> {
-    if args.volumes {
-        Drain { client, node: &node.name, live: false, volumes: true }.move_volumes().await?;
-    }
+fn create_drain<'a>(client: &'a Client, node: &'a Node, args: &RemoveMachine, limit: WaitLimit) -> Drain<'a> {
+    Drain { client, node: &node.name, live: false, volumes: args.volumes, at_once: args.at_once, limit }
+}
+
+/// Moves everything off the node that can move. Returns the services that lack replicas afterwards.
+async fn drain(drain: &Drain<'_>, node: &Node, force: bool) -> Result<Vec<StrandedService>> {
+    let client = drain.client;
+    let late = if drain.volumes { drain.move_volumes().await? } else { Vec::new() };
     // New data can arrive on the node until it is drained, so the checks of the plan are repeated before and
     // after the drain. The volumes have been moved by now, so any that remain are losses.
     let check_again = async || {
         check_containers(client, node).await?;
-        if args.force {
+        if force {
             Ok(())
         } else {
             let (moves_volumes, prints_spares) = (false, false);
@@ -348,15 +352,18 @@ async fn drain(client: &Client, node: &Node, args: &RemoveMachine, wait_timeout:
         }
     };
     check_again().await?;
-    empty_node(client, node, wait_timeout, /* prints_impact */ true).await?;
-    check_again().await
+    let shortfalls = empty_node(drain, node, /* prints_impact */ true).await?;
+    check_again().await?;
+    Ok(node::join_shortfalls(shortfalls, late))
 }
 
-/// Drains a node, and waits until it has neither tasks nor CSI volumes.
-async fn empty_node(client: &Client, node: &Node, wait_timeout: Duration, prints_impact: bool) -> Result<()> {
-    node::evacuate(client, &node.name, Some(wait_timeout), prints_impact).await?;
+/// Drains a node, and waits until it has neither tasks nor CSI volumes. Returns the services that lack
+/// replicas.
+async fn empty_node(drain: &Drain<'_>, node: &Node, prints_impact: bool) -> Result<Vec<StrandedService>> {
+    let shortfalls = node::evacuate(drain, /* detach */ false, prints_impact).await?;
     print_sentence(&format!("{} is drained", node.name))?;
-    wait_for_csi_volumes(client, node, wait_timeout).await
+    wait_for_csi_volumes(drain.client, node, drain.limit.time).await?;
+    Ok(shortfalls)
 }
 
 /// Waits until the node has released its CSI volumes, which only its agent can do.

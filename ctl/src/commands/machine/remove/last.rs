@@ -8,7 +8,7 @@ use crate::{
     cli::RemoveMachine,
     client::Client,
     commands::{
-        cluster::node,
+        cluster::{drain::Drain, drain_progress::WaitLimit, node},
         confirm,
         machine::{
             advise,
@@ -21,7 +21,6 @@ use crate::{
     failure::Result,
     output::{advise_wharf, print_line},
 };
-use std::time::Duration;
 use wharf_units::text::clean_output_line;
 
 /// Returns whether the cluster has no controller and no node on other machines.
@@ -37,7 +36,7 @@ pub(super) async fn end_cluster(
     args: &RemoveMachine,
     Machine { shell, facts }: &Machine,
     members: &Members,
-    wait_timeout: Duration,
+    limit: WaitLimit,
 ) -> Result<()> {
     let name = &shell.name;
     let own_node = members.find_node(facts);
@@ -67,7 +66,9 @@ pub(super) async fn end_cluster(
     let steps = async {
         if let Some(own_node) = own_node {
             // The drain also withdraws the node's DNS records, and detaches its CSI volumes.
-            empty_node(client, own_node, wait_timeout, /* prints_impact */ false).await?;
+            let drain =
+                Drain { client, node: &own_node.name, live: false, volumes: false, at_once: true, limit };
+            empty_node(&drain, own_node, /* prints_impact */ false).await?;
             shell.call(&["stop_programs", AGENT]).await?;
             node::remove(
                 client,

@@ -1,0 +1,69 @@
+//! `wharf node drain`, if the cluster moves the tasks one by one.
+
+use crate::support::Cluster;
+use tonic::Status;
+use wharf_proto::v1::{DrainProgress, StrandedService};
+
+const DRAINED: &str = "a1 is drained; to let it run new tasks again: wharf node activate a1\n";
+
+fn start_cluster(answers: Vec<Result<DrainProgress, Status>>) -> Cluster {
+    let cluster = Cluster::start(1);
+    *cluster.script.drain.lock().unwrap() = answers.into();
+    cluster
+}
+
+fn progress(leaving: u32, awaited: u32) -> DrainProgress {
+    DrainProgress { leaving, awaited, ..DrainProgress::default() }
+}
+
+fn list_writes(cluster: &Cluster) -> Vec<&'static str> {
+    cluster.script.writes().into_iter().map(|(kind, _)| kind).collect()
+}
+
+#[test]
+fn a_drain_waits_for_the_successors_also_at_a_new_leader() {
+    let election = Status::unavailable("there is no leader");
+    let cluster =
+        start_cluster(vec![Ok(progress(2, 1)), Err(election), Ok(progress(0, 1)), Ok(progress(0, 0))]);
+    let outcome = cluster.run(&["node", "drain", "a1"]);
+    for line in ["draining a1: 2 tasks left\n", "draining a1: waiting for 1 task to start\n"] {
+        assert!(outcome.err.contains(line), "{outcome:?}");
+    }
+    assert_eq!(outcome.expect_success(), DRAINED);
+    assert_eq!(list_writes(&cluster), ["paced drain"]);
+}
+
+#[test]
+fn the_rest_goes_at_once_before_a_timeout_and_the_last_line_names_what_lacks() {
+    let reason = "its successor does not run yet".to_owned();
+    let shortfalls = vec![StrandedService { service: "shop/web".to_owned(), tasks: 2, running: 1, reason }];
+    let cluster = start_cluster(vec![
+        Ok(DrainProgress { stop_time: 60_000, ..progress(2, 1) }),
+        Ok(DrainProgress { starting: 2, ..progress(0, 0) }),
+        Ok(DrainProgress { shortfalls, ..progress(0, 0) }),
+    ]);
+    let printed = cluster.run(&["node", "drain", "a1", "--timeout", "60s"]).expect_success();
+    assert_eq!(
+        printed,
+        "shop/web lost 2 of 3 tasks: its successor does not run yet\n\
+         a1 is drained, but shop/web lacks 2 tasks; to start these tasks again: wharf node activate a1\n"
+    );
+    assert_eq!(list_writes(&cluster), ["paced drain", "availability"]);
+}
+
+#[test]
+fn flags_skip_the_wait_for_successors() {
+    let cluster = start_cluster(vec![Ok(progress(0, 1))]);
+    assert_eq!(cluster.run(&["node", "drain", "a1", "--at-once"]).expect_success(), DRAINED);
+    let printed = cluster.run(&["node", "drain", "a1", "--detach"]).expect_success();
+    assert!(printed.starts_with("draining a1; "), "{printed}");
+    assert_eq!(list_writes(&cluster), ["availability", "paced drain"]);
+}
+
+#[test]
+fn an_older_cluster_drains_at_once_with_a_warning() {
+    let cluster = start_cluster(Vec::new());
+    let outcome = cluster.run(&["node", "drain", "a1"]);
+    assert!(outcome.err.contains("warning: all tasks of a1 go at once"), "{outcome:?}");
+    assert_eq!(outcome.expect_success(), DRAINED);
+}
