@@ -16,13 +16,13 @@ use crate::{
         gate::{Caller, find_node_id},
     },
     core::Core,
-    leader::dispatcher::{AgentStream, Dispatcher, Sessions},
+    leader::dispatcher::{Dispatcher, Sessions},
 };
 use wharf_cluster::ids::{ControllerId, NodeId};
 use wharf_identity::TcpMonitor;
 use wharf_proto::v1::{
-    AgentMessage, ControllerMessage, OwnedCommands, Redirect, StreamData, agent_api_server::AgentApi,
-    agent_message, controller_message, stream_data,
+    AgentMessage, ControllerMessage, NextLeaderRequest, OwnedCommands, Redirect, StreamData,
+    agent_api_server::AgentApi, agent_message, controller_message, stream_data,
 };
 
 /// Capacity of the queue of messages to an agent's session.
@@ -33,6 +33,9 @@ const STREAM_QUEUE: usize = 8;
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time that an agent's request waits for the outcome of an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest time that an agent with a silent leader waits for the news of the next one. It limits how often
+/// the agents of a slow leader connect to other controllers.
+const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles requests of agents.
 pub struct AgentService {
@@ -92,6 +95,20 @@ impl AgentApi for AgentService {
         Ok(Response::new(OwnedCommands { commands }))
     }
 
+    async fn wait_for_next_leader(
+        &self,
+        request: Request<NextLeaderRequest>,
+    ) -> Result<Response<Redirect>, Status> {
+        let term = request.into_inner().term;
+        let mut leadership = self.core.leadership.clone();
+        let elected = leadership.wait_for(|current| current.term > term && current.leader.is_some());
+        let leader = match tokio::time::timeout(NEXT_LEADER_TIMEOUT, elected).await {
+            Ok(Ok(current)) => current.leader,
+            Ok(Err(_)) | Err(_) => None,
+        };
+        Ok(Response::new(name_leader(&self.core, leader)))
+    }
+
     /// Passes a stream that an agent has opened to the part of this controller that requested it.
     async fn answer(
         &self,
@@ -109,7 +126,7 @@ impl AgentApi for AgentService {
             .current_sessions()
             .ok_or_else(|| Status::unavailable("this controller is no longer the leader"))?;
         let (outbound, messages) = mpsc::channel(STREAM_QUEUE);
-        sessions.accept_stream(node, &stream_id, AgentStream { inbound, outbound, push_permission: None })?;
+        sessions.accept_stream(node, &stream_id, inbound, outbound)?;
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 }
@@ -162,8 +179,14 @@ async fn read_first_message<T>(inbound: &mut Streaming<T>) -> Result<T, Status> 
 /// known.
 fn create_redirect(core: &Core) -> ControllerMessage {
     let other_leader = core.leadership.borrow().leader.filter(|leader| *leader != core.id.0);
+    ControllerMessage {
+        message: Some(controller_message::Message::Redirect(name_leader(core, other_leader))),
+    }
+}
+
+/// Returns a redirect to the controller with this Raft id.
+fn name_leader(core: &Core, leader: Option<u64>) -> Redirect {
     let state = core.published.state();
-    let controller = other_leader.and_then(|leader| state.controller(ControllerId(leader)));
-    let address = controller.map(|controller| controller.address.clone()).unwrap_or_default();
-    ControllerMessage { message: Some(controller_message::Message::Redirect(Redirect { leader: address })) }
+    let controller = leader.and_then(|leader| state.controller(ControllerId(leader)));
+    Redirect { leader: controller.map(|controller| controller.address.clone()).unwrap_or_default() }
 }

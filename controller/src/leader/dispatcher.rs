@@ -21,7 +21,7 @@ mod pushes;
 mod session_stream;
 mod sessions;
 
-pub use agent_streams::{AgentStream, OpenStreamError};
+pub use agent_streams::{AgentStream, OpenStreamError, Replies};
 pub use pushes::PushPermission;
 pub use sessions::Sessions;
 

@@ -56,6 +56,8 @@ pub struct AgentState {
     pub milli_requests: Option<u64>,
     /// Messages that the agent sends after its next heartbeat.
     pub outbox: Vec<Outgoing>,
+    /// Replies with which the agent begins each stream, whatever was requested.
+    pub first_replies: Vec<Data>,
     /// Number of reports of requests that the agent has sent.
     pub load_reports: u32,
     /// Number of requested interactions.
@@ -248,7 +250,8 @@ async fn run_session(
                     Incoming::Redirect(to) => dialer.prefer(&to.leader),
                     Incoming::OpenStream(request) => {
                         let digest = state.lock().digest.clone();
-                        tokio::spawn(answer_request(connected.address.clone(), cell.clone(), request.clone(), digest));
+                        let first = state.lock().first_replies.clone();
+                        tokio::spawn(answer_request(connected.address.clone(), cell.clone(), request.clone(), digest, first));
                     }
                     Incoming::Controllers(all) => dialer.set_addresses(all.addresses.clone()),
                     Incoming::NetworkNews(news) => {
@@ -389,7 +392,13 @@ pub static END_OF_WAIT: Notify = Notify::const_new();
 
 /// Opens the requested stream. Every task has two log lines, one second apart, and every other interaction
 /// ends at once with exit code 7. For builds, no stream is opened.
-async fn answer_request(address: String, cell: CredentialsCell, request: OpenStream, digest: Option<String>) {
+async fn answer_request(
+    address: String,
+    cell: CredentialsCell,
+    request: OpenStream,
+    digest: Option<String>,
+    first: Vec<Data>,
+) {
     let is_wait = matches!(&request.what, Some(What::Interaction(TaskInteraction { interaction: Some(interaction), .. }))
         if matches!(interaction.what, Some(interaction::What::Wait(_))));
     let data = match request.what {
@@ -423,7 +432,8 @@ async fn answer_request(address: String, cell: CredentialsCell, request: OpenStr
             let reply = digest.map(node_images_reply::Reply::Resolved);
             vec![Data::Images(NodeImagesReply { reply, ..NodeImagesReply::default() })]
         }
-        _ => return,
+        _ if first.is_empty() => return,
+        _ => Vec::new(),
     };
     let channel = connect(&address, &cell).await.unwrap();
     let (sender, stream) = mpsc::channel(4);
@@ -433,7 +443,7 @@ async fn answer_request(address: String, cell: CredentialsCell, request: OpenStr
         if is_wait {
             END_OF_WAIT.notified().await;
         }
-        for data in data {
+        for data in first.into_iter().chain(data) {
             // Fails only if the controller has closed the stream.
             let _ = sender.send(StreamData { data: Some(data) }).await;
         }

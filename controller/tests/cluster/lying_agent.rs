@@ -19,10 +19,11 @@ use crate::{
         request_kind, wait_for, wait_for_running,
     },
 };
+use wharf_controller::leader::decide::dispatcher::{Question, confine_reply};
 use wharf_identity::{IdentityDirectory, JoinDetails, Role, join};
 use wharf_proto::v1::{
     self, NodeImagesRequest, ResolveImage, TaskReport, agent_message::Message, client_frame, interaction,
-    node_images_reply::Reply, node_images_request::What,
+    node_images_reply::Reply, node_images_request::What, stream_data::Data,
 };
 
 fn create_digest(digit: char) -> String {
@@ -157,6 +158,7 @@ async fn an_agent_that_lies_in_every_answer_decides_nothing_for_other_nodes() {
     builds_go_to_the_trusted_node(&client, &liar, &honest).await;
     reports_change_no_tasks_and_no_replicas(&mut client, &liar, &honest).await;
     no_kind_of_message_gives_a_role(&mut client, &liar, &honest).await;
+    no_kind_of_reply_gives_a_role(&cluster, &client, &liar, &honest).await;
 
     honest.disconnect().await;
     let reply = registry.resolve(&client).await;
@@ -318,8 +320,12 @@ async fn no_kind_of_message_gives_a_role(client: &mut Client, liar: &Agent, hone
     liar.wait("a new session", |state| state.sessions > sessions).await;
     let lies = std::iter::successors(Some(hello), |previous| create_next_lie(previous, &task));
     liar.state.lock().outbox.extend(lies.skip(1));
-    let [homes, copies] = wait_for("the listed volume", || locate_volume(client)).await;
-    assert_eq!((homes, copies), (Vec::new(), vec!["liar".to_owned()]));
+    // The leader reads the messages of a session in order, so this description follows the listed volume.
+    let description = v1::NodeDescription { memory: 9 << 30, ..describe_node("honest") };
+    liar.state.lock().outbox.push(Message::Description(description));
+    wait_for("the last lie", || async { (find_node(client, "liar").await.memory == 9 << 30).then_some(()) })
+        .await;
+    assert_eq!(locate_volume(client).await, None);
 
     let mut spec = create_stack("vault", "honest");
     spec.volumes.insert(VOLUME.to_owned(), v1::VolumeSpec::default());
@@ -334,9 +340,80 @@ async fn no_kind_of_message_gives_a_role(client: &mut Client, liar: &Agent, hone
     honest
         .wait("the task with the volume", |state| state.assigned.values().any(|task| task.stack == "vault"))
         .await;
-    assert_eq!(locate_volume(client).await.unwrap(), [["honest"], ["liar"]]);
+    wait_for("the unused copy", || async {
+        locate_volume(client).await.filter(|places| *places == [["honest"], ["liar"]])
+    })
+    .await;
     assert_eq!(honest.state.lock().assigned[&task.id].desired, "running");
     assert!(!liar.state.lock().has_proxy);
+}
+
+/// Returns the false reply that follows `previous`, about `task` of another node. The match is exhaustive, so
+/// a new kind of reply does not compile until it has its place in this chain.
+fn create_next_reply(previous: &Data, task: &v1::AssignedTask) -> Option<Data> {
+    Some(match previous {
+        Data::StreamId(_) => Data::Log(v1::LogEntry { task_id: task.id.clone(), ..Default::default() }),
+        Data::Log(_) => Data::Bytes(b"lie".to_vec().into()),
+        Data::Bytes(_) => Data::Client(v1::ClientFrame::default()),
+        Data::Client(_) => Data::Server(v1::ServerFrame::default()),
+        Data::Server(_) => {
+            let reply = Some(Reply::Resolved(create_digest('f')));
+            Data::Images(v1::NodeImagesReply { node: "honest".to_owned(), reply, ..Default::default() })
+        }
+        Data::Images(_) => Data::Volume(v1::VolumeContent::default()),
+        Data::Volume(_) => Data::VolumeStep(v1::VolumeStep::default()),
+        Data::VolumeStep(_) => Data::VolumeReply(v1::VolumeReply { done: true, ..Default::default() }),
+        Data::VolumeReply(_) => Data::CsiReply(v1::CsiReply::default()),
+        Data::CsiReply(_) => Data::Usage(Box::new(v1::NodeUsage {
+            containers: [(task.id.clone(), v1::Usage::default())].into(),
+            standby_ages: [(VOLUME.to_owned(), 0)].into(),
+            proxy: b"{}".to_vec().into(),
+            ..Default::default()
+        })),
+        Data::Usage(_) => {
+            let series =
+                v1::UsageSeries { name: "shop/web".to_owned(), stack: "shop".to_owned(), points: Vec::new() };
+            Data::UsageHistory(v1::UsageHistory { series: vec![series], ..Default::default() })
+        }
+        Data::UsageHistory(_) => {
+            let log = v1::RemovedLog { task_id: task.id.clone(), ..Default::default() };
+            Data::RemovedLogs(v1::RemovedLogs { logs: vec![log], ..Default::default() })
+        }
+        Data::RemovedLogs(_) => Data::Adoption(v1::AdoptionReply::default()),
+        Data::Adoption(_) => Data::AdoptionDone(v1::NoArguments::default()),
+        Data::AdoptionDone(_) => Data::Error("last lie".to_owned()),
+        Data::Error(_) => return None,
+    })
+}
+
+async fn no_kind_of_reply_gives_a_role(cluster: &Cluster, client: &Client, liar: &Agent, honest: &Agent) {
+    let task = honest.state.lock().assigned.values().next().unwrap().clone();
+    let first = Data::StreamId("another".to_owned());
+    let lies =
+        Vec::from_iter(std::iter::successors(Some(first), |previous| create_next_reply(previous, &task)));
+    liar.state.lock().first_replies.clone_from(&lies);
+
+    // Of all replies to a request for a list, the client gets only the error, under the name of its sender.
+    let what = Some(What::List(v1::ListNodeImages::default()));
+    let request = NodeImagesRequest { nodes: vec!["liar".to_owned()], what };
+    let reply =
+        client.clone().node_images(request).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!((reply.node.as_str(), reply.reply), ("liar", Some(Reply::Error("last lie".to_owned()))));
+
+    let state = cluster.controller(0).core().published.state();
+    let node = state.node_named("liar").unwrap().id;
+    let confine = |question| {
+        let kept = lies.iter().filter_map(|lie| confine_reply(&state, node, question, lie.clone()));
+        Vec::from_iter(kept.filter(|reply| !matches!(reply, Data::Error(_))))
+    };
+    assert_eq!(confine(Question::Registry), []);
+    assert_eq!(confine(Question::Usage), [Data::Usage(Box::default())]);
+    assert_eq!(confine(Question::RouteHistory), [Data::UsageHistory(v1::UsageHistory::default())]);
+    assert_eq!(confine(Question::RemovedLogs), [Data::RemovedLogs(v1::RemovedLogs::default())]);
+    for question in [Question::Log, Question::Interaction, Question::Job, Question::Bytes, Question::Csi] {
+        assert_eq!(confine(question).len(), 1, "{question:?}");
+    }
+    liar.state.lock().first_replies.clear();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

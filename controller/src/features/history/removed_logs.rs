@@ -31,10 +31,7 @@ pub(crate) async fn list_removed_logs(
     let mut add_answer = |node: NodeId, answer: Data| {
         let Data::RemovedLogs(answer) = answer else { return };
         for log in answer.logs.into_iter().filter(|log| readable.allows(&log.stack, log.service_created)) {
-            // A task that is still in the state is not removed, although its node no longer has it.
-            if let Ok(id) = log.task_id.parse::<TaskId>()
-                && state.task(id).is_none()
-            {
+            if let Ok(id) = log.task_id.parse::<TaskId>() {
                 logs.insert(id, RemovedLog { node_id: node.to_string(), ..log });
             }
             if logs.len() > MAX_LOGS {

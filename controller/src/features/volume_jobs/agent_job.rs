@@ -9,12 +9,11 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Error, Result, anyhow, bail};
 use tokio::time::timeout;
-use tonic::Streaming;
 
 use super::RunningJob;
 use crate::leader::{
     agent_errors,
-    dispatcher::{AgentStream, Sessions},
+    dispatcher::{AgentStream, Replies, Sessions},
 };
 use wharf_cluster::{ids::NodeId, state::State};
 use wharf_proto::v1::{
@@ -208,7 +207,7 @@ pub(super) async fn open_stream(
 }
 
 /// Returns the next message of an agent, or the reason why there is none.
-pub(super) async fn next_message(inbound: &mut Streaming<StreamData>) -> Result<Data> {
+pub(super) async fn next_message(inbound: &mut Replies) -> Result<Data> {
     loop {
         match inbound.message().await {
             Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => bail!(reason),

@@ -19,7 +19,7 @@
 //! Sessions and their messages:
 //! * `messages`: opens sessions, and handles the agents' messages; `duplicate_agents`: refuses a second agent
 //!   of a node
-//! * `message_rules`: what each message may concern
+//! * `message_rules`, `reply_rules`: what each message, and each reply in a stream, may concern
 //! * `session`: collects what an agent has to be sent; `assignment`, `network_updates` and `registries`:
 //!   build the parts
 //! * `network_changes`: what all nodes of a network have to be sent; `task_announcements`: limits the rate
@@ -70,6 +70,7 @@ mod peers;
 mod proxies;
 mod pushes;
 mod registries;
+mod reply_rules;
 mod reports;
 mod returning_nodes;
 mod session;
@@ -83,6 +84,7 @@ pub use messages::SessionRefusal;
 pub use proxies::list_proxy_nodes;
 pub use pushes::find_pushes;
 pub use registries::{create_registry_settings, select_stream_logins};
+pub use reply_rules::{Question, confine_reply};
 pub use session::SessionKey;
 
 use std::{

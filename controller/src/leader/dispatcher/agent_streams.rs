@@ -6,7 +6,7 @@
 //! 2. The agent opens a stream to the leader and names this id.
 //! 3. `accept_stream` hands the stream to the waiting `open_stream`.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -15,11 +15,14 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
 use super::{
-    super::decide::dispatcher::{StreamRequestError, find_pushes, select_stream_logins},
+    super::decide::dispatcher::{
+        Question, StreamRequestError, confine_reply, find_pushes, select_stream_logins,
+    },
     pushes::{CurrentPushes, PushPermission},
     sessions::Sessions,
 };
 use crate::base::shared_limit::{Holder, Place, ShareSizes, SharedLimit};
+use crate::core::Core;
 use wharf_cluster::ids::NodeId;
 use wharf_proto::{
     interact::MAX_NODE_STREAMS,
@@ -34,11 +37,36 @@ const STREAM_SHARES: ShareSizes = ShareSizes { account: 192, users: 384, clients
 /// Stream that an agent has opened. It ends when this is dropped.
 pub struct AgentStream {
     /// Messages from the agent.
-    pub inbound: Streaming<StreamData>,
+    pub inbound: Replies,
     /// Messages to the agent.
     pub outbound: mpsc::Sender<Result<StreamData, Status>>,
     /// Lets the agent push images while the stream exists, if the request needs it.
     pub push_permission: Option<PushPermission>,
+}
+
+/// Replies of an agent to one request. Nobody can read them before their rules have been applied.
+pub struct Replies {
+    messages: Streaming<StreamData>,
+    core: Arc<Core>,
+    node: NodeId,
+    question: Question,
+}
+
+impl Replies {
+    /// Returns the next reply that answers the request, or `None` at the end of the stream.
+    ///
+    /// # Errors
+    /// If the stream is interrupted.
+    pub async fn message(&mut self) -> Result<Option<StreamData>, Status> {
+        while let Some(StreamData { data }) = self.messages.message().await? {
+            // A newer agent may send messages that this version does not know.
+            let Some(data) = data else { continue };
+            if let Some(data) = confine_reply(&self.core.published.state(), self.node, self.question, data) {
+                return Ok(Some(StreamData { data: Some(data) }));
+            }
+        }
+        Ok(None)
+    }
 }
 
 /// Reason why no stream was opened.
@@ -60,6 +88,7 @@ pub enum OpenStreamError {
 
 struct PendingRequest {
     node: NodeId,
+    question: Question,
     sender: oneshot::Sender<AgentStream>,
 }
 
@@ -82,7 +111,8 @@ impl Sessions {
     pub async fn open_stream(&self, node: NodeId, what: What) -> Result<AgentStream, OpenStreamError> {
         let stream_id = random_id()?;
         let (sender, receiver) = oneshot::channel();
-        self.streams.pending.lock().insert(stream_id.clone(), PendingRequest { node, sender });
+        let question = Question::from(&what);
+        self.streams.pending.lock().insert(stream_id.clone(), PendingRequest { node, question, sender });
         // Some requests, such as a build, make the agent push images. The permission is granted before the
         // request is sent, so that registries already accept the agent's first push.
         let push_permission = find_pushes(&what).map(|images| self.streams.pushes.permit(node, images));
@@ -121,7 +151,13 @@ impl Sessions {
     ///
     /// # Errors
     /// Fails when the stream was not requested from this node, or the caller no longer waits for it.
-    pub fn accept_stream(&self, node: NodeId, stream_id: &str, stream: AgentStream) -> Result<(), Status> {
+    pub fn accept_stream(
+        &self,
+        node: NodeId,
+        stream_id: &str,
+        messages: Streaming<StreamData>,
+        outbound: mpsc::Sender<Result<StreamData, Status>>,
+    ) -> Result<(), Status> {
         let not_requested = || Status::not_found("no request waits for this stream");
         let mut pending = self.streams.pending.lock();
         // A request to another node stays pending: only that node may open the stream.
@@ -129,7 +165,11 @@ impl Sessions {
             return Err(not_requested());
         }
         let request = pending.remove(stream_id).ok_or_else(not_requested)?;
-        request.sender.send(stream).map_err(|_| not_requested())
+        let inbound = Replies { messages, core: self.core.clone(), node, question: request.question };
+        request
+            .sender
+            .send(AgentStream { inbound, outbound, push_permission: None })
+            .map_err(|_| not_requested())
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
     core::Core,
     leader::{
         agent_errors,
-        dispatcher::{AgentStream, OpenStreamError, Sessions},
+        dispatcher::{AgentStream, OpenStreamError, Replies, Sessions},
     },
 };
 use wharf_proto::{
@@ -122,11 +122,7 @@ impl Relay {
     /// Forwards the agent's frames to the client, and sets `started` when the requested action has started.
     /// Returns the error to send to the client, or `None` if the interaction is complete or the client has
     /// disconnected.
-    async fn relay_to_client(
-        &self,
-        mut from_agent: Streaming<StreamData>,
-        started: &AtomicBool,
-    ) -> Option<Status> {
+    async fn relay_to_client(&self, mut from_agent: Replies, started: &AtomicBool) -> Option<Status> {
         loop {
             let frame = match from_agent.message().await {
                 Ok(Some(StreamData { data: Some(Data::Server(frame)) })) => frame,
