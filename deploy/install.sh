@@ -160,8 +160,10 @@ unpack_archive() {
     systemctl daemon-reload
 }
 
-# Prints the missing packages of the programs that backups, Git sources and volumes with a standby need.
+# Prints the missing packages that public registries, backups, Git sources and volumes with a standby need.
 list_missing_tools() {
+    [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem ] ||
+        [ -s /etc/ssl/ca-bundle.pem ] || [ -s /etc/ssl/cert.pem ] || echo ca-certificates
     has_program restic || echo restic
     has_program git || echo git
     has_program mkfs.btrfs || ! { grep -qw btrfs /proc/filesystems || modprobe --dry-run btrfs; } &>/dev/null || echo btrfs-progs
@@ -180,7 +182,10 @@ install_tools() {
         for name in "${missing[@]}"; do dnf install --assumeyes --quiet "$name" || true; done
     fi >"$log" 2>&1 </dev/null
     for name in $(list_missing_tools); do
-        echo "cannot install $name (see $log); wharf status names it as soon as the cluster needs it"
+        case $name in
+            ca-certificates) echo "cannot install $name (see $log); public registries and Let's Encrypt need it" ;;
+            *) echo "cannot install $name (see $log); wharf status names it as soon as the cluster needs it" ;;
+        esac
     done
 }
 

@@ -5,7 +5,7 @@ Release: 1
 Summary: Cluster orchestrator for containers
 License: Apache-2.0
 AutoReqProv: no
-Requires: bash, nftables, iproute, conntrack-tools, glibc >= %{glibc_version}, libgcc, libseccomp >= 2.5.0
+Requires: bash, ca-certificates, nftables, iproute, conntrack-tools, glibc >= %{glibc_version}, libgcc, libseccomp >= 2.5.0
 # RHEL has busybox only in EPEL.
 Recommends: busybox
 Suggests: git-core, openssh-clients, restic, criu

@@ -11,10 +11,10 @@ write_empty_rpm() {
 }
 
 imitate_red_hat() {
-    write_empty_rpm system '/bin/sh, bash, gzip, nftables, iproute, conntrack-tools, glibc = 2.36, libgcc, libseccomp = 2.5.2'
+    write_empty_rpm system '/bin/sh, bash, ca-certificates, gzip, nftables, iproute, conntrack-tools, glibc = 2.36, libgcc, libseccomp = 2.5.2'
     write_empty_rpm tar tar 'mv /root/tar /usr/bin'
     succeed createrepo_c "$work/public/rpm"
-    has_program_on mc nft || succeed run_on mc apt-get install -qq -y --no-install-recommends nftables conntrack busybox-static btrfs-progs restic git
+    has_program_on mc nft || succeed run_on mc apt-get install -qq -y --no-install-recommends ca-certificates nftables conntrack busybox-static btrfs-progs restic git
     run_on mc sh -ec '
         rm /usr/bin/apt-get
         mv /usr/bin/tar /root

@@ -31,14 +31,14 @@ bootstrap_debian() {
 create_container_system() {
     bootstrap_debian bookworm "$1" --include=ufw,dnf,rpm --skip=cleanup/apt/lists --skip=cleanup/apt/cache \
         --customize-hook='rm -f "$1"/var/cache/apt/archives/*.deb' \
-        --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq -y --download-only nftables conntrack busybox-static btrfs-progs restic git'
+        --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq -y --download-only ca-certificates nftables conntrack busybox-static btrfs-progs restic git'
 }
 
 # Debian 13 for QEMU. What Wharf depends on is installed already, because that is slow in an emulator.
 create_virtual_system() {
     # The machines use no initramfs, but the kernel's package depends on a tool for it. This tool is the quickest.
     bootstrap_debian trixie "$1" --include=linux-image-cloud-amd64,tiny-initramfs,udev,apparmor,firewalld,docker.io,docker-cli \
-        --include=nftables,conntrack,busybox-static,btrfs-progs,restic,git
+        --include=ca-certificates,nftables,conntrack,busybox-static,btrfs-progs,restic,git
 }
 
 # Debian 12 for `deploy/test fresh`. It has what a clone needs, and what each shard would install first. As in Docker's images, a package

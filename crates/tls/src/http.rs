@@ -9,7 +9,7 @@ use std::{
 use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url, redirect};
 use rustls::ClientConfig;
 
-use crate::{NoCertificate, add_system_roots, configure_anonymous_client, parse_authorities};
+use crate::{MachineRoots, NoCertificate, parse_authorities};
 
 /// Reason why a client cannot be created, or a request fails. The text does not name the URL, which can
 /// contain a key.
@@ -68,10 +68,9 @@ pub fn create_pinned_client(
 }
 
 fn prepare_delivery_client(ca_pem: &str, timeout: Duration) -> Result<ClientBuilder, HttpError> {
-    let mut roots = parse_authorities(ca_pem)?;
-    add_system_roots(&mut roots);
+    let tls = MachineRoots::new(parse_authorities(ca_pem)?).configure_client()?;
     // A redirect can turn the request into one without a body. Its success would hide that the data was lost.
-    Ok(prepare_client(configure_anonymous_client(roots)?).redirect(redirect::Policy::none()).timeout(timeout))
+    Ok(prepare_client(tls).redirect(redirect::Policy::none()).timeout(timeout))
 }
 
 /// Sends a request, and checks that its status is a success.

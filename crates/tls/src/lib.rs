@@ -14,7 +14,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, ServerConfig, WantsVerifier};
 
-pub use roots::{NoCertificate, add_system_roots, parse_authorities};
+pub use roots::{MachineRoots, NO_SYSTEM_ROOTS, NoCertificate, add_system_roots, parse_authorities};
 pub use verify::{
     ServerTrust, configure_client_trusting, configure_client_without_verification, verify_chain,
 };

@@ -48,9 +48,7 @@ impl Fetcher {
         if let Some(client) = &*client {
             return Ok(client.clone());
         }
-        let mut roots = rustls::RootCertStore::empty();
-        wharf_tls::add_system_roots(&mut roots);
-        let mut tls = wharf_tls::configure_anonymous_client(roots)?;
+        let mut tls = wharf_tls::MachineRoots::new(rustls::RootCertStore::empty()).configure_client()?;
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let new_client = prepare_client(tls)
             // The read timeout applies to each read, and not to the whole download, so that large files can

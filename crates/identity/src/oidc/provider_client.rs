@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::{Client, RequestBuilder, Url, header, redirect};
 use serde_json::Value;
 use wharf_tls::http::{self, is_loopback};
-use wharf_tls::{add_system_roots, configure_anonymous_client, parse_authorities};
+use wharf_tls::{MachineRoots, configure_anonymous_client, parse_authorities};
 
 use super::KeySet;
 use crate::explain::find_cause;
@@ -56,18 +56,18 @@ impl ProviderClient {
     /// machine's CAs.
     pub fn new(url: &str, ca_pem: &str) -> Result<Self, ProviderError> {
         let is_local = Url::parse(url).is_ok_and(|url| is_loopback(&url));
-        let mut roots = parse_authorities(ca_pem).map_err(|_| {
+        let roots = parse_authorities(ca_pem).map_err(|_| {
             ProviderError("the provider's authorities contain no certificate in PEM form".to_owned())
         })?;
-        if ca_pem.is_empty() {
-            add_system_roots(&mut roots);
-        }
-        let builder = http::prepare_client(
-            configure_anonymous_client(roots).map_err(|error| ProviderError(error.to_string()))?,
-        )
-        .user_agent(concat!("wharf/", env!("CARGO_PKG_VERSION")))
-        .redirect(redirect::Policy::none())
-        .timeout(TIMEOUT);
+        let tls = if ca_pem.is_empty() {
+            MachineRoots::new(roots).configure_client()
+        } else {
+            configure_anonymous_client(roots)
+        };
+        let builder = http::prepare_client(tls.map_err(|error| ProviderError(error.to_string()))?)
+            .user_agent(concat!("wharf/", env!("CARGO_PKG_VERSION")))
+            .redirect(redirect::Policy::none())
+            .timeout(TIMEOUT);
         let builder = if is_local { builder.no_proxy() } else { builder };
         Ok(Self { http: builder.build().map_err(|error| ProviderError(describe_error(error)))?, is_local })
     }

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use wharf_tls::{ServerTrust, add_system_roots, configure_client_trusting, crypto_provider, verify_chain};
+use wharf_tls::{MachineRoots, ServerTrust, configure_client_trusting, crypto_provider, verify_chain};
 
 /// Client certificate with its private key and its authority, all in PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -115,9 +115,7 @@ pub(super) fn build_client_config(
 ) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     extra_roots.iter().try_for_each(|pem| add_certificates(&mut roots, pem))?;
-    // Machines without the ca-certificates package have no root certificates; the cluster's own registry
-    // works without them.
-    add_system_roots(&mut roots);
+    let roots = MachineRoots::new(roots);
     let builder = configure_client_trusting(ServerVerifier { roots, certificate: certificate.clone() })?;
     // The default is empty, so the resolver then has no certificate to send.
     let sent = if sends_certificate { certificate } else { Arc::default() };
@@ -128,11 +126,11 @@ pub(super) fn build_client_config(
 }
 
 /// Verifies a registry's certificate. It first tries the cluster's CAs, which come with the current client
-/// certificate and change in a CA rotation. Then it tries the fixed `roots`: the system's CAs and the extra
+/// certificate and change in a CA rotation. Then it tries `roots`: the system's CAs and the extra
 /// ones.
 #[derive(Debug)]
 struct ServerVerifier {
-    roots: RootCertStore,
+    roots: MachineRoots,
     certificate: Arc<ClientCertificate>,
 }
 
@@ -151,9 +149,10 @@ impl ServerTrust for ServerVerifier {
         // The second certificate can count in place of the first one, see below.
         let is_revoked = self.certificate.is_revoked(leaf)
             || intermediates.first().is_some_and(|second| self.certificate.is_revoked(second));
+        let verify_with_roots = || self.roots.verify(leaf, intermediates, name, now);
         let leaf = ParsedCertificate::try_from(leaf)?;
         let client_identity = self.certificate.0.read();
-        let Some(client_identity) = client_identity.as_ref() else { return verify(&leaf, &self.roots) };
+        let Some(client_identity) = client_identity.as_ref() else { return verify_with_roots() };
         let mut cluster_result = verify(&leaf, &client_identity.authorities);
         // During a CA rotation, the server sends a second certificate for the same key, issued by the new CA.
         // It counts in place of the first one.
@@ -166,15 +165,15 @@ impl ServerTrust for ServerVerifier {
         match cluster_result {
             Ok(()) if is_revoked => Err(Error::InvalidCertificate(CertificateError::Revoked)),
             Ok(()) => Ok(()),
-            // The cluster has not issued this certificate, so the fixed roots decide, and their error is
+            // The cluster has not issued this certificate, so the other roots decide, and their error is
             // reported.
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            )) => verify(&leaf, &self.roots),
-            // Another error, such as an expiry, can concern a certificate in the chain that the fixed roots
+            )) => verify_with_roots(),
+            // Another error, such as an expiry, can concern a certificate in the chain that the other roots
             // do not need. So they are tried too. If they also fail, the first error is reported, which is
             // more specific.
-            Err(cluster_error) => verify(&leaf, &self.roots).or(Err(cluster_error)),
+            Err(cluster_error) => verify_with_roots().or(Err(cluster_error)),
         }
     }
 }

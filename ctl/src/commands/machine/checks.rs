@@ -257,6 +257,12 @@ pub(super) fn check_programs(name: &str, facts: &Facts) -> Vec<Finding> {
             ));
         }
     }
+    if facts.has("missing_tool", "ca-certificates") {
+        findings.push(Finding::warning(
+            name,
+            "it has no CA certificates, which public registries and Let's Encrypt need; install the package ca-certificates",
+        ));
+    }
     if is_upgrading {
         findings.push(Finding::warning(name, "its upgrade is not finished; run wharf upgrade again"));
     }
@@ -349,6 +355,13 @@ mod tests {
         ];
         let found = show(problems.iter().filter_map(check_clock));
         assert!(found.contains("node a1") && found.ends_with("timedatectl set-ntp true"), "{found}");
+    }
+
+    #[test]
+    fn missing_ca_certificates_are_found() {
+        let check = |text: &str| show(check_programs("a1", &Facts::parse(text, &(0..=0)).unwrap()));
+        assert!(check("missing_tool=ca-certificates\n").ends_with("install the package ca-certificates"));
+        assert_eq!(check("missing_tool=git\n"), "");
     }
 
     #[test]
