@@ -82,8 +82,11 @@ Example:
   wharf user rm ann")]
     Rm {
         /// Names of the users
-        #[arg(required = true, value_name = "NAME")]
+        #[arg(required_unless_present = "close", value_name = "NAME")]
         names: Vec<String>,
+        /// Stop admitting this address of an account that is already removed; can be repeated
+        #[arg(long, value_parser = super::auth::parse_addresses, value_name = "ADDRESS")]
+        close: Vec<wharf_cluster::model::AddressRange>,
     },
 }
 

@@ -24,7 +24,7 @@ pub struct Admission {
     /// Admit this address, range or everybody at the controllers; can be repeated
     #[arg(long, value_parser = parse_addresses, value_name = "ADDRESS")]
     pub allow: Vec<AddressRange>,
-    /// Give its stacks the permits that they already use, without a question
+    /// Give its stacks the permits for the host names and the cluster's backups that they already use
     #[arg(long)]
     pub add_permits: bool,
 }

@@ -1,7 +1,7 @@
 //! Commands about access: users, groups, permits, quotas and `wharf auth`. `records` reads and writes what
 //! they store.
 
-mod admission;
+pub(super) mod admission;
 pub(super) mod groups;
 mod invitations;
 mod login;

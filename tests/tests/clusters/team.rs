@@ -61,11 +61,21 @@ fn check_offer(cluster: &Cluster, stack: &str) {
     let messages =
         read_messages(cluster, "auth token add ci --role deploy:shop --allow 192.0.2.0/24 --add-permits");
     assert!(messages.contains("change that yourself: allow 7400/tcp from 192.0.2.0/24"), "{messages}");
-    assert!(messages.contains("shop may use: bind-ro:/etc/passwd, host:shop.test"), "{messages}");
+    assert!(messages.contains("shop may use: host:shop.test"), "{messages}");
+    assert!(messages.contains("To add them: wharf permit add shop bind-ro:/etc/passwd"), "{messages}");
+    assert!(!cluster.run_line("permit ls").contains("bind-ro"));
+    cluster.run_line("permit add shop bind-ro:/etc/passwd");
     // A reset sends the account again, and must keep its addresses.
     cluster.run_line("auth token reset ci");
     let messages = read_messages(cluster, "auth token rm ci");
     assert!(messages.contains("remove the rules for 192.0.2.0/24"), "{messages}");
+
+    cluster.run_line("auth token add old --role view:shop --allow 198.51.100.0/24 --expires 2s");
+    std::thread::sleep(Duration::from_secs(2));
+    let hints = String::from_utf8_lossy(&cluster.run(&["status"]).stderr).into_owned();
+    assert!(hints.contains("still admit 198.51.100.0/24; to close them: wharf auth token rm old"), "{hints}");
+    let messages = read_messages(cluster, "user rm --close 203.0.113.0/24");
+    assert!(messages.contains("remove the rules for 203.0.113.0/24"), "{messages}");
 
     let file = cluster.write_file("stack.yaml", stack);
     for line in [format!("--context ann apply --yes -f {file}"), format!("plan -f {file}")] {

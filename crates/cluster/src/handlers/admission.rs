@@ -11,9 +11,9 @@ use crate::{
 
 /// Checks that the users who wrote the spec of a service and its template could propose a command now.
 pub(crate) fn check_as_authors(state: &State, service: &Service, command: &Command) -> Result<(), Refusal> {
-    let of_template =
-        service.templates.get(&service.template_version).and_then(|found| found.author.as_ref());
-    let mut authors = service.spec.author.iter().chain(of_template);
+    let of_template = service.templates.get(&service.template_version).map(|found| &found.author);
+    let mut authors =
+        [&service.spec.author].into_iter().chain(of_template).filter(|author| !author.is_admin());
     authors.try_for_each(|author| check_command(state, &author.to_rights(), command))
 }
 

@@ -8,9 +8,10 @@ use wharf_client::request_id;
 use wharf_cluster::model::{AccessKind, AccountKind, Grant};
 use wharf_identity::{AccessToken, ClusterUrl, OneTimeCode};
 use wharf_proto::v1::{
-    AccessRecord, Account, AccountSecret, Controller, Kind, RemoveAccessRequest, StoreAccessRequest,
-    access_record::Value,
+    AccessRecord, Account, AccountSecret, Controller, Kind, ListAccessRequest, RemoveAccessRequest,
+    StoreAccessRequest, access_record::Value,
 };
+use wharf_units::CommandLine;
 
 use super::Reply;
 use crate::{
@@ -97,14 +98,50 @@ fn parse_roles(role: &str, stacks: &str) -> Result<Vec<String>> {
 
 pub(super) async fn remove(visitor: &Visitor, name: &str) -> Result<Reply> {
     let kind = AccessKind::Account.to_string();
+    let request = ListAccessRequest { kind: kind.clone(), name: String::new() };
+    let accounts = visitor.api().list_access(request).await?.into_inner().records;
     let request = RemoveAccessRequest { request_id: request_id(), kind, name: name.to_owned() };
     visitor.api().remove_access(request).await?;
-    Ok(Reply::done(&format!("{name} is removed.")))
+    Ok(Reply::done(&describe_removal(name, &accounts)))
+}
+
+/// Says that an account is removed, and which addresses were admitted for it alone. Controllers cannot change
+/// the firewalls of their machines.
+fn describe_removal(name: &str, accounts: &[AccessRecord]) -> String {
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    for record in accounts {
+        if let Some(Value::Account(account)) = &record.value {
+            let addresses = if record.name == name { &mut own } else { &mut others };
+            addresses.extend(account.addresses.iter().map(String::as_str));
+        }
+    }
+    own.retain(|address| !others.contains(address));
+    if own.is_empty() {
+        return format!("{name} is removed.");
+    }
+    let options = own.iter().flat_map(|address| ["--close", *address]);
+    let command = CommandLine::wharf(["user", "rm"]).args(options);
+    format!(
+        "{name} is removed, but the firewalls of the controllers still admit {}. To close them, run: {command}",
+        own.join(", ")
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removal_says_which_addresses_stay_admitted() {
+        let create = |name: &str, addresses: &[&str]| {
+            let addresses = addresses.iter().map(ToString::to_string).collect();
+            let value = Some(Value::Account(Account { addresses, ..Account::default() }));
+            AccessRecord { name: name.to_owned(), value, ..AccessRecord::default() }
+        };
+        let accounts = [create("ann", &["192.0.2.1", "192.0.2.2"]), create("bob", &["192.0.2.2"])];
+        assert!(describe_removal("ann", &accounts).ends_with("run: wharf user rm --close 192.0.2.1"));
+        assert_eq!(describe_removal("bob", &accounts), "bob is removed.");
+    }
 
     #[test]
     fn a_role_never_reaches_further_than_the_form_says() {

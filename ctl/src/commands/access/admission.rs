@@ -8,15 +8,15 @@ use crate::{
     client::Client,
     commands::{confirm, machine::account_rules},
     failure::{Failure, Result},
-    output::advise,
+    output::{advise, time::now_millis},
 };
 use std::io::{IsTerminal, stdin};
-use wharf_cluster::model::AddressRange;
-use wharf_proto::v1::{Account, GetRightsRequest};
+use wharf_cluster::{
+    access::Privilege,
+    model::{AccessKind, AccountKind, AddressRange},
+};
+use wharf_proto::v1::{AccessRecord, Account, GetRightsRequest, access_record::Value};
 use wharf_units::{CommandLine, text::quote_word};
-
-/// Kinds of permits that give nothing on a node or in another stack.
-const HARMLESS_PERMITS: [&str; 2] = ["host:", "backup:cluster"];
 
 /// Gives an account the addresses of `--allow`, if there are any, and returns those that it had before.
 pub(super) fn replace_addresses(account: &mut Account, allow: &[AddressRange]) -> Vec<String> {
@@ -54,7 +54,7 @@ pub(super) async fn update_firewalls(client: &Client, added: &[AddressRange], fo
 }
 
 /// Lists the permits without which the account cannot apply its running stacks, and adds them if the admin
-/// agrees.
+/// agrees. `--add-permits` (`is_confirmed`) agrees only to the harmless ones.
 async fn offer_permits(client: &Client, name: &str, is_confirmed: bool) -> Result<()> {
     let request = &GetRightsRequest { account: name.to_owned(), list_missing_permits: true };
     let rights = client
@@ -63,23 +63,63 @@ async fn offer_permits(client: &Client, name: &str, is_confirmed: bool) -> Resul
     for (stack, permit) in rights.missing_permits {
         let words = permit.allowed.iter().map(|entry| quote_word(entry)).collect::<Vec<_>>().join(" ");
         let shown = quote_word(&stack);
-        let command = advise(&CommandLine::wharf(["permit", "add", &stack]).args(&permit.allowed));
         eprintln!("Stack {shown} uses {words}, so {name} cannot apply it without permits.");
-        let is_harmless = |entry: &String| HARMLESS_PERMITS.iter().any(|kind| entry.starts_with(*kind));
-        if !permit.allowed.iter().all(is_harmless) {
+        let (agreed, open): (Vec<String>, Vec<String>) =
+            permit.allowed.into_iter().partition(|entry| is_confirmed && Privilege::is_harmless_entry(entry));
+        if !agreed.is_empty() {
+            add_permits(client, &stack, &agreed).await?;
+        }
+        if open.is_empty() {
+            continue;
+        }
+        if !open.iter().all(|entry| Privilege::is_harmless_entry(entry)) {
             eprintln!(
                 "Permits can give root on a node, or the data of other stacks; see: wharf permit add --help"
             );
         }
-        let question = format!("Add these permits, for all users of {shown}?");
-        if is_confirmed || (stdin().is_terminal() && confirm(&question, /* yes */ false).await.is_ok()) {
-            let line = permits::add(client, stack, &permit.allowed).await.map_err(|failure| {
-                Failure::failed(format!("{}; to try again: {command}", failure.message))
-            })?;
-            eprintln!("{line}");
+        let words = open.iter().map(|entry| quote_word(entry)).collect::<Vec<_>>().join(" ");
+        let question = format!("Add {words}, for all users of {shown}?");
+        // A script that gives `--add-permits` expects no question, even if it has a terminal.
+        if !is_confirmed && stdin().is_terminal() && confirm(&question, /* yes */ false).await.is_ok() {
+            add_permits(client, &stack, &open).await?;
         } else {
-            eprintln!("To add them: {command}");
+            let missing = if is_confirmed { "--add-permits gives no such permits. " } else { "" };
+            eprintln!("{missing}To add them: {}", format_command(&stack, &open));
         }
     }
     Ok(())
+}
+
+async fn add_permits(client: &Client, stack: &str, entries: &[String]) -> Result<()> {
+    let line = permits::add(client, stack.to_owned(), entries).await.map_err(|failure| {
+        Failure::failed(format!("{}; to try again: {}", failure.message, format_command(stack, entries)))
+    })?;
+    eprintln!("{line}");
+    Ok(())
+}
+
+fn format_command(stack: &str, entries: &[String]) -> String {
+    advise(&CommandLine::wharf(["permit", "add", stack]).args(entries))
+}
+
+/// Returns a line for `wharf status` about each expired account that the firewalls still admit. Only a client
+/// reaches them, through SSH. These are only hints, so a failed request gives none.
+pub(in crate::commands) async fn fetch_firewall_hints(client: &Client) -> Vec<String> {
+    let records = super::records::list(client, AccessKind::Account).await.unwrap_or_default();
+    let describe = |record: AccessRecord| {
+        let Some(Value::Account(account)) = record.value else { return None };
+        let has_expired = account.expires.is_some_and(|end| end <= now_millis());
+        if !has_expired || account.addresses.is_empty() {
+            return None;
+        }
+        let is_token = account.kind == AccountKind::Token.to_string();
+        let removal: &[&str] = if is_token { &["auth", "token", "rm"] } else { &["user", "rm"] };
+        Some(format!(
+            "{} has expired, but the firewalls of the controllers still admit {}; to close them: {}",
+            quote_word(&record.name),
+            account.addresses.join(", "),
+            advise(&CommandLine::wharf(removal.iter().copied()).arg(record.name.as_str()))
+        ))
+    };
+    records.into_iter().filter_map(describe).collect()
 }

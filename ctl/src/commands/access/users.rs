@@ -47,7 +47,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
             update_firewalls(client, &allow, &former).await;
             print_line(&format!("user {name} updated"))
         }
-        UserCommand::Rm { names } => {
+        UserCommand::Rm { names, close } => {
             for name in names {
                 let (_, user) = find_user(client, &name).await?;
                 records::remove(client, AccessKind::Account, &name).await?;
@@ -60,6 +60,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Result<()> {
                     );
                 }
             }
+            update_firewalls(client, &[], &Vec::from_iter(close.iter().map(ToString::to_string))).await;
             Ok(())
         }
     }

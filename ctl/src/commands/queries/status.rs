@@ -6,7 +6,7 @@
 use crate::{
     cli::{Format, Status},
     client::{Client, list_request},
-    commands::machine::redundancy::fetch_hint,
+    commands::{access::admission::fetch_firewall_hints, machine::redundancy::fetch_hint},
     failure::{FAILED, Failure, Result},
     output::{
         Ink, Style, add_context, advise_wharf, find_advice_context, print_json_line, print_line, print_name,
@@ -45,10 +45,12 @@ pub(crate) async fn print_status(client: &Client, args: &Status) -> Result<()> {
         && !args.watch
         && stack.is_empty()
         && list.incomplete.is_empty()
-        && let Some(hint) = fetch_hint(client).await
     {
-        let line = Style::detect().paint(Ink::Faint, &hint) + "\n";
-        eprint!("{line}");
+        let (risk, firewalls) = tokio::join!(fetch_hint(client), fetch_firewall_hints(client));
+        for hint in risk.into_iter().chain(firewalls) {
+            let line = Style::detect().paint(Ink::Faint, &hint) + "\n";
+            eprint!("{line}");
+        }
     }
     if !args.watch {
         // A failover is listed for an hour. Whatever it has left to repair is a problem of its own.
