@@ -244,6 +244,13 @@ pub fn list_used_labels(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     )
 }
 
+/// Returns whether the settings of a container contain the number of its slot.
+#[must_use]
+pub fn names_slot(spec: &ContainerSpec) -> bool {
+    let mut parts = list_expanded_texts(spec).flat_map(|text| parse_parts(text).unwrap_or_default());
+    parts.any(|part| part == Part::Field(Field::TaskSlot))
+}
+
 /// Returns the texts with placeholders in those fields of a container where Swarm supports them.
 fn list_expanded_texts(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     let mounts = spec.mounts.iter().flat_map(|mount| {

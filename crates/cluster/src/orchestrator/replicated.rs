@@ -8,15 +8,10 @@ use super::{
     reconciliation::ReconciliationBuilder,
     restart,
     rollout::{self, ReconciledSlot},
+    scale_down::choose_surplus_slots,
 };
-use crate::{
-    ids::NodeId,
-    model::{DesiredState, Slot, TaskState},
-};
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use crate::model::{DesiredState, Slot};
+use std::{cell::OnceCell, collections::BTreeSet};
 
 /// Reconciles the tasks of a replicated service: `replicas` slots with one task each.
 pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut ReconciliationBuilder) {
@@ -24,16 +19,10 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     let (leaving, mut slots): (Vec<_>, Vec<_>) = context.slots().partition(SlotTasks::is_leaving);
     let wanted = replicas as usize;
     if slots.len() > wanted {
-        sort_for_removal(context, &mut slots);
-        // A slot with an image volume goes last, because the other slots would not get its data.
-        let with_data = list_slots_with_image_volumes(context);
-        slots.sort_by_key(|slot| with_data.contains(&slot.slot));
-        for slot in slots.drain(..slots.len() - wanted) {
-            for task in slot.tasks {
-                changes.set_desired(task, DesiredState::Remove);
-            }
+        let surplus = choose_surplus_slots(context.state, context.service);
+        for task in slots.extract_if(.., |slot| surplus.contains(&slot.slot)).flat_map(|slot| slot.tasks) {
+            changes.set_desired(task, DesiredState::Remove);
         }
-        slots.sort_by_key(|slot| slot.slot);
     }
     let missing = wanted - slots.len();
     let taken: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
@@ -78,7 +67,7 @@ fn add_slots(
     let with_data = list_slots_with_image_volumes(context);
     let others = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !with_data.contains(slot));
     let free = with_data.iter().copied().chain(others).filter(|slot| !taken.contains(slot));
-    let version = fallback::choose_version(context);
+    let usual_version = OnceCell::new();
     for slot in free.take(missing) {
         // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates
         // more.
@@ -93,48 +82,9 @@ fn add_slots(
             || context.choose_first_start(slot),
             |previous| restart::choose_start(context, previous),
         );
+        let version = context
+            .find_good_version(slot)
+            .unwrap_or_else(|| *usual_version.get_or_init(|| fallback::choose_version(context)));
         changes.create_task(context.service.id, slot, version, start);
     }
-}
-
-/// Condition of a slot. When a service is scaled down, the slots of the first groups are removed first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum RemovalGroup {
-    /// The slot has no task, or only a canary.
-    Empty,
-    /// The task has no node, or cannot stay on it.
-    WithoutNode,
-    /// The task is not running yet.
-    Starting,
-    Running,
-}
-
-/// Sorts slots by the order of their removal:
-///
-/// 1. By their `RemovalGroup`.
-/// 2. Among slots with a node, by the load of that node. The slots of each node are numbered 1, 2, 3 and so
-///    on, and higher numbers come first. So the fullest nodes lose tasks first, and the remaining tasks are
-///    spread evenly.
-/// 3. By their slot number, the highest first.
-fn sort_for_removal(context: &Context<'_>, slots: &mut [SlotTasks<'_>]) {
-    let mut tasks_per_node: BTreeMap<NodeId, usize> = BTreeMap::new();
-    slots.sort_by_cached_key(|slot| {
-        let proven = slot.wanted().filter(|task| !context.service.is_canary(task));
-        let Some(task) = proven.max_by_key(|task| task.status.state) else {
-            return (RemovalGroup::Empty, Reverse(0), Reverse(slot.slot));
-        };
-        let node = match task.node {
-            Some(node) if !context.cannot_stay(task) => node,
-            _ => return (RemovalGroup::WithoutNode, Reverse(0), Reverse(slot.slot)),
-        };
-        // All states before `Running` count as starting.
-        let group = if task.status.state < TaskState::Running {
-            RemovalGroup::Starting
-        } else {
-            RemovalGroup::Running
-        };
-        let node_tasks = tasks_per_node.entry(node).or_default();
-        *node_tasks += 1;
-        (group, Reverse(*node_tasks), Reverse(slot.slot))
-    });
 }

@@ -12,6 +12,7 @@
 use super::cluster_view::NodeEntry;
 use crate::{
     model::{Constraint, DeviceRequest, Reservation, TaskTemplate, choose_devices},
+    ranking::DeviceFit,
     state::{DeviceNeed, State, eligibility::is_met},
 };
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -46,16 +47,6 @@ struct Need {
     /// Thousandths of each device.
     share: u64,
     reservation: Reservation,
-}
-
-/// How well a task fits the devices of a node. Lower numbers are better, and `loss` counts first.
-#[derive(Clone, Copy, Default)]
-pub(super) struct DeviceFit {
-    /// Use of the node's devices that an average future task loses by the placement, in steps of `LOSS_STEP`.
-    pub(super) loss: u64,
-    /// Thousandths that remain free of the devices that the task accepts. With this, a task prefers the node
-    /// whose devices are fullest.
-    pub(super) left: u64,
 }
 
 /// Devices, CPUs and memory that are left on a node.

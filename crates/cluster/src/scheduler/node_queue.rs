@@ -1,178 +1,103 @@
 //! Priority queue of the nodes that can run the tasks of one group: the tasks of the same service and
-//! template version.
-//!
-//! The queue is a tree with one level for each placement preference, and one branch for each value of the
-//! preference. Tasks are first spread over these values. Each leaf is a heap of nodes by rank. A node is
-//! identified by its position in [`ClusterView::entries`].
+//! template version. [`crate::ranking`] gives the order. A node is identified by its position in
+//! [`ClusterView::entries`].
 
 use super::{
     cluster_view::ClusterView,
-    neighbours::Neighbours,
-    port_node::Companions,
-    rank::{Rank, rate_by_strategy},
+    port_node::{Companions, PortDistance},
 };
 use crate::{
-    feasibility::{Candidate, get_property},
+    feasibility::Candidate,
     ids::{NodeId, TaskId},
-    model::Preference,
+    model::Availability,
+    ranking::{Rank, Ranking, SpreadTree},
 };
-use std::{
-    borrow::Cow,
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
-};
+use std::collections::BTreeSet;
+
+/// Rank of a node in the queue. The ports come first, because the clients of a port at an address do not find
+/// it on another node. The position comes last, so that every run decides the same.
+type QueueRank = (PortDistance, Rank, usize);
 
 /// Nodes that can run tasks of one group, the best first.
 pub(super) struct NodeQueue<'a> {
     /// Any task of the group: the same nodes can run all of them. If the possible nodes depend on the slot,
     /// for example because each slot has its own volume, each task has its own queue.
     task: Candidate<'a>,
-    /// Nodes on which previous tasks failed repeatedly. In each leaf they come after the other nodes.
-    avoided: &'a BTreeSet<NodeId>,
-    neighbours: Neighbours,
+    ranking: Ranking,
     companions: Companions,
     uses_volumes_or_networks: bool,
-    root: Branch,
-}
-
-/// Nodes that have the same values of all preferences above this branch.
-enum Branch {
-    /// Nodes by rank, below the last preference.
-    Leaf(BinaryHeap<Reverse<(Rank, usize)>>),
-    /// One branch for each value of the next preference. `order` has the number of the service's tasks and
-    /// the index of each branch, the fewest tasks first.
-    Inner { branches: Vec<Branch>, order: BinaryHeap<Reverse<(u64, usize)>> },
+    tree: SpreadTree<QueueRank>,
 }
 
 impl<'a> NodeQueue<'a> {
     /// Creates the queue of the nodes in `view` that can run `task`.
-    pub(super) fn new(view: &ClusterView<'_>, task: Candidate<'a>, avoided: &'a BTreeSet<NodeId>) -> Self {
-        let all: Vec<usize> = (0..view.entries().len()).collect();
-        let preferences = &task.template.placement.preferences;
+    pub(super) fn new(view: &ClusterView<'_>, task: Candidate<'a>) -> Self {
+        NodeQueue::of_nodes(view, task, &|position| is_open(view, position, task))
+    }
+
+    /// Creates the queue without the `avoided` nodes. Of the others, it has only those that suit the stack's
+    /// ports as well as any node does.
+    pub(super) fn without(view: &ClusterView<'_>, task: Candidate<'a>, avoided: &BTreeSet<NodeId>) -> Self {
+        let companions = Companions::new(view, task.service);
+        let find_distance =
+            |position: usize| is_open(view, position, task).then(|| companions.find_distance(view, position));
+        let distances = Vec::from_iter((0..view.entries().len()).map(find_distance));
+        let nearest = distances.iter().flatten().min().copied();
+        NodeQueue::of_nodes(view, task, &|position| {
+            nearest.is_some()
+                && distances[position] == nearest
+                && !avoided.contains(&view.entries()[position].node.id)
+        })
+    }
+
+    fn of_nodes(view: &ClusterView<'_>, task: Candidate<'a>, is_member: &dyn Fn(usize) -> bool) -> Self {
         let container = &task.template.container;
-        let uses_volumes_or_networks =
-            container.volume_names().next().is_some() || container.network_names().next().is_some();
-        let neighbours = Neighbours::new(view.state(), task);
         let mut queue = NodeQueue {
             task,
-            avoided,
-            neighbours,
+            ranking: Ranking::new(view.state(), task),
             companions: Companions::new(view, task.service),
-            uses_volumes_or_networks,
-            root: Branch::Leaf(BinaryHeap::new()),
+            uses_volumes_or_networks: container.volume_names().next().is_some()
+                || container.network_names().next().is_some(),
+            tree: SpreadTree::Leaf([].into()),
         };
-        queue.root = queue.build_branch(view, &all, preferences);
+        let describe = |position: usize| {
+            let entry = &view.entries()[position];
+            (entry.node, entry.load.count_wanted_tasks(task.service))
+        };
+        let rank = |position: usize| is_member(position).then(|| queue.rank(view, position));
+        let all = Vec::from_iter(0..view.entries().len());
+        let tree = SpreadTree::new(&all, &task.template.placement.preferences, &describe, &rank);
+        queue.tree = tree;
         queue
     }
 
     /// Places the task `id` of the group on the best node and returns this node; `None` if no node can run
     /// the task.
     pub(super) fn place_task(&mut self, view: &mut ClusterView<'_>, id: TaskId) -> Option<NodeId> {
-        let mut position = self.root.pop()?;
+        let mut position = self.tree.pop()?;
         // An earlier task may have put a volume on its node, which excludes all others, or may have used the
         // last subnet of a network. Nodes that cannot run the task any more leave the queue.
         while self.uses_volumes_or_networks && view.check(position, self.task).is_err() {
-            let no_rank = None;
-            let placed_tasks = 0;
-            self.root.reinsert(position, no_rank, placed_tasks);
-            position = self.root.pop()?;
+            self.tree.reinsert(position, /* new_rank */ None, /* added_tasks */ 0);
+            position = self.tree.pop()?;
         }
         let node = view.place_task(position, id, self.task);
         let new_rank = view.check(position, self.task).is_ok().then(|| self.rank(view, position));
-        let placed_tasks = 1;
-        self.root.reinsert(position, new_rank, placed_tasks);
+        self.tree.reinsert(position, new_rank, /* added_tasks */ 1);
         Some(node)
     }
 
-    fn rank(&self, view: &ClusterView<'_>, position: usize) -> Rank {
+    fn rank(&self, view: &ClusterView<'_>, position: usize) -> QueueRank {
         let entry = &view.entries()[position];
-        let strategy = self.task.template.placement.strategy;
         let device_fit = view.rate_device_fit(position, self.task);
-        Rank {
-            port_distance: self.companions.find_distance(view, position),
-            is_avoided: self.avoided.contains(&entry.node.id),
-            missed_affinities: self.neighbours.count_missed(&entry.load),
-            by_strategy: rate_by_strategy(strategy, self.task.service, entry, device_fit),
-            position,
-        }
-    }
-
-    /// Builds the branch of the nodes at `positions`, which has a level for each of the remaining
-    /// `preferences`.
-    fn build_branch(
-        &self,
-        view: &ClusterView<'_>,
-        positions: &[usize],
-        preferences: &[Preference],
-    ) -> Branch {
-        let Some((first, rest)) = preferences.split_first() else {
-            let fitting = positions.iter().filter(|position| view.check(**position, self.task).is_ok());
-            return Branch::Leaf(
-                fitting.map(|position| Reverse((self.rank(view, *position), *position))).collect(),
-            );
-        };
-        let mut values: BTreeMap<Cow<'_, str>, Vec<usize>> = BTreeMap::new();
-        for position in positions {
-            values
-                .entry(get_property(&first.spread, view.entries()[*position].node))
-                .or_default()
-                .push(*position);
-        }
-        let mut branches = Vec::with_capacity(values.len());
-        let mut order = BinaryHeap::with_capacity(values.len());
-        for members in values.values() {
-            // Tasks on nodes that cannot run another task count too. Otherwise this value would get more than
-            // its share.
-            let tasks = members
-                .iter()
-                .map(|position| view.entries()[*position].load.count_wanted_tasks(self.task.service));
-            let tasks = tasks.map(u64::from).sum();
-            let branch = self.build_branch(view, members, rest);
-            if !branch.is_empty() {
-                order.push(Reverse((tasks, branches.len())));
-                branches.push(branch);
-            }
-        }
-        Branch::Inner { branches, order }
+        let rank = self.ranking.rank(entry.node, &entry.load, entry.reserved(), device_fit);
+        (self.companions.find_distance(view, position), rank, position)
     }
 }
 
-impl Branch {
-    fn is_empty(&self) -> bool {
-        match self {
-            Branch::Leaf(nodes) => nodes.is_empty(),
-            Branch::Inner { order, .. } => order.is_empty(),
-        }
-    }
-
-    /// Removes the best node. The order of the branches does not change until [`Branch::reinsert`] is called.
-    fn pop(&mut self) -> Option<usize> {
-        match self {
-            Branch::Leaf(nodes) => nodes.pop().map(|Reverse((_, position))| position),
-            Branch::Inner { branches, order } => {
-                let Reverse((_, first)) = order.peek()?;
-                branches[*first].pop()
-            }
-        }
-    }
-
-    /// Completes [`Branch::pop`]: reinserts the node with its new rank, or leaves it out if `new_rank` is
-    /// `None` because it cannot run another task. `placed_tasks` is the number of tasks that the node got.
-    fn reinsert(&mut self, position: usize, new_rank: Option<Rank>, placed_tasks: u64) {
-        match self {
-            Branch::Leaf(nodes) => {
-                if let Some(rank) = new_rank {
-                    nodes.push(Reverse((rank, position)));
-                }
-            }
-            Branch::Inner { branches, order } => {
-                // `pop` has taken the node from the first branch, and has left that branch on top of `order`.
-                let Some(Reverse((tasks, first))) = order.pop() else { return };
-                branches[first].reinsert(position, new_rank, placed_tasks);
-                if !branches[first].is_empty() {
-                    order.push(Reverse((tasks + placed_tasks, first)));
-                }
-            }
-        }
-    }
+/// Returns whether a node can run `task` and the other tasks of its group. A cordoned node accepts commands
+/// in its containers, but other tasks only from certain slots, and as their last resort.
+fn is_open(view: &ClusterView<'_>, position: usize, task: Candidate<'_>) -> bool {
+    let is_active = view.entries()[position].node.availability == Availability::Active;
+    (is_active || task.template.container.exec_in.is_some()) && view.check(position, task).is_ok()
 }

@@ -11,15 +11,14 @@
 //! A *group* is the tasks of one service and template version that have no node. A *position* is the index of
 //! a node in the scheduler's view.
 
-use super::{
-    Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group, neighbours::Neighbours,
-};
+use super::{Decisions, MAX_PLACEMENTS, claims, cluster_view::ClusterView, group::Group};
 use crate::{
     command::Preemption,
     feasibility::{Preemptor, add_if_feasible, check_feasibility},
     ids::TaskId,
     model::{Slot, Task, TaskState},
     planted_bugs::{self, Bug},
+    ranking::Neighbours,
     state::{NodeLoad, State},
 };
 use std::{
