@@ -5,18 +5,19 @@
 //! `must_leave_node` says that a task has to move eventually, and `cannot_stay` that it has to give up its
 //! slot now.
 
-use super::{Limits, first_writes, reconciliation::Start};
+use super::{Limits, first_writes, last_good::LastGood, reconciliation::Start};
 use crate::{
     current_tasks::CurrentTasks,
     feasibility::{Candidate, check_placement_rules},
     ids::{NodeId, Timestamp},
     level::Level,
     model::{
-        DesiredState, Mode, Node, NodeState, RolloutState, Service, Slot, Task, TaskTemplate, UpdateConfig,
+        DesiredState, Mode, Node, NodeState, RolloutState, Service, Slot, StopReason, Task, TaskTemplate,
+        UpdateConfig,
     },
-    state::{SlotClaim, State},
+    state::{SlotClaim, State, eligibility::lacks_matching_node},
 };
-use std::sync::Arc;
+use std::{cell::OnceCell, sync::Arc};
 
 /// [`Limits::max_moves`] is multiplied by the number of tasks in the cluster, divided by this number and
 /// rounded up.
@@ -30,6 +31,10 @@ pub(super) struct Context<'a> {
     pub(super) current: CurrentTasks<'a>,
     pub(super) now: Timestamp,
     pub(super) limits: &'a Limits,
+    /// True if no node matches the update of a global service.
+    pub(super) lacks_matching_node: bool,
+    /// Found when the first slot needs it, because that plans a rollback.
+    last_good: OnceCell<Option<LastGood>>,
 }
 
 /// Slot with its tasks, oldest first, including ended ones.
@@ -59,7 +64,15 @@ impl<'a> SlotTasks<'a> {
 
 impl<'a> Context<'a> {
     pub(super) fn new(state: &'a State, service: &'a Service, now: Timestamp, limits: &'a Limits) -> Self {
-        Context { state, service, current: CurrentTasks::new(state, service), now, limits }
+        Context {
+            state,
+            service,
+            current: CurrentTasks::new(state, service),
+            now,
+            limits,
+            lacks_matching_node: lacks_matching_node(state, service),
+            last_good: OnceCell::new(),
+        }
     }
 
     /// Returns the slots of the service that have tasks.
@@ -72,9 +85,47 @@ impl<'a> Context<'a> {
         self.service.templates.get(&version).map(|template| &*template.spec)
     }
 
-    /// Returns the template version for the successor of a task with `version`. During a rollout, only the
-    /// rollout moves slots to the new template: restarts must not spread a template that may be faulty.
-    pub(super) fn successor_version(&self, version: u64) -> u64 {
+    /// Returns whether the update cannot go on, so that its template is probably faulty.
+    pub(super) fn is_update_held(&self) -> bool {
+        self.is_paused() || self.lacks_matching_node
+    }
+
+    /// Returns the version for a new or moved replica, if the update is held and the slot may return to the
+    /// last good version.
+    pub(super) fn find_good_version(&self, slot: Slot) -> Option<u64> {
+        self.last_good.get_or_init(|| LastGood::find(self)).as_ref()?.find_version_for(self, slot)
+    }
+
+    /// Returns whether a task has lost its node, or is about to.
+    fn is_moved(&self, task: &Task) -> bool {
+        let was_displaced = matches!(
+            task.stop_reason,
+            Some(
+                StopReason::NodeLost
+                    | StopReason::NodeDrained
+                    | StopReason::NodeShutDown
+                    | StopReason::Misplaced
+                    | StopReason::Preempted(_)
+            )
+        );
+        was_displaced
+            || task.lost
+            || task.node.is_some_and(|node| !self.is_reachable(node))
+            || self.must_leave_node(task)
+    }
+
+    /// Returns the template version for the successor of `previous`. During a rollout, only the rollout moves
+    /// slots to the new template: restarts must not spread a template that may be faulty.
+    pub(super) fn successor_version(&self, previous: &Task) -> u64 {
+        // Another version would give a process that may start only once a second start.
+        if self.is_update_held()
+            && self.is_moved(previous)
+            && !self.state.is_single_attempt(previous)
+            && let Some(good) = self.find_good_version(previous.slot)
+        {
+            return good;
+        }
+        let version = previous.template_version;
         let is_complete = match &self.service.rollout {
             None => true,
             Some(rollout) => matches!(rollout.state, RolloutState::Completed | RolloutState::RolledBack),
@@ -214,14 +265,14 @@ impl<'a> Context<'a> {
             && !self.is_paused()
     }
 
-    /// Returns how many tasks may still move away from lost and drained nodes now: `limits.max_moves`, scaled
-    /// to the size of the cluster, minus the moves within the last `limits.move_interval`. Moves are not
-    /// stored, so they are counted from the newest tasks.
+    /// Returns how many tasks may still move away from nodes that are lost or shut down: `limits.max_moves`,
+    /// scaled to the size of the cluster, minus the moves within the last `limits.move_interval`. Moves are
+    /// not stored, so they are counted from the newest tasks.
     pub(super) fn count_remaining_moves(&self) -> usize {
         let is_unavailable = |node: NodeId| {
             self.state
                 .node(node)
-                .is_none_or(|node| node.status.state == NodeState::Down || node.must_release_tasks())
+                .is_none_or(|node| node.status.state == NodeState::Down || node.description.shutting_down)
         };
         let recent = self
             .state

@@ -4,6 +4,7 @@
 //! An update is blocked ("held up") while it is paused or waits for a dependency. Usually the old tasks keep
 //! serving meanwhile. But if the service was scaled to zero ("has slept"), if a task was lost, or if
 //! autoscaling adds slots, there is no old task. The slot would then stay empty until the update continues.
+//! During a pause, `last_good` has the version.
 
 use super::{
     context::{Context, SlotTasks},
@@ -101,19 +102,16 @@ fn find_version_before_untried(context: &Context<'_>, slot: &SlotTasks<'_>) -> O
     state.find_baseline(service).version().filter(|version| service.templates.contains_key(version))
 }
 
-/// Returns the previous version, if the update of a service that has slept is paused, and a slot has no
-/// working task.
+/// Returns the last good version, if the update of a service that has slept is paused, and a slot has no
+/// working task. Other services still have earlier tasks in most slots.
 fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Option<u64> {
     let rollout = find_rollout(context, RolloutState::Paused)?;
     if !context.service.scaling.has_slept {
         return None;
     }
-    // The new version may have changed the data, so only a user may return to the previous version.
-    if context.service.writes_data(rollout.to) {
-        return None;
-    }
+    let version = context.find_good_version(slot.slot)?;
     let fills_slot = |task: &Task| {
-        if task.template_version == rollout.from {
+        if task.template_version == version {
             // A task that was created during the pause counts even if it has ended: the slot was restored
             // already, and the restart policy decides what follows.
             task.is_wanted() || task.is_recoverable() || task.created >= rollout.since
@@ -121,5 +119,5 @@ fn find_version_during_pause(context: &Context<'_>, slot: &SlotTasks<'_>) -> Opt
             task.is_wanted() && task.status.state == TaskState::Running
         }
     };
-    if slot.tasks.iter().any(|task| fills_slot(task)) { None } else { Some(rollout.from) }
+    if slot.tasks.iter().any(|task| fills_slot(task)) { None } else { Some(version) }
 }

@@ -16,7 +16,9 @@ use crate::{
     routing,
     scheduler::explain_shared_nodes,
     sleep::list_needed_sleepers,
-    state::{Candidate, State, services::canaries::list_versions_to_compare},
+    state::{
+        Candidate, State, eligibility::lacks_matching_node, services::canaries::list_versions_to_compare,
+    },
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_units::CommandLine;
@@ -150,7 +152,8 @@ fn explain_remaining_tasks(before: &State, after: &State, service: &Service) -> 
     let remaining = remaining_tasks.count();
     if remaining == 0 {
         None
-    } else if service.unplaced.contains_key(&service.template_version) {
+    } else if service.unplaced.contains_key(&service.template_version) || lacks_matching_node(after, service)
+    {
         Some(format!("{} until there is a node for the new ones", describe_continuing(remaining)))
     } else {
         Some(format!("{}: only the placement rules have changed", describe_continuing(remaining)))

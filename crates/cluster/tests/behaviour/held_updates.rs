@@ -1,0 +1,151 @@
+//! Updates that cannot go on, because they are paused, or no node matches them.
+
+use crate::{
+    placement::set_label,
+    scale_down::{deploy, list_nodes, scale, set_availability, with_own_volumes},
+    world::{
+        World,
+        spec::{global, host_port, modify, replicated, update_config, with_volume},
+    },
+};
+use wharf_cluster::{
+    model::{Availability, FailureAction, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task},
+    scheduler::explain_no_eligible_node,
+};
+
+const WEB: &str = "shop/web";
+
+fn constrain(spec: ServiceSpec, constraint: &str) -> ServiceSpec {
+    modify(spec, |spec| spec.template.placement.constraints.push(constraint.parse().expect("it is valid")))
+}
+
+fn find_last_outcome(world: &World) -> Option<ReleaseOutcome> {
+    Some(world.state.stack("shop")?.releases.last()?.outcome)
+}
+
+/// Returns a cluster in which the update from `good` to `failing` is paused.
+fn pause_update(good: ServiceSpec, failing: ServiceSpec) -> World {
+    let mut world = World::at_newest_level(3);
+    deploy(&mut world, good);
+    let update = update_config(1, Order::StopFirst, FailureAction::Pause);
+    deploy(&mut world, modify(failing, |spec| spec.update = update));
+    assert!(world.service(WEB).is_paused());
+    world
+}
+
+/// Returns the template version of the last task of a slot.
+fn find_version(world: &World, slot: u32) -> Option<u64> {
+    Some(world.state.slot_tasks(world.service(WEB).id, Slot::Replica(slot)).last()?.template_version)
+}
+
+#[test]
+fn an_edit_that_no_node_matches_stops_no_task() {
+    for spec in [global("web:1"), replicated("web:1", 3)] {
+        for image in ["web:1", "web:2"] {
+            let mut world = World::at_newest_level(3);
+            deploy(&mut world, spec.clone());
+            let before = world.running(WEB);
+            let edited = modify(spec.clone(), |spec| spec.template.container.image = image.to_owned());
+            deploy(&mut world, constrain(edited, "node.labels.disk==sdd"));
+            assert_eq!(world.running(WEB), before);
+            assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Open));
+            deploy(&mut world, spec.clone());
+            assert_eq!(world.running(WEB), before);
+        }
+    }
+}
+
+#[test]
+fn a_task_whose_successor_has_no_node_is_restarted() {
+    let mut world = World::at_newest_level(2);
+    deploy(&mut world, replicated("web:1", 1));
+    deploy(&mut world, constrain(replicated("web:2", 1), "node.labels.disk==ssd"));
+    let task = world.running(WEB).remove(0);
+    world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, world.now);
+    world.run_for(60_000);
+    assert_eq!(world.running_images(WEB), ["web:1"]);
+    set_label(&mut world, 1, "disk", "ssd");
+    world.run_for(60_000);
+    assert_eq!(world.running_images(WEB), ["web:2"]);
+}
+
+#[test]
+fn a_global_service_goes_on_with_its_last_version_until_a_node_matches() {
+    let mut world = World::at_newest_level(2);
+    deploy(&mut world, global("web:1"));
+    deploy(&mut world, constrain(global("web:2"), "node.labels.disk==ssd"));
+    assert!(!explain_no_eligible_node(&world.state, world.service(WEB)).unwrap().is_temporary);
+    let task = world.running(WEB).remove(0);
+    world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, world.now);
+    world.add_node(4_000_000_000, 1_000);
+    world.run_for(60_000);
+    assert_eq!(world.running_images(WEB), ["web:1"; 3]);
+
+    set_label(&mut world, 1, "disk", "ssd");
+    world.run_for(60_000);
+    assert_eq!(world.running_images(WEB), ["web:2"]);
+    assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Good));
+    set_label(&mut world, 1, "disk", "hdd");
+    world.run_for(60_000);
+    assert_eq!(world.running(WEB), [], "the last label stops the last task");
+}
+
+#[test]
+fn such_an_edit_stops_a_global_service_of_swarm() {
+    let spec = modify(global("web:1"), |spec| spec.docker_settings = "{}".to_owned());
+    let mut world = World::at_newest_level(2);
+    deploy(&mut world, spec.clone());
+    deploy(&mut world, constrain(spec, "node.labels.disk==sdd"));
+    assert_eq!(world.running(WEB), []);
+}
+
+#[test]
+fn new_and_moved_replicas_of_a_paused_update_get_the_last_good_version() {
+    let mut world = pause_update(replicated("web:1", 3), replicated("failing:2", 3));
+    // The last good version is not the previous one.
+    let update = update_config(1, Order::StopFirst, FailureAction::Pause);
+    deploy(&mut world, modify(replicated("failing:3", 3), |spec| spec.update = update));
+    scale(&mut world, 6);
+    assert_eq!(world.running_images(WEB), ["web:1"; 5]);
+    let failing = world.tasks(WEB).into_iter().find(Task::is_wanted).unwrap().node.unwrap();
+    let index = world.agents.keys().position(|node| *node == failing).unwrap();
+    set_availability(&mut world, index, Availability::Drained);
+    world.run_for(600_000);
+    assert_eq!(world.running_images(WEB), ["web:1"; 6]);
+    assert!(world.service(WEB).is_paused());
+}
+
+#[test]
+fn a_new_node_gets_the_last_good_version_of_a_global_service() {
+    let mut world = pause_update(with_volume(global("web:1")), with_volume(global("failing:2")));
+    world.add_node(4_000_000_000, 1_000);
+    world.run_for(60_000);
+    assert_eq!(list_nodes(&world, WEB), [1, 2, 3]);
+}
+
+#[test]
+fn the_last_good_version_gets_no_data_on_which_the_failed_one_has_started() {
+    type Mount = fn(ServiceSpec) -> ServiceSpec;
+    let cases: [(Mount, &str, u64); 3] =
+        [(with_volume, "failing:2", 2), (with_volume, "missing:2", 1), (with_own_volumes, "failing:2", 1)];
+    for (mount, image, version) in cases {
+        let mut world = pause_update(mount(replicated("db:1", 2)), mount(replicated(image, 2)));
+        scale(&mut world, 3);
+        assert_eq!(find_version(&world, 3), Some(version), "{image}");
+    }
+    // The data is the same after the failed tasks have gone.
+    let mut world = pause_update(with_volume(replicated("db:1", 1)), with_volume(replicated("failing:2", 1)));
+    scale(&mut world, 0);
+    scale(&mut world, 1);
+    assert_eq!(find_version(&world, 1), Some(2));
+}
+
+#[test]
+fn a_version_to_which_no_rollback_is_possible_gets_no_new_replica() {
+    let port = wharf_cluster::model::Port { mode: PortMode::Ingress, ..host_port(80) };
+    let published = modify(replicated("web:1", 1), |spec| spec.template.container.ports.push(port));
+    let mut world = pause_update(published.clone(), replicated("failing:2", 1));
+    world.apply("other", vec![("web", published)]).unwrap();
+    scale(&mut world, 2);
+    assert_eq!(find_version(&world, 2), Some(2));
+}
