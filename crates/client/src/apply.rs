@@ -12,6 +12,7 @@ use crate::{
     project::{Loader, StoredProject},
     request_id,
     rollout::{self, Progress, RolloutError, Scope},
+    step_images::{Refresh, pin_step_images},
 };
 use std::{collections::BTreeMap, path::Path, time::Duration};
 use wharf_compose::{Diagnostic, Diagnostics, LoadInput, Loaded, Project, convert};
@@ -163,7 +164,12 @@ impl Client {
         if !registry_changes.is_empty() {
             return Ok(registry_changes);
         }
-        Ok(images::pin_images(images::list_unpinned(spec), &current, self).await)
+        let problems = images::pin_images(images::list_unpinned(spec), &current, self).await;
+        // A step whose tag cannot be resolved keeps its digest. Without one, its task reports a missing
+        // image.
+        let default_registry = images::find_default_registry(&registries);
+        pin_step_images(self, spec, default_registry, Refresh::Pinned, self).await?;
+        Ok(problems)
     }
 
     /// Creates or updates a stack, if it still has the version of its plan. Uploads the files of its project

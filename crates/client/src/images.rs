@@ -27,8 +27,8 @@ use wharf_proto::{
     },
 };
 
-/// Longest wait for a registry.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for a registry. A slow name server can take 5 seconds for it, and again for its token server.
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of images that are resolved at the same time.
 const PARALLEL_REQUESTS: usize = 8;
 
@@ -139,7 +139,7 @@ impl Resolver for Client {
     }
 }
 
-async fn limit_time<T>(answer: BoxFuture<'_, Result<T, Unresolved>>) -> Result<T, Unresolved> {
+pub(crate) async fn limit_time<T>(answer: BoxFuture<'_, Result<T, Unresolved>>) -> Result<T, Unresolved> {
     let timed_out = |_| Unresolved::new(Reason::Unanswered, "its registry does not respond in time");
     timeout(TIMEOUT, answer).await.map_err(timed_out)?
 }

@@ -37,6 +37,7 @@ pub mod release_changes;
 pub mod removals;
 pub mod rollout;
 mod session;
+pub mod step_images;
 pub mod watch;
 
 pub use client::{Api, Client, MAX_MESSAGE_BYTES, Transport, create_api, request_id};

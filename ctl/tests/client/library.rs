@@ -8,6 +8,7 @@ use wharf_client::{
     apply::{ApplyError, Stack, Step},
     images::{self, CurrentImages, PreferredRegistry, Reason, Resolver, Unresolved},
     rollout::{Progress, ServiceStatus},
+    step_images::{Refresh, pin_step_images},
 };
 use wharf_proto::v1::{ContainerSpec, CsiSpec, ServiceSpec, StackSpec, TaskTemplate, VolumeSpec, object};
 
@@ -127,6 +128,32 @@ fn images_get_a_registry_and_a_digest() {
             names[..4],
             ["own.example/mine@sha256:new", "public@sha256:new", "silent@sha256:old", "silent"]
         );
+    });
+}
+
+#[test]
+fn the_images_of_steps_are_pinned_unless_that_alone_would_restart_a_service() {
+    let cluster = Cluster::start(1);
+    let with_step = |image: &str| format!("{{image: web, pre_start: [{{image: '{image}', command: [x]}}]}}");
+    let mut running = service("shop/old", 1, 1);
+    let Some(object::Object::Service(found)) = &mut running.object else { panic!("it is a service") };
+    found.spec = parse(&format!("{{old: {}}}", with_step("public"))).spec.services.remove("old");
+    cluster.script.set_objects(vec![running]);
+    let [public, own, silent] = ["public", "web", "silent"].map(with_step);
+    let Stack { spec, .. } =
+        parse(&format!("{{new: {public}, old: {public}, own: {own}, silent: {silent}}}"));
+    run(&cluster, |client| async move {
+        for (refresh, old) in [(Refresh::Pinned, "public"), (Refresh::All, "public@sha256:new")] {
+            let mut spec = spec.clone();
+            let warnings =
+                pin_step_images(&client, &mut spec, "docker.io", refresh, &FakeRegistries).await.unwrap();
+            assert_eq!(Vec::from_iter(warnings.iter().map(|note| note.service.as_str())), ["shop/silent"]);
+            let services = images::list_images(&mut spec);
+            let steps =
+                services.iter().flat_map(|found| &found.container.hooks).flat_map(|hooks| &hooks.pre_start);
+            let names = Vec::from_iter(steps.filter_map(|step| step.image.as_deref()));
+            assert_eq!(names, ["public@sha256:new", old, "web", "silent"]);
+        }
     });
 }
 

@@ -39,6 +39,7 @@ use wharf_client::{
     decryption::Keys,
     images::{self, CurrentImages, Image, PreferredRegistry, Reason, ShortNames},
     plan::PlannedStack,
+    step_images::{Refresh, pin_step_images},
 };
 use wharf_cluster::{
     access::find_image_store,
@@ -97,12 +98,11 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
         };
         // Record the error. `Delay` keeps the deployment in preparation, and `Refuse` ends it, which also
         // ends this loop. The same transient error is recorded only once.
-        let step = match error {
-            AttemptError::Transient(_) if is_known => None,
-            AttemptError::Transient(_) => Some(DeploymentStep::Delay { commit, message, details }),
-            AttemptError::Permanent(_) | AttemptError::Invalid { .. } => {
-                Some(DeploymentStep::Refuse { commit, message, details })
-            }
+        let is_repetition = details.is_some() && matches!(error, AttemptError::Repetition(_));
+        let step = if error.is_transient() {
+            (!is_known).then_some(DeploymentStep::Delay { commit, message, details, is_repetition })
+        } else {
+            Some(DeploymentStep::Refuse { commit, message, details, is_repetition })
         };
         if let Some(step) = step
             && let Err(error) = attempt.take_step(step).await
@@ -358,6 +358,8 @@ impl Attempt<'_> {
             }
         }
         problems.extend(images::pin_images(unpinned, &current, client).await);
+        let refresh = if self.deployment.is_requested { Refresh::Pinned } else { Refresh::Nothing };
+        let of_steps = Box::pin(pin_step_images(client, spec, default_registry, refresh, client)).await?;
         let (unconfirmed, problems): (Vec<_>, Vec<_>) =
             problems.into_iter().partition(|problem| problem.cause.reason == Reason::Unconfirmed);
         let warnings = unconfirmed.into_iter().map(|problem| {
@@ -370,7 +372,7 @@ impl Attempt<'_> {
             Some(problem) => {
                 Err(AttemptError::Transient(format!("service {}: {}", problem.service, problem.cause)))
             }
-            None => Ok(warnings.collect()),
+            None => Ok(warnings.chain(of_steps).collect()),
         }
     }
 
@@ -455,14 +457,15 @@ fn check_repetition(
         !deployment.is_requested && last.commit.id == deployment.commit.id && last.fingerprint == fingerprint
     });
     let Some(repeated) = repeated else { return Ok(()) };
-    match repeated.state {
-        DeploymentState::Deploying => Err(AttemptError::Transient(REPEATS_TRIAL.to_owned())),
-        DeploymentState::RolledBack | DeploymentState::Failed => Err(AttemptError::invalid(
+    let error = match repeated.state {
+        DeploymentState::Deploying => AttemptError::Transient(REPEATS_TRIAL.to_owned()),
+        DeploymentState::RolledBack | DeploymentState::Failed => AttemptError::invalid(
             format!("{REPEATS_FAILURE}; to try it again: wharf source deploy {name}"),
             DeploymentMessage::of(repeated),
-        )),
-        _ => Ok(()),
-    }
+        ),
+        _ => return Ok(()),
+    };
+    Err(AttemptError::Repetition(Box::new(error)))
 }
 
 #[cfg(test)]
@@ -491,8 +494,10 @@ mod tests {
                 SourceStack { deployments: vec![Arc::new(last), next.clone()], ..SourceStack::default() };
             check_repetition("shop", &stack, &next, fingerprint)
         };
-        assert!(matches!(check(DeploymentState::Deploying, false, "a"), Err(AttemptError::Transient(_))));
-        assert!(matches!(check(DeploymentState::RolledBack, false, "a"), Err(AttemptError::Invalid { .. })));
+        for (state, waits) in [(DeploymentState::Deploying, true), (DeploymentState::RolledBack, false)] {
+            let error = check(state, false, "a").unwrap_err();
+            assert!(matches!(error, AttemptError::Repetition(_)) && error.is_transient() == waits, "{error}");
+        }
         assert!(check(DeploymentState::RolledBack, true, "a").is_ok());
         assert!(check(DeploymentState::RolledBack, false, "b").is_ok());
         assert!(check(DeploymentState::Deployed, false, "a").is_ok());
@@ -508,5 +513,10 @@ mod tests {
         let message = check_repetition("shop", &stack, &next, "").unwrap_err().to_string();
         let refused = Deployment { message, ..next };
         assert_eq!(wharf_problems::find_repeated_deployment(&stack, &refused), Some(&last));
+        // From feature level 9 on, the message does not decide.
+        for is_repetition in [false, true] {
+            let typed = Deployment { details: Some(String::new()), is_repetition, ..refused.clone() };
+            assert_eq!(wharf_problems::find_repeated_deployment(&stack, &typed).is_some(), is_repetition);
+        }
     }
 }

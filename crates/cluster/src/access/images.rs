@@ -4,12 +4,18 @@
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
 //! registries outside of the cluster, need the permit `push:REPOSITORY`.
 //!
+//! That permit is also needed while a service with privileges names the repository without a digest, because
+//! whoever moves the tag chooses its program.
+//!
 //! The cluster also serves Docker's API, at its "Docker endpoint". All users share the images there, so the
 //! same rules apply to `docker tag` and `docker rmi`.
 
-use super::{Action, Privilege, Refusal, Rights, find_service_owner, is_permitted_for};
+use super::{
+    Action, Privilege, Refusal, Rights, check_entry, find_service_owner, is_permitted_for,
+    list_service_privileges, mounts_socket,
+};
 use crate::{
-    model::{DOCKER_HUB, RUN_STACK, explicit_registry, image_registry},
+    model::{DOCKER_HUB, RUN_STACK, Service, explicit_registry, image_registry},
     state::State,
 };
 use std::net::IpAddr;
@@ -179,10 +185,14 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
                  there; use a name such as STACK/NAME"
             )));
         }
-        Some((stack, _)) if rights.allows(Action::Deploy, stack) => return Ok(()),
+        Some((stack, _)) if rights.allows(Action::Deploy, stack) => {
+            return check_unpinned_uses(state, rights, repository);
+        }
         Some((stack, _)) => format!("that needs the role deploy:{stack}"),
         None => match find_flat_owner(state, rights, repository) {
-            Some(stack) if rights.allows(Action::Deploy, stack) => return Ok(()),
+            Some(stack) if rights.allows(Action::Deploy, stack) => {
+                return check_unpinned_uses(state, rights, repository);
+            }
             Some(stack) => format!("that needs the role deploy:{stack}"),
             None => "its name must begin with a stack that you may deploy, as in STACK/NAME or STACK-NAME"
                 .to_owned(),
@@ -190,6 +200,38 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     };
     check_permit(state, rights, repository).map_err(|advice| {
         Refusal::new(format!("you may not write {repository}: {cause}, and you have {rights}; {advice}"))
+    })
+}
+
+/// Checks that a new image in the user's own repository would not run with more rights than the user has. A
+/// run is left out, because it has got its image once and for all.
+fn check_unpinned_uses(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
+    let follows_tag = |image: &str| {
+        let (host, name) = split_name(image);
+        !image.contains('@') && name == repository && is_own_registry(state, host)
+    };
+    let is_exposed = |service: &Service| {
+        let container = &service.spec.template.container;
+        if service.is_run() || !container.list_images().any(follows_tag) {
+            return false;
+        }
+        if rights.allows(Action::Exec, &service.name.stack) {
+            check_entry(state, rights, service, container).is_err()
+        } else {
+            mounts_socket(container) || !list_service_privileges(&service.spec).is_empty()
+        }
+    };
+    let Some(service) = state.services().find(|service| is_exposed(service)) else { return Ok(()) };
+    let service = if rights.allows(Action::Read, &service.name.stack) {
+        format!("service {}", service.name)
+    } else {
+        "a service of another stack".to_owned()
+    };
+    check_permit(state, rights, repository).map_err(|advice| {
+        Refusal::new(format!(
+            "you may not write {repository}: {service} has more rights than you, and follows one of its tags; an \
+             admin's apply with --resolve-image always pins that image, or {advice}"
+        ))
     })
 }
 

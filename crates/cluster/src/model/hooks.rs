@@ -1,6 +1,6 @@
 //! Hooks: commands that run before the start of a container, or inside it after its start or before its end.
 
-use super::is_default;
+use super::{ImageParts, explicit_registry, is_default};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,4 +45,15 @@ impl super::ContainerSpec {
         let of_steps = self.hooks.pre_start.iter().filter_map(|step| step.image.as_deref());
         std::iter::once(self.image.as_str()).chain(of_steps).filter(|image| !image.is_empty())
     }
+}
+
+/// Returns whether the `name` in a step is `image` as a file has it, before a registry and a digest were
+/// added.
+#[must_use]
+pub fn refers_to_image(name: &str, image: &str) -> bool {
+    let (short, full) = (ImageParts::split(name), ImageParts::split(image));
+    let registry = explicit_registry(image);
+    let path = registry.and_then(|host| full.repository.strip_prefix(host)?.strip_prefix('/'));
+    let is_same_repository = short.repository == full.repository || Some(short.repository) == path;
+    short.digest.is_none() && short.tag == full.tag && is_same_repository
 }

@@ -5,7 +5,7 @@
 //! only one task of the template a node.
 
 use super::State;
-use crate::model::{ImageParts, Service, StackSpec, Task};
+use crate::model::{Service, ServiceName, StackSpec, Task, refers_to_image};
 
 impl State {
     /// Returns whether the next task of a template version has to run steps of `pre_start`.
@@ -34,6 +34,24 @@ impl State {
         placed.find(|task| service.has_same_steps(task.template_version, version)).map(|task| &**task)
     }
 
+    /// Gives a step without a digest the one that its service has for the same tag. Not all clients pin the
+    /// images of steps, and their apply must neither unpin them nor restart tasks.
+    pub fn keep_step_images(&self, spec: &mut StackSpec) {
+        for (name, wanted) in &mut spec.services {
+            let Some(service) = self.service_named(&ServiceName::new(&spec.name, name)) else { continue };
+            let steps = &mut wanted.template.container.hooks.pre_start;
+            for image in steps.iter_mut().filter_map(|step| step.image.as_mut()) {
+                let stored = service.spec.template.container.hooks.pre_start.iter();
+                let pinned = stored
+                    .filter_map(|step| step.image.as_deref())
+                    .find(|stored| stored.split_once('@').is_some_and(|(tag, _)| tag == image.as_str()));
+                if let Some(pinned) = pinned {
+                    pinned.clone_into(image);
+                }
+            }
+        }
+    }
+
     /// Gives the images of the steps their full names. A step that names the image of one of the stack's
     /// services gets it from the same registry and with the same digest, so that a migration never runs
     /// from an older build.
@@ -44,10 +62,10 @@ impl State {
             let container = &mut service.template.container;
             for step in &mut container.hooks.pre_start {
                 let Some(name) = &mut step.image else { continue };
-                if refers_to(name, &container.image) {
+                if refers_to_image(name, &container.image) {
                     // Without a name, the step also follows later updates of the service's image.
                     step.image = None;
-                } else if let Some(image) = images.iter().find(|image| refers_to(name, image)) {
+                } else if let Some(image) = images.iter().find(|image| refers_to_image(name, image)) {
                     name.clone_from(image);
                 } else {
                     self.qualify_image(name);
@@ -71,13 +89,4 @@ impl Service {
             .get(&version)
             .is_some_and(|template| !template.spec.container.hooks.pre_start.is_empty())
     }
-}
-
-/// Returns whether `name` is `image` as a file has it, before a registry and a digest were added.
-fn refers_to(name: &str, image: &str) -> bool {
-    let (short, full) = (ImageParts::split(name), ImageParts::split(image));
-    let registry = crate::model::explicit_registry(image);
-    let path = registry.and_then(|host| full.repository.strip_prefix(host)?.strip_prefix('/'));
-    let is_same_repository = short.repository == full.repository || Some(short.repository) == path;
-    short.digest.is_none() && short.tag == full.tag && is_same_repository
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use wharf_client::images::{self, CurrentImages, ImageProblem, PreferredRegistry, ShortNames, list_unpinned};
+use wharf_client::step_images::{Refresh, pin_step_images};
 use wharf_proto::v1::{Kind, Registry, StackSpec};
 
 use super::draft::Finding;
@@ -43,7 +44,10 @@ pub(crate) async fn pin_images(
     // that name.
     let mut problems = short_names.list_moves(spec, &current_images, &registries);
     problems.extend(images::pin_images(list_unpinned(spec), &current_images, &client).await);
-    Ok(problems.iter().map(describe_problem).collect())
+    let steps = pin_step_images(&client, spec, default_registry, Refresh::Pinned, &client).await?;
+    let warnings =
+        steps.iter().map(|note| Finding::warning(format!("service {}: {}", note.service, note.text)));
+    Ok(problems.iter().map(describe_problem).chain(warnings).collect())
 }
 
 fn describe_problem(problem: &ImageProblem) -> Finding {

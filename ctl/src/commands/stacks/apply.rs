@@ -62,7 +62,7 @@ pub(crate) async fn apply<'a>(
         builds::build_images(client, &registries, &mut spec, to_build).await?;
     }
     let pin::UnpinnedImages { missing, notes } =
-        pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;
+        pin::pin_stack(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
     let intent = plan::add_choices(intent, args.resolve_image, args.build);
     let PlannedStack { mut spec, plan: mut planned } =

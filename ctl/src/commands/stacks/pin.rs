@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 use wharf_client::images::{
     self, CurrentImages, Image, ImageProblem, Reason, Resolved, Resolver, Unresolved,
 };
+use wharf_client::step_images::{Refresh, pin_step_images};
 use wharf_compose::Project;
 use wharf_image::{ImageName, PullError, registry::RegistryError};
 use wharf_proto::{
@@ -96,6 +97,30 @@ pub(crate) async fn pin_images(
     Ok(report_problems(&spec.name, problems_by_image))
 }
 
+/// Pins the images of a stack's services and of their steps. `resolve_image` is the option that the user has
+/// given, if any.
+///
+/// # Errors
+/// As [`pin_images`].
+pub(super) async fn pin_stack(
+    client: &Client,
+    registries: &Registries,
+    spec: &mut StackSpec,
+    resolve_image: Option<ResolveImage>,
+) -> Result<UnpinnedImages> {
+    let mut unpinned = pin_images(client, registries, spec, resolve_image.unwrap_or_default()).await?;
+    let refresh = match resolve_image {
+        None => Refresh::Pinned,
+        Some(ResolveImage::Always) => Refresh::All,
+        Some(ResolveImage::Changed) => Refresh::Nothing,
+        Some(ResolveImage::Never) => return Ok(unpinned),
+    };
+    let resolver = LocalResolver { client, registries };
+    let warnings = pin_step_images(client, spec, registries.default_registry(), refresh, &resolver);
+    unpinned.notes.extend(Box::pin(warnings).await?);
+    Ok(unpinned)
+}
+
 /// Decides what each unresolved image means for the user. An image has one problem for each service that uses
 /// it.
 ///
@@ -164,12 +189,20 @@ impl Resolver for LocalResolver<'_> {
             Ok(tag) = ask_node_later => return Ok(tag),
         };
         match resolved {
-            Ok(tag) => Ok(Resolved { digest: tag.digest.to_string(), is_unconfirmed: tag.is_unconfirmed }),
+            Ok(tag) => {
+                if tag.is_rate_limited {
+                    let registry = name.registry().to_owned();
+                    let limit = RegistryError::RateLimited { registry, detail: String::new() };
+                    eprintln!("warning: {}", describe(limit));
+                }
+                Ok(Resolved { digest: tag.digest.to_string(), is_unconfirmed: tag.is_unconfirmed })
+            }
             // Nodes may have other credentials than this client, trust other certificates, and reach other
             // networks.
             Err(
                 error @ (RegistryError::Unauthorized { .. }
                 | RegistryError::Tls { .. }
+                | RegistryError::RateLimited { .. }
                 | RegistryError::Unreachable { .. }),
             ) => {
                 let resolved = nodes::resolve_tag(self.client, &name).await;

@@ -39,7 +39,7 @@ pub(crate) async fn plan<'a>(open_client: impl Fn() -> Result<&'a Client>, args:
     image_names::warn_about_moves(&moves);
     // Like `wharf apply`, sends the digests to which the tags of the images refer now.
     let pin::UnpinnedImages { missing, notes } =
-        pin::pin_images(client, &registries, &mut spec, args.resolve_image.unwrap_or_default()).await?;
+        pin::pin_stack(client, &registries, &mut spec, args.resolve_image).await?;
     if let Err(failure) = pin::reject_missing(&missing, &project) {
         eprintln!("warning: wharf apply would reject this stack:\n{}", failure.message);
     }
@@ -88,7 +88,8 @@ pub(crate) fn check_losses(plan: &PlanStackResponse, accepts_loss: bool) -> Resu
 /// Prints the notes about a change that has no plan.
 pub(crate) fn print_warnings(notes: &[PlannedNote]) {
     for note in notes {
-        eprintln!("warning: {}", clean_message_line(&format!("{}: {}", note.service, note.text)));
+        let label = if note.is_warning { "warning" } else { "note" };
+        eprintln!("{label}: {}", clean_message_line(&format!("{}: {}", note.service, note.text)));
     }
 }
 
