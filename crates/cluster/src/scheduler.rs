@@ -5,8 +5,9 @@
 //! The leader proposes the resulting [`Decisions`].
 //!
 //! * `order`: chooses the order of the groups
-//! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first; `rank`:
-//!   compares nodes
+//! * `group`: places the tasks of one group; `node_queue`: its suitable nodes, the best first;
+//!   `failures`: nodes on which a slot keeps failing
+//! * `global_tasks`: reserves the capacity of global tasks that are about to be created
 //! * `preemption`: preempts tasks with a lower priority; `claims`: reserves the freed capacity; `neighbours`:
 //!   affinities
 //! * `port_node`: keeps a stack's ports at an address on one node
@@ -20,7 +21,9 @@ mod claims;
 mod cluster_view;
 mod container;
 mod explain;
+mod failures;
 mod fragmentation;
+mod global_tasks;
 mod group;
 mod neighbours;
 mod new_paths;
@@ -28,7 +31,6 @@ mod node_queue;
 mod order;
 mod port_node;
 mod preemption;
-mod rank;
 mod sleepers;
 
 pub use container::choose_container_node;
@@ -43,7 +45,7 @@ use crate::{
     state::{NodeLoad, State},
 };
 use cluster_view::ClusterView;
-use group::Group;
+use group::{Group, Turn};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -132,6 +134,7 @@ impl Decisions {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct GroupOrder {
     precedence: Reverse<i32>,
+    turn: Turn,
     /// Groups that replace previous tasks come first, because the resources that these release are reserved
     /// for them.
     has_no_replacements: bool,
@@ -150,6 +153,7 @@ impl GroupOrder {
         let writes_directories = container.data_directories().next().is_some();
         GroupOrder {
             precedence: Reverse(group.precedence),
+            turn: group.turn,
             has_no_replacements: !group.has_replacements,
             has_affinities: !group.template.placement.affinities.is_empty(),
             only_reads_directories: reads_directories && !writes_directories,

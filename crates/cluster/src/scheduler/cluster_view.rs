@@ -7,16 +7,12 @@
 //! `hidden`), so that tasks which wait for their dependencies end up on the nodes that the plan of their
 //! stack has shown to the user.
 
-use super::{
-    claims::Claims,
-    fragmentation::{Demand, DeviceFit},
-    new_paths::NewPaths,
-    port_node::MemberCache,
-};
+use super::{claims::Claims, fragmentation::Demand, new_paths::NewPaths, port_node::MemberCache};
 use crate::{
     feasibility::{Candidate, Locations, Reason, check_feasibility, compute_allocation},
     ids::{NodeId, ServiceId, TaskId},
     model::{Node, Reservation, Task, TaskTemplate},
+    ranking::DeviceFit,
     state::{NodeLoad, State, host_paths::PathKind},
 };
 use std::{borrow::Cow, sync::Arc};
@@ -183,6 +179,16 @@ impl<'a> ClusterView<'a> {
     ) -> Option<NodeId> {
         let position = self.find(node).filter(|position| self.check(*position, candidate).is_ok())?;
         Some(self.place_task(position, task, candidate))
+    }
+
+    /// Adds a task that does not exist yet to the load of `node`, if it fits there.
+    pub(super) fn reserve_for_future_task(&mut self, node: NodeId, task: TaskId, candidate: Candidate<'_>) {
+        let Some(position) = self.find(node) else { return };
+        let entry = &mut self.entries[position];
+        if let Ok(allocation) = compute_allocation(candidate, entry.node, &entry.load, &self.locations) {
+            entry.load.to_mut().add_task(task, candidate.service, candidate.template);
+            entry.load.to_mut().assign_devices(task, allocation.as_ref());
+        }
     }
 
     /// Marks a task as stopping, so that it no longer counts for spreading.

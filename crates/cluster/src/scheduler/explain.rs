@@ -5,27 +5,58 @@ use crate::{
     feasibility::{Candidate, Reason, check_eligibility, check_placement_rules},
     ids::NodeId,
     model::{Service, Slot, Task, TaskState},
-    state::{NodeLoad, State},
+    state::{
+        NodeLoad, State,
+        eligibility::{check_lasting_rules, lacks_matching_node},
+    },
 };
 use std::{cmp::Reverse, collections::BTreeMap, fmt::Write, sync::Arc};
 
-/// Largest number of nodes without a directory that a reason names.
+/// Largest number of nodes that a reason names.
 const MAX_NAMED_NODES: usize = 3;
 
-/// Returns why no node can run `candidate`.
+/// Returns why no node can run `candidate`. If its placement rules leave only one of several nodes, and that
+/// is full, the reason begins with this node.
 pub(super) fn explain_all_nodes(view: &ClusterView<'_>, candidate: Candidate<'_>) -> Arc<str> {
-    let nodes = view.entries().len();
-    format_reasons((0..nodes).filter_map(|position| view.check(position, candidate).err()), nodes)
+    let entries = view.entries();
+    let reasons = (0..entries.len()).filter_map(|position| view.check(position, candidate).err());
+    let text = format_reasons(reasons, entries.len());
+    let mut matching = (0..entries.len())
+        .filter(|position| check_placement_rules(candidate, entries[*position].node).is_ok());
+    if let (Some(only), None) = (matching.next(), matching.next())
+        && entries.len() > 1
+        && let Err(Reason::Cpus | Reason::Memory) = view.check(only, candidate)
+    {
+        return format!("no room on {}; {text}", entries[only].node.name).into();
+    }
+    text
 }
 
-/// Returns why tasks of a global service cannot run on their own nodes, which `tasks` contains.
+/// Returns why tasks of a global service cannot run on their own nodes, which `tasks` contains: `a1, a2: not
+/// enough memory; a3: not ready`.
 pub(super) fn explain_assigned_nodes(view: &ClusterView<'_>, tasks: &[(Candidate<'_>, NodeId)]) -> Arc<str> {
-    let reasons = tasks.iter().filter_map(|(candidate, node)| match view.find(*node) {
-        Some(position) => view.check(position, *candidate).err(),
-        // The node has left the cluster.
-        None => Some(Reason::NotReady),
+    let mut nodes: BTreeMap<Reason, Vec<NodeId>> = BTreeMap::new();
+    for (candidate, node) in tasks {
+        let reason = match view.find(*node) {
+            Some(position) => view.check(position, *candidate).err(),
+            // The node has left the cluster.
+            None => Some(Reason::NotReady),
+        };
+        if let Some(reason) = reason {
+            nodes.entry(reason).or_default().push(*node);
+        }
+    }
+    let mut nodes = Vec::from_iter(nodes);
+    nodes.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
+    let parts = nodes.iter().map(|(reason, nodes)| {
+        let names = nodes.iter().take(MAX_NAMED_NODES).map(|node| view.state().node_name(*node));
+        let names = Vec::from_iter(names).join(", ");
+        match nodes.len().saturating_sub(MAX_NAMED_NODES) {
+            0 => format!("{names}: {reason}"),
+            more => format!("{names} and {more} more: {reason}"),
+        }
     });
-    format_reasons(reasons, tasks.len())
+    Vec::from_iter(parts).join("; ").into()
 }
 
 /// Checks whether a node can run the successor of the running task `previous` once `previous` has ended.
@@ -95,13 +126,16 @@ pub struct NoEligibleNode {
     pub is_temporary: bool,
 }
 
-/// Returns why no node runs or may run a task of a global service. Returns `None` if a node does or has
-/// completed its task, or if the service is not global or is being removed.
+/// Returns why no node runs or may run a task of a global service, or matches its update. Returns `None` if a
+/// node does or has completed its task, or if the service is not global or is being removed.
 #[must_use]
 pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEligibleNode> {
     let is_done = |task: &Task| task.status.state == TaskState::Complete;
     let has_task = || state.tasks_of(service.id).any(|task| task.is_wanted() || is_done(task));
-    if !service.spec.mode.is_global() || service.removing || has_task() {
+    if !service.spec.mode.is_global()
+        || service.removing
+        || (has_task() && !lacks_matching_node(state, service))
+    {
         return None;
     }
     let candidate = |node: NodeId| {
@@ -114,13 +148,10 @@ pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEl
         let Err(reason) = check_eligibility(state, candidate(node.id), node) else { return None };
         reasons.push(reason);
     }
-    // Permanent reasons are the placement rules, and that a node may not run a task with the cluster's
-    // socket. If every node has such a reason, only these are shown, because they are more useful than "not
+    // If every node has a permanent reason, only these are shown, because they are more useful than "not
     // ready".
-    let permanent = state.nodes().filter_map(|node| {
-        let candidate = candidate(node.id);
-        check_placement_rules(candidate, node).and_then(|()| state.check_socket_node(candidate, node)).err()
-    });
+    let permanent =
+        state.nodes().filter_map(|node| check_lasting_rules(state, candidate(node.id), node).err());
     let permanent: Vec<Reason> = permanent.collect();
     let nodes = reasons.len();
     // A cluster without nodes counts as temporary too, because a node may join.

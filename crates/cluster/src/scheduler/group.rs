@@ -4,10 +4,12 @@
 //! (`port_node`), each task gets the first of:
 //!
 //! 1. the capacity that an earlier preemption has freed for it (`claims`)
-//! 2. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
+//! 2. another node than those on which its slot keeps failing (`failures`)
+//! 3. the node of its slot's previous task, if that task may have written to a mounted path of the Compose
 //!    project or to a path that its image declares, or if the task restarts it and so takes over its files
-//! 3. the best suitable node (`node_queue`)
-//! 4. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
+//! 4. the best suitable node (`node_queue`)
+//! 5. a cordoned node to which its slot belongs
+//! 6. capacity that is reserved for a service with a lower priority that has scaled to zero (`sleepers`)
 //!
 //! A task that is left over gets no node in this call. If it would fit in place of the previous task of its
 //! slot, that task is stopped. Otherwise, tasks with a lower priority are preempted if that helps.
@@ -15,7 +17,7 @@
 use super::{
     Decisions, MAX_PLACEMENTS, UnplacedGroup, claims,
     cluster_view::{ChangesWhileWaiting, ClusterView},
-    explain, neighbours, new_paths,
+    explain, failures, neighbours, new_paths,
     node_queue::NodeQueue,
     port_node::{self, Hold},
     preemption, sleepers,
@@ -24,29 +26,17 @@ use crate::{
     feasibility::Candidate,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{Mode, Service, Slot, Task, TaskState, TaskTemplate},
+    model::{Availability, Distance, Mode, Service, Slot, Task, TaskState, TaskTemplate},
+    orchestrator::count_stoppable_tasks,
     sleep,
     state::{State, dependency},
 };
-use std::{
-    cell::OnceCell,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{cell::OnceCell, sync::Arc};
 use wharf_units::text::escape_value;
 
-/// Number of failures of the same template on a node within [`FAILURE_WINDOW`] after which the node is
-/// avoided.
-const MAX_FAILURES: usize = 5;
 /// Largest number of services for which the scheduler foresees and remembers placements around waits for
 /// dependencies. That only refines the ranks of nodes, and its cost grows with the square of this number.
 pub(super) const MAX_FORESEEN_SERVICES: usize = 64;
-/// Weight of a failure that happens before the program starts. Such a failure is more often caused by the
-/// node. `wharf apply` gives up after three attempts, so two such failures must be enough to avoid the node.
-const EARLY_FAILURE_WEIGHT: usize = 3;
-/// Time in which failures count.
-const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// Tasks without a node that have the same service and template version.
 pub(super) struct Group<'a> {
@@ -58,6 +48,17 @@ pub(super) struct Group<'a> {
     pub(super) has_replacements: bool,
     /// Groups with a higher number are placed first.
     pub(super) precedence: i32,
+    pub(super) turn: Turn,
+}
+
+/// Position of a group among those with the same precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Turn {
+    /// A task has stopped to make room for one of the group. Its service would otherwise lose a replica.
+    Successor,
+    /// Each task has only one possible node.
+    Global,
+    Other,
 }
 
 /// Result of placing a group.
@@ -82,7 +83,17 @@ impl<'a> Group<'a> {
             state.slot_tasks(task.service, task.slot).next().is_some_and(|first| first.id < task.id)
         });
         let precedence = state.find_priority(service);
-        let mut group = Group { state, service, version, template, has_replacements, precedence };
+        let mut tasks = state.unplaced_tasks_of(id, version).take(MAX_PLACEMENTS);
+        // A global service that must be far from another one would leave no node to it.
+        let is_repelling = template.placement.affinities.iter().any(|rule| rule.requires(Distance::Far));
+        let turn = if has_replacements && tasks.any(|task| state.has_yielding_predecessor(task)) {
+            Turn::Successor
+        } else if service.spec.mode.is_global() && !is_repelling {
+            Turn::Global
+        } else {
+            Turn::Other
+        };
+        let mut group = Group { state, service, version, template, has_replacements, precedence, turn };
         if claims::precedes_all_priorities(&group) {
             group.precedence = i32::MAX;
         }
@@ -126,14 +137,13 @@ impl<'a> Group<'a> {
         GroupResult::Unplaced
     }
 
-    /// Does steps 1 to 3 of the module comment. Returns the tasks that have found no node, or `None` if the
+    /// Does steps 1 to 5 of the module comment. Returns the tasks that have found no node, or `None` if the
     /// limit of placements was reached.
     fn place_on_free_capacity(
         &self,
         view: &mut ClusterView<'_>,
         decisions: &mut Decisions,
     ) -> Option<Vec<&Task>> {
-        let avoided = self.find_avoided_nodes();
         // Successors whose previous task was stopped for them, by id. They are placed first. Otherwise, the
         // task of a new slot could take the released resources, and the update would wait for ever.
         let mut successors: Vec<&Task> = Vec::new();
@@ -162,33 +172,14 @@ impl<'a> Group<'a> {
             if decisions.placed.len() >= MAX_PLACEMENTS {
                 return None;
             }
-            let candidate = self.candidate(task.slot);
-            let previous_node =
-                self.find_node_with_possible_writes(task).filter(|node| !avoided.contains(node));
-            let mut node = previous_node.and_then(|node| view.place_task_on(node, task.id, candidate));
-            if node.is_none()
-                && self.has_replacements
-                && let Some(home) = self.find_node_with_files(view, task, &even_share)
-                && !avoided.contains(&home)
-            {
-                node = view.place_task_on(home, task.id, candidate);
-                if node.is_some() {
-                    // The queue does not know the node's new load.
-                    shared_queue = None;
-                }
+            let chosen =
+                if self.has_replacements { self.place_by_history(view, task, &even_share) } else { None };
+            if chosen.is_some() {
+                // The queue does not know the node's new load.
+                shared_queue = None;
             }
-            if node.is_none() {
-                node = match task.slot {
-                    Slot::Node(node) => view.place_task_on(node, task.id, candidate),
-                    // Each task needs its own queue, because its possible nodes depend on the slot.
-                    Slot::Replica(_) if is_bound_by_slot => {
-                        NodeQueue::new(view, candidate, &avoided).place_task(view, task.id)
-                    }
-                    Slot::Replica(_) => shared_queue
-                        .get_or_insert_with(|| NodeQueue::new(view, candidate, &avoided))
-                        .place_task(view, task.id),
-                };
-            }
+            let node =
+                chosen.or_else(|| self.place_on_best_node(view, task, is_bound_by_slot, &mut shared_queue));
             let Some(node) = node else {
                 unplaced_tasks.push(task);
                 continue;
@@ -204,6 +195,55 @@ impl<'a> Group<'a> {
         Some(unplaced_tasks)
     }
 
+    /// Does steps 2 and 3 of the module comment.
+    fn place_by_history(
+        &self,
+        view: &mut ClusterView<'_>,
+        task: &Task,
+        even_share: &OnceCell<usize>,
+    ) -> Option<NodeId> {
+        let Slot::Replica(_) = task.slot else { return None };
+        let candidate = self.candidate(task.slot);
+        let avoided = failures::find_avoided_nodes(self.state, task);
+        if !avoided.is_empty()
+            && let Some(node) = NodeQueue::without(view, candidate, &avoided).place_task(view, task.id)
+        {
+            return Some(node);
+        }
+        let homes =
+            [self.find_node_with_possible_writes(task), self.find_node_with_files(view, task, even_share)];
+        let mut homes = homes.into_iter().flatten().filter(|node| !self.is_cordoned(*node));
+        homes.find_map(|node| view.place_task_on(node, task.id, candidate))
+    }
+
+    /// Does steps 4 and 5 of the module comment. `shared_queue` is kept for the next task.
+    fn place_on_best_node<'q>(
+        &'q self,
+        view: &mut ClusterView<'_>,
+        task: &Task,
+        is_bound_by_slot: bool,
+        shared_queue: &mut Option<NodeQueue<'q>>,
+    ) -> Option<NodeId> {
+        let candidate = self.candidate(task.slot);
+        let best = match task.slot {
+            Slot::Node(node) => return view.place_task_on(node, task.id, candidate),
+            // Each task needs its own queue, because its possible nodes depend on the slot.
+            Slot::Replica(_) if is_bound_by_slot => NodeQueue::new(view, candidate).place_task(view, task.id),
+            Slot::Replica(_) => {
+                shared_queue.get_or_insert_with(|| NodeQueue::new(view, candidate)).place_task(view, task.id)
+            }
+        };
+        best.or_else(|| {
+            let mut own =
+                self.state.list_own_nodes(candidate).into_iter().filter(|node| self.is_cordoned(*node));
+            own.find_map(|node| view.place_task_on(node, task.id, candidate))
+        })
+    }
+
+    fn is_cordoned(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|node| node.availability == Availability::Cordoned)
+    }
+
     /// Returns the last node of a task's slot, if a previous task may have left unreported data there.
     ///
     /// Each node has its own copy of a writable path of the Compose project. The path binds tasks to a node
@@ -211,9 +251,6 @@ impl<'a> Group<'a> {
     /// then, the path counts as *unwritten*, and the successor prefers the same node. The same holds for the
     /// paths that an image declares.
     fn find_node_with_possible_writes(&self, task: &Task) -> Option<NodeId> {
-        if !self.has_replacements {
-            return None;
-        }
         let mut volumes =
             self.template.container.directory_mounts().filter_map(|mount| self.state.volume(&mount.volume));
         let has_unwritten_directory = volumes.any(|volume| volume.is_unwritten_directory());
@@ -292,21 +329,10 @@ impl<'a> Group<'a> {
 
     /// Adds the waiting tasks to `view`, and returns the tasks that have found a node.
     fn try_placement(&self, view: &mut ClusterView<'_>) -> Vec<(&Task, NodeId)> {
-        let avoided = BTreeSet::new();
         let is_bound_by_slot = self.is_bound_by_slot(view);
         let mut queue: Option<NodeQueue<'_>> = None;
         let placed = self.list_next_tasks().filter_map(|task| {
-            let candidate = self.candidate(task.slot);
-            let node = match task.slot {
-                Slot::Node(node) => view.place_task_on(node, task.id, candidate),
-                Slot::Replica(_) if is_bound_by_slot => {
-                    NodeQueue::new(view, candidate, &avoided).place_task(view, task.id)
-                }
-                Slot::Replica(_) => queue
-                    .get_or_insert_with(|| NodeQueue::new(view, candidate, &avoided))
-                    .place_task(view, task.id),
-            };
-            Some((task, node?))
+            Some((task, self.place_on_best_node(view, task, is_bound_by_slot, &mut queue)?))
         });
         placed.collect()
     }
@@ -358,13 +384,14 @@ impl<'a> Group<'a> {
         decisions: &mut Decisions,
     ) -> Arc<str> {
         let mut blocked: Vec<&Task> = Vec::new();
+        let mut stoppable = None;
         for task in unplaced_tasks {
             let previous = self
                 .previous_tasks(task)
                 .find(|previous| self.try_reserve_for_successor(view, previous, task));
             match previous {
                 Some(previous) => {
-                    if previous.is_wanted() {
+                    if previous.is_wanted() && self.take_budget(previous, &mut stoppable) {
                         decisions.stopped.push(previous.id);
                     }
                 }
@@ -380,6 +407,17 @@ impl<'a> Group<'a> {
         }
         let reason = self.find_reason(view, &blocked);
         preemption::add_to_reason(self, &blocked, sleepers::add_to_reason(self, view, blocked[0], reason))
+    }
+
+    /// Returns whether the service's budget lets `previous` stop now. `stoppable` is the rest of the budget.
+    fn take_budget(&self, previous: &Task, stoppable: &mut Option<usize>) -> bool {
+        if previous.status.state != TaskState::Running || self.state.blocks_own_dependency(previous) {
+            return true;
+        }
+        let left = stoppable.get_or_insert_with(|| count_stoppable_tasks(self.state, self.service));
+        let may_stop = *left > 0;
+        *left = left.saturating_sub(1);
+        may_stop
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,
@@ -509,26 +547,5 @@ impl<'a> Group<'a> {
             Some(task) => explain::explain_all_nodes(view, self.candidate(task.slot)),
             None => explain::explain_assigned_nodes(view, &assigned),
         }
-    }
-
-    /// Returns the nodes on which previous tasks of these slots failed repeatedly.
-    fn find_avoided_nodes(&self) -> BTreeSet<NodeId> {
-        let now = self.state.now();
-        let mut failures: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for task in self.tasks().take(MAX_PLACEMENTS) {
-            for previous in self.state.slot_tasks(task.service, task.slot) {
-                let failed = matches!(previous.status.state, TaskState::Failed | TaskState::Rejected);
-                let is_recent = now.duration_since(previous.status.since) <= FAILURE_WINDOW;
-                if let Some(node) = previous.node
-                    && failed
-                    && is_recent
-                    && previous.template_version == self.version
-                {
-                    let weight = if previous.status.has_started() { 1 } else { EARLY_FAILURE_WEIGHT };
-                    *failures.entry(node).or_default() += weight;
-                }
-            }
-        }
-        failures.into_iter().filter(|(_, count)| *count >= MAX_FAILURES).map(|(node, _)| node).collect()
     }
 }

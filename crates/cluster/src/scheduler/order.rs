@@ -1,9 +1,9 @@
 //! Chooses the order in which groups of tasks are placed. A group is the unplaced tasks of one template
 //! version.
 //!
-//! Groups with a higher priority always come first. Apart from that, the order matters only if nodes are
-//! scarce: a group that could run anywhere may take the only node of another group. So there are up to three
-//! attempts:
+//! Groups with a higher priority always come first, and among equals their `Turn` decides. Apart from that,
+//! the order matters only if nodes are scarce: a group that could run anywhere may take the only node of
+//! another group. So there are up to three attempts:
 //!
 //! 1. The given order. This is the result unless a group is *starved*: it lacks a node that was suitable at
 //!    first.
@@ -15,6 +15,7 @@
 use super::{
     Decisions,
     cluster_view::ClusterView,
+    global_tasks::AwaitedTasks,
     group::{Group, GroupResult, MAX_FORESEEN_SERVICES},
 };
 use crate::ids::TaskId;
@@ -66,7 +67,12 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
     rated.sort_by_key(|rated| {
         let is_unplaced_successor =
             rated.group.has_replacements && rated.first_result == GroupResult::Unplaced;
-        (Reverse(rated.group.precedence), Reverse(is_unplaced_successor), rated.suitable_nodes)
+        (
+            Reverse(rated.group.precedence),
+            rated.group.turn,
+            Reverse(is_unplaced_successor),
+            rated.suitable_nodes,
+        )
     });
     let mut best = Attempt::run(view, rated.iter().map(|rated| rated.group), WaitingTasks::Reserve).decisions;
     let placed: BTreeSet<TaskId> = best.placed.iter().map(|(task, _)| *task).collect();
@@ -76,7 +82,8 @@ pub(super) fn place_groups<'a>(view: &ClusterView<'a>, groups: &[Group<'a>]) -> 
         // Third attempt. A waiting task may never start, so its reservation must not cost another task its
         // node. A successor continues a task that has run, so a new task must not cost it its node either.
         rated.sort_by_key(|rated| {
-            (Reverse(rated.group.precedence), Reverse(rated.group.has_replacements), rated.suitable_nodes)
+            let group = rated.group;
+            (Reverse(group.precedence), group.turn, Reverse(group.has_replacements), rated.suitable_nodes)
         });
         best = Attempt::run(view, rated.iter().map(|rated| rated.group), WaitingTasks::Rank).decisions;
     }
@@ -99,7 +106,9 @@ impl<'a, 'g> Attempt<'a, 'g> {
         let mut decisions = Decisions::default();
         let mut results = Vec::new();
         let mut foreseen = 0;
+        let mut awaited = AwaitedTasks::new(view.state());
         for group in groups {
+            awaited.reserve_before(group, &mut view);
             // Tasks that waited for other services (`depends_on`) go to the nodes that the plan of their
             // stack showed. So the nodes are ranked without the tasks that started or completed meanwhile.
             let changes = group.find_changes_while_waiting();

@@ -16,7 +16,7 @@ use wharf_cluster::{
     scheduler::schedule,
 };
 
-fn set_label(world: &mut World, index: usize, key: &str, value: &str) {
+pub fn set_label(world: &mut World, index: usize, key: &str, value: &str) {
     let node = world.node(index);
     let set = BTreeMap::from([(key.to_owned(), value.to_owned())]);
     world.request(Command::SetNodeLabels { node, set, remove: Vec::new() }).unwrap();
@@ -88,7 +88,7 @@ fn the_reason_of_a_global_task_refers_to_its_node() {
     world.run_until_idle();
     let spec = modify(global("web:1"), |spec| spec.template.container.ports.push(host_port(80)));
     assert_eq!(apply(&mut world, spec), [0, 1, 1]);
-    assert_eq!(find_reason(&world), "1 of 1 node: port 80/tcp is taken");
+    assert_eq!(find_reason(&world), "node-1: port 80/tcp is taken");
 }
 
 #[test]

@@ -158,6 +158,47 @@ fn a_node_with_repeated_failures_is_avoided() {
     assert_eq!(nodes(&world).last(), Some(&Some(busy)), "after five failures");
 }
 
+/// Lets the replica of the south crash after each `lifetime`, and returns whether it has left its node.
+fn leaves_only_node_of_zone(spec: wharf_cluster::model::ServiceSpec, lifetime: u64) -> bool {
+    let mut world = crate::scale_down::create_zones();
+    let south = world.node(2);
+    world.apply("shop", vec![("web", crate::scale_down::spread_over_zones(spec))]).unwrap();
+    for _ in 0..6 {
+        world.run_for(lifetime);
+        let running = world.running("shop/web");
+        assert_eq!(running.len(), 2);
+        let Some(task) = running.iter().find(|task| task.node == Some(south)) else { return true };
+        world.agents.get_mut(&south).unwrap().fail(task.id, world.now);
+    }
+    false
+}
+
+#[test]
+fn a_replica_that_keeps_failing_leaves_its_node_against_the_spread_but_not_its_data() {
+    const MINUTE: u64 = 60_000;
+    for lifetime in [MINUTE / 2, 2 * MINUTE, 20 * MINUTE] {
+        assert!(leaves_only_node_of_zone(replicated("web:1", 2), lifetime), "{lifetime}");
+    }
+    assert!(!leaves_only_node_of_zone(replicated("web:1", 2), 7 * 24 * 60 * MINUTE));
+    assert!(!leaves_only_node_of_zone(
+        crate::scale_down::with_own_volumes(replicated("web:1", 2)),
+        2 * MINUTE
+    ));
+}
+
+#[test]
+fn a_replica_that_also_fails_on_its_second_node_tries_a_third_one() {
+    let mut world = World::at_newest_level(3);
+    world.apply("shop", vec![("web", replicated("web:1", 1))]).unwrap();
+    for _ in 0..6 {
+        world.run_for(120_000);
+        let task = world.running("shop/web").remove(0);
+        world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, world.now);
+    }
+    world.run_for(120_000);
+    assert_eq!(world.running("shop/web")[0].node, Some(world.node(2)));
+}
+
 #[test]
 fn tasks_of_lost_nodes_are_replaced_despite_the_restart_policy() {
     for condition in [RestartCondition::None, RestartCondition::OnFailure, RestartCondition::Any] {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     current_tasks::CurrentTasks,
     dependency,
-    feasibility::{Candidate, check_eligibility, check_placement_rules},
+    feasibility::{Candidate, check_eligibility, check_placement_rules, lacks_matching_node},
     ids::NodeId,
     model::{Availability, Mode, NodeState, RestartCondition, Service, Slot, Task, TaskState},
     orchestrator::{Scope, reconcile},
@@ -43,7 +43,10 @@ pub fn check(world: &mut World) {
         // The rollout of a job ends with its run. That of a global job needs a node, and waits for lost ones.
         let awaits_node = service.spec.mode == Mode::GlobalJob
             && (!has_eligible_node(&world.state, service) || has_task_on_lost_node(&world.state, service));
-        let is_waiting = has_unmet_dependency || !service.unplaced.is_empty() || awaits_node;
+        let is_waiting = has_unmet_dependency
+            || !service.unplaced.is_empty()
+            || awaits_node
+            || lacks_matching_node(&world.state, service);
         let tasks = || Vec::from_iter(world.state.tasks_of(service.id));
         assert!(!is_updating || is_waiting, "the rollout does not end: {:?} of {service:?}", tasks());
         check_service(&world.state, service);
