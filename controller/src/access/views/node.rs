@@ -50,6 +50,7 @@ pub(crate) fn convert_node(state: &State, node: &model::Node) -> v1::Node {
         since: node.status.since.0,
         description: Some(description),
         joined: node.joined.0,
+        untrusted: !state.is_trusted(node),
         tasks: u32::try_from(load.tasks.len()).unwrap_or(u32::MAX),
         reserved: Some(load.reserved.into()),
         reserved_devices: load.device_use().map(|(name, used)| (name.clone(), *used)).collect(),

@@ -61,6 +61,10 @@ pub struct ClusterInfo {
     /// 8.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_silent: bool,
+    /// True if a node needs the label to be trusted, even if no node has it any more. Only an admin who
+    /// removes the last such label ends that. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trust_needs_label: bool,
     /// Labels of other tools that make services follow new images. (Since feature level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_labels: Option<Arc<ImageLabels>>,

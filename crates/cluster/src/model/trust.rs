@@ -11,9 +11,9 @@ pub fn is_labelled_trusted(labels: &BTreeMap<String, String>) -> bool {
     labels.get(TRUST_LABEL).is_some_and(|value| value == "true")
 }
 
-/// Returns whether the node with these labels is trusted. A node without the label is trusted only as long as
-/// no node at all is labelled as trusted. So a small cluster needs no setting.
+/// Returns whether the node with these labels is trusted. A node without the label is trusted unless the
+/// cluster `needs_label`, which begins with its first label `true`. So a small cluster needs no setting.
 #[must_use]
-pub fn is_trusted(labels: &BTreeMap<String, String>, is_any_node_labelled_trusted: bool) -> bool {
-    is_labelled_trusted(labels) || (!labels.contains_key(TRUST_LABEL) && !is_any_node_labelled_trusted)
+pub fn is_trusted(labels: &BTreeMap<String, String>, needs_label: bool) -> bool {
+    is_labelled_trusted(labels) || (!labels.contains_key(TRUST_LABEL) && !needs_label)
 }

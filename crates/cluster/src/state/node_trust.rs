@@ -10,8 +10,8 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{
-        AccessRole, Node, NodeDescription, ROLE_LABEL, is_labelled_trusted, is_trusted, keywords::Keyword,
-        mounts_socket,
+        AccessRole, Node, NodeDescription, ROLE_LABEL, TRUST_LABEL, is_labelled_trusted, is_trusted,
+        keywords::Keyword, mounts_socket,
     },
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -32,7 +32,25 @@ impl State {
     /// are.
     #[must_use]
     pub fn is_trusted(&self, node: &Node) -> bool {
-        self.level < Level::TRUSTED_NODES || is_trusted(&node.labels, !self.trusted_nodes.is_empty())
+        self.level < Level::TRUSTED_NODES || is_trusted(&node.labels, self.trust_needs_label())
+    }
+
+    fn trust_needs_label(&self) -> bool {
+        !self.trusted_nodes.is_empty() || self.cluster().is_some_and(|cluster| cluster.trust_needs_label)
+    }
+
+    /// Stores the mode of trust before a node gets these `labels`, or before it is removed. The mode outlasts
+    /// the last trusted node, unless an admin just takes its label away.
+    pub(super) fn record_trust_mode(&mut self, node: NodeId, labels: Option<&Labels>) {
+        let concerns_trust = self.trusted_nodes.contains(&node) || labels.is_some_and(is_labelled_trusted);
+        if self.level < Level::STORED_TRUST_MODE || !concerns_trust {
+            return;
+        }
+        let ends =
+            self.trusted_nodes.len() == 1 && labels.is_some_and(|labels| !labels.contains_key(TRUST_LABEL));
+        if let Some(cluster) = &mut self.cluster {
+            cluster.trust_needs_label = !ends;
+        }
     }
 
     /// Updates the indexes of the labels that admins have set. A removed node has no labels.

@@ -1,7 +1,7 @@
 //! Applies the events about nodes, and remembers removed nodes.
 
 use super::{
-    ReconcileQueue, State,
+    NodeLoad, ReconcileQueue, State,
     domain::{Domain, advance_next_id, change, get_mut},
     history::Content,
     volumes::events::set_reported_volumes,
@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     ids::NodeId,
     level::Level,
-    model::{Node, NodeStatus, RemovedNode},
+    model::{Availability, Drain, Node, NodeStatus, RemovedNode},
     planted_bugs::{self, Bug},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -23,6 +23,16 @@ impl State {
     #[must_use]
     pub fn find_removed_node(&self, id: NodeId) -> Option<&Arc<RemovedNode>> {
         self.removed_nodes.iter().rev().find(|node| node.id == id)
+    }
+
+    /// Returns the record of a node's drain after a change of its availability.
+    fn find_next_drain(&self, id: NodeId, availability: Availability, is_paced: bool) -> Option<Drain> {
+        if is_paced {
+            let services = self.find_load(id).into_iter().flat_map(NodeLoad::services).collect();
+            return Some(Drain { since: self.now, services, is_hurried: false });
+        }
+        let drain = self.node(id)?.drain.as_deref()?;
+        (availability == Availability::Drained).then(|| Drain { is_hurried: true, ..drain.clone() })
     }
 
     fn record_removal(&mut self, node: &Node) {
@@ -56,6 +66,7 @@ impl Domain for Nodes {
                 set_reported_volumes(state, *node, None);
                 if let Some(node) = state.nodes.remove(node) {
                     state.node_names.remove(node.name.as_str());
+                    state.record_trust_mode(node.id, /* labels */ None);
                     state.index_node_labels(node.id, &BTreeMap::new());
                     state.remove_wireguard_keys(node.id, &node.description);
                     state.record_removal(&node);
@@ -80,12 +91,17 @@ impl Domain for Nodes {
                     node.status = NodeStatus { state: *to, since, message: message.clone() };
                 }
             }
-            Event::AvailabilityChanged { node, availability } => {
-                change(&mut state.nodes, node, |node| node.availability = *availability);
+            Event::AvailabilityChanged { node, availability, is_paced } => {
+                let drain = state.find_next_drain(*node, *availability, *is_paced).map(Arc::new);
+                change(&mut state.nodes, node, |node| {
+                    node.availability = *availability;
+                    node.drain = drain;
+                });
             }
             Event::NodeLabelled { node: id, labels } => {
                 if let Some(node) = get_mut(&mut state.nodes, id) {
                     node.labels = labels.clone();
+                    state.record_trust_mode(*id, Some(labels));
                     state.index_node_labels(*id, labels);
                 }
             }
@@ -106,7 +122,7 @@ impl Domain for Nodes {
             Event::NodeStateChanged { node: id, state: node_state, message } => {
                 Content::new("node", find_node_name(*id), &node_state.to_string(), message)
             }
-            Event::AvailabilityChanged { node: id, availability } => {
+            Event::AvailabilityChanged { node: id, availability, .. } => {
                 Content::new("node", find_node_name(*id), &availability.to_string(), "")
             }
             Event::NodeLabelled { node: id, .. } => Content::new("node", find_node_name(*id), "labelled", ""),

@@ -52,8 +52,42 @@ fn all_nodes_are_trusted_until_an_admin_labels_some() {
     world.recreate_replica();
     assert_eq!(list_trusted(&world), [second]);
     assert!(choose_trusted_nodes(&world.state, |node: &Node| (node.id != second).then_some(0)).is_empty());
-    world.propose(Command::RemoveNode { node: second, force: true }).unwrap();
-    assert_eq!(list_trusted(&world), [third]);
+}
+
+#[test]
+fn only_an_admin_who_removes_the_last_label_trusts_all_nodes_again() {
+    let unlabel = |world: &mut World, node: NodeId| {
+        let remove = vec![TRUST_LABEL.to_owned()];
+        world.propose(Command::SetNodeLabels { node, set: [].into(), remove }).unwrap();
+    };
+    for way in ["removal", "restore", "distrust", "level 8"] {
+        let mut world = World::with_nodes(2);
+        let to = if way == "level 8" { Level::EIGHTH } else { Level::NINTH };
+        world.propose(Command::RaiseLevel { to }).unwrap();
+        let [id, ca_cert, ca_key] = ["home", "certificate", "key"].map(str::to_owned);
+        world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+        let (own, rented) = (world.node(0), world.node(1));
+        set_label(&mut world, own, TRUST_LABEL, "true");
+        if way == "restore" {
+            world.restore_backup(world.state.clone());
+        }
+        if way == "distrust" {
+            distrust(&mut world, own);
+            unlabel(&mut world, own);
+        }
+        world.propose(Command::RemoveNode { node: own, force: true }).unwrap();
+        if way == "level 8" {
+            assert_eq!(list_trusted(&world), [rented], "old logs replay the same");
+            continue;
+        }
+        world.recreate_replica();
+        let new = world.add_node(4_000_000_000, 1_000);
+        assert_eq!(list_trusted(&world), [], "{way}");
+        set_label(&mut world, new, TRUST_LABEL, "true");
+        assert_eq!(list_trusted(&world), [new]);
+        unlabel(&mut world, new);
+        assert_eq!(list_trusted(&world), [new, rented]);
+    }
 }
 
 #[test]

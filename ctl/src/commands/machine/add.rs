@@ -139,6 +139,10 @@ pub(super) async fn add<'a>(
         let nodes =
             run_all(additions.iter_mut().map(|addition| addition.join(client, &controller_addresses)))
                 .await?;
+        if restore.is_some() {
+            let own = additions.iter().zip(&nodes).take(args.controllers.unwrap_or(1).max(1));
+            restore::trust_machines(client, own.collect()).await?;
+        }
         test_network(client, &nodes).await?;
         let destinations = controllers::add_controllers(
             client,

@@ -7,11 +7,11 @@ use super::{
 };
 use crate::{
     client::{Client, into_controllers, into_nodes, list_request, request_id},
-    commands::cluster::token,
+    commands::cluster::{token, trust::is_trusted},
     failure::{Failure, Result},
     output::{advise_wharf, time::now_millis},
 };
-use wharf_cluster::trust::{is_labelled_trusted, is_trusted};
+
 use wharf_proto::v1::{
     Controller, GetProxyRequest, GetRequest, Kind, Node, ProxyDescription, SetNodeLabelsRequest,
 };
@@ -102,8 +102,8 @@ pub(super) async fn fetch_node_token(client: &Client) -> Result<String> {
 /// Returns the join token of a controller or a registry for the machine of a node, if that node is trusted.
 pub(super) async fn fetch_token(client: &Client, role: &str, receiver: &ProvenNode) -> Result<String> {
     let nodes = Members::fetch(client).await?.nodes;
-    let is_any_labelled = nodes.iter().any(|node| is_labelled_trusted(&node.labels));
-    if !nodes.iter().any(|node| node.id == receiver.id() && is_trusted(&node.labels, is_any_labelled)) {
+
+    if !nodes.iter().any(|node| node.id == receiver.id() && is_trusted(node, &nodes)) {
         return Err(Failure::failed(format!(
             "node {} is not trusted, so its machine gets no {role}; see: {}",
             receiver.id(),

@@ -1,11 +1,10 @@
 //! Tells that a cluster depends on a single machine, and which machines could get further controllers.
 
 use super::members::{Members, SSH_LABEL};
-use crate::{client::Client, client_addresses::shares_machine, output::advise};
-use wharf_cluster::{
-    model::NodeState,
-    trust::{is_labelled_trusted, is_trusted},
+use crate::{
+    client::Client, client_addresses::shares_machine, commands::cluster::trust::is_trusted, output::advise,
 };
+use wharf_cluster::model::NodeState;
 use wharf_proto::v1::Node;
 use wharf_units::{CommandLine, text::escape_value};
 
@@ -14,10 +13,9 @@ pub(super) const DEFAULT_CONTROLLERS: usize = 3;
 
 /// Returns the nodes that could get a controller, as far as the cluster knows, with their SSH destinations.
 pub(super) fn list_candidates(members: &Members) -> Vec<(&Node, &str)> {
-    let is_any_labelled = members.nodes.iter().any(|node| is_labelled_trusted(&node.labels));
     let is_suitable = |node: &&Node| {
         node.state() == Some(NodeState::Ready)
-            && is_trusted(&node.labels, is_any_labelled)
+            && is_trusted(node, &members.nodes)
             && node.description.as_ref().is_none_or(|found| found.translated_address.is_empty())
             && !members.controllers.iter().any(|controller| shares_machine(node, controller))
     };

@@ -12,12 +12,13 @@ use super::{
     members::{Members, fetch_token},
     proof::{ProvenNode, prove_node},
 };
+use crate::commands::cluster::trust::is_trusted;
 use crate::{
     client::Client,
     failure::{Failure, Result},
     output::advise_wharf,
 };
-use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
+use wharf_cluster::trust::TRUST_LABEL;
 
 /// Machine that can run the cluster's registry.
 pub(crate) struct RegistryMachine {
@@ -43,8 +44,7 @@ impl RegistryMachine {
                 advise_wharf(["machine", "add", &shell.name])
             )));
         };
-        // Once any node is labelled as trusted, nodes without that label are no longer trusted.
-        if !is_trusted(&node.labels, members.nodes.iter().any(|node| is_labelled_trusted(&node.labels))) {
+        if !is_trusted(node, &members.nodes) {
             return Err(Failure::failed(format!(
                 "{}: its node is not trusted; to change that, run: {}",
                 shell.name,

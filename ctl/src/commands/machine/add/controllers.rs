@@ -9,6 +9,7 @@
 //! controller if that program has joined a cluster.
 
 use super::{Addition, addresses, earlier, reject_problems};
+use crate::commands::cluster::trust::is_trusted;
 use crate::{
     cli::AddMachines,
     client::Client,
@@ -28,7 +29,7 @@ use crate::{
     output::{advise_wharf, print_line, print_sentence},
 };
 use tokio::time::{Instant, sleep};
-use wharf_cluster::trust::{TRUST_LABEL, is_labelled_trusted, is_trusted};
+use wharf_cluster::trust::TRUST_LABEL;
 
 /// Returns the line of the plan about new controllers, or `None` if none will be started or offered.
 /// `members` is `None` if the first machine creates the cluster.
@@ -180,8 +181,8 @@ fn find_obstacle(name: &str, facts: &Facts, members: &Members) -> Option<String>
     let Some(description) = members.find_node(facts).and_then(|node| node.description.as_ref()) else {
         return Some(format!("{name}: it is not a node of this cluster"));
     };
-    let is_any_labelled = members.nodes.iter().any(|node| is_labelled_trusted(&node.labels));
-    if let Some(node) = members.find_node(facts).filter(|node| !is_trusted(&node.labels, is_any_labelled)) {
+
+    if let Some(node) = members.find_node(facts).filter(|node| !is_trusted(node, &members.nodes)) {
         return Some(format!(
             "{name}: its node is not trusted; to change that, run: {}",
             advise_wharf(["node", "label", &node.name, &format!("{TRUST_LABEL}=true")])

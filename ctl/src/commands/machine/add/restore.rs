@@ -22,7 +22,8 @@ use crate::{
         cluster::restore::activate,
         machine::{
             facts::{AGENT, CONTROLLER, Machine, REGISTRY},
-            members::{Members, fetch_node_token, fetch_proxy},
+            members::{Members, fetch_node_token, fetch_proxy, label_node},
+            proof::prove_node,
         },
         registry::replace::plan_settings,
         stacks::{
@@ -45,6 +46,7 @@ use std::{
 use wharf_cluster::{
     model::{NodeState, can_copy_volume},
     state::ACTIVATE_COMMAND,
+    trust::TRUST_LABEL,
 };
 use wharf_proto::{
     kinds::REGISTRIES,
@@ -196,7 +198,8 @@ impl<'a> Restore<'a> {
             activate(client, /* yes */ true).await?;
         }
         let services = client.list::<Service>(&list_request(Kind::Service)).await?;
-        let names: Vec<String> = services.into_iter().map(|service| service.name).collect();
+        let names: Vec<String> =
+            services.into_iter().filter(|service| !service.removing).map(|service| service.name).collect();
         if !names.is_empty() {
             let before = follow::record_state_of_services(client, &names).await?;
             follow::wait_until_running(client, &Scope::Services(names), &before, wait_timeout).await?;
@@ -216,6 +219,23 @@ impl<'a> Restore<'a> {
         }
         Ok(())
     }
+}
+
+/// Labels the nodes of the machines with controllers, if the original has trusted only labelled nodes. Those
+/// are lost. Other machines stay untrusted, because they may be rented ones that return.
+pub(super) async fn trust_machines(client: &Client, own: Vec<(&Addition, &Node)>) -> Result<()> {
+    for (addition, node) in own {
+        if node.untrusted && !node.labels.contains_key(TRUST_LABEL) {
+            let Machine { shell, facts } = &addition.machine;
+            let proven = prove_node(client, shell, facts).await?;
+            label_node(client, &proven, TRUST_LABEL, "true".to_owned()).await?;
+            print_line(&format!(
+                "node {} is trusted; as in the original, other nodes need the label {TRUST_LABEL}=true",
+                node.name
+            ))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the cluster has routes, and no proxy listens for them.
@@ -246,6 +266,12 @@ async fn remove_lost_nodes(client: &Client, address: &str) -> Result<()> {
         };
         client.write(request, async |mut api, request| api.remove_node(request).await).await?;
         print_sentence(&format!("removed node {} from the restored cluster", node.name))?;
+        if node.labels.get(TRUST_LABEL).is_some_and(|value| value != "true") {
+            eprintln!(
+                "warning: {} had {TRUST_LABEL}=false; if its machine joins again, label it again",
+                node.name
+            );
+        }
     }
     Ok(())
 }
