@@ -11,7 +11,7 @@ use crate::{
     },
     ids::{NodeId, TaskId},
     model::{
-        Allocation, Distance, Node, NodeState, Reservation, Service, Slot,
+        Allocation, Availability, Distance, Node, NodeState, Reservation, Service, Slot,
         expand::{TaskContext, expand_volume_names},
     },
     state::{NodeLoad, State},
@@ -134,6 +134,7 @@ pub(crate) fn has_usable_node(state: &State, service: &Service) -> bool {
     };
     match find_data_node(state, service) {
         Some(node) => state.node(node).is_some_and(|node| is_usable(node)),
-        None => state.nodes().any(|node| is_usable(node)),
+        // A cordoned node accepts the slot only as long as that has a task there.
+        None => state.nodes().any(|node| node.availability == Availability::Active && is_usable(node)),
     }
 }

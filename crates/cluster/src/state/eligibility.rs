@@ -150,10 +150,13 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
         return Err(Reason::NotReady);
     }
     // A task with `exec_in` is a command in an existing container. A cordoned node keeps its containers, so
-    // it still accepts such tasks.
+    // it still accepts such tasks, and those of its own slots.
     let is_command = candidate.template.container.exec_in.is_some();
-    let is_available = node.availability == Availability::Active
-        || (is_command && node.availability == Availability::Cordoned);
+    let is_available = match node.availability {
+        Availability::Active => true,
+        Availability::Cordoned => is_command || state.list_own_nodes(candidate).contains(&node.id),
+        Availability::Drained => false,
+    };
     if !is_available {
         return Err(Reason::Unavailable);
     }
@@ -190,6 +193,32 @@ pub fn check_eligibility(state: &State, candidate: Candidate<'_>, node: &Node) -
     // tasks.
     check_port_addresses(state, candidate, node)?;
     state.check_socket_node(candidate, node)
+}
+
+/// Checks the rules that reject `node` until a user changes it or the service.
+pub(crate) fn check_lasting_rules(
+    state: &State,
+    candidate: Candidate<'_>,
+    node: &Node,
+) -> Result<(), Reason> {
+    check_placement_rules(candidate, node)?;
+    state.check_socket_node(candidate, node)
+}
+
+/// Returns whether a global service has an update that no node matches. That is probably a mistake, so the
+/// update waits. Swarm stops all tasks instead.
+#[must_use]
+pub fn lacks_matching_node(state: &State, service: &Service) -> bool {
+    let is_rejected = |node: &Arc<Node>| {
+        let slot = Slot::Node(node.id);
+        let candidate = Candidate { template: &service.spec.template, service: service.id, slot };
+        check_lasting_rules(state, candidate, node).is_err()
+    };
+    service.spec.mode.is_global()
+        && service.has_open_update()
+        && state.follows_compose(service)
+        && state.nodes().next().is_some()
+        && state.nodes().all(is_rejected)
 }
 
 /// Rejects a node that lacks the address of a port, if another node has it. Agents do not report all

@@ -208,8 +208,9 @@ fn a_preview_explains_shared_nodes_and_stop_first() {
 }
 
 #[test]
-fn a_restart_waits_while_the_only_node_is_cordoned() {
-    let mut world = World::at_newest_level(1);
+fn a_restart_waits_while_the_only_node_is_cordoned_at_level_eight() {
+    let mut world = World::with_nodes(1);
+    world.propose(Command::RaiseLevel { to: wharf_cluster::level::Level::EIGHTH }).unwrap();
     apply(&mut world, &replicated("web:1", 1));
     world.run_until_idle();
     let node = world.node(0);

@@ -11,7 +11,7 @@
 use crate::{
     access::{Action, User},
     event::Event,
-    feasibility::{Candidate, Locations, compute_allocation},
+    feasibility::{Candidate, Locations, Reason, compute_allocation},
     handlers::{
         nodes::find_node,
         rules::{Handler, Rules},
@@ -20,8 +20,8 @@ use crate::{
     ids::{NodeId, TaskId},
     level::Level,
     model::{
-        Allocation, AuditEntry, ContainerPhase, ContainerSpec, DesiredState, Mode, MountKind, NetworkDriver,
-        Node, NodeState, Service, Task, TaskMove, TaskState, TaskTemplate, VolumeMove,
+        Allocation, AuditEntry, Availability, ContainerPhase, ContainerSpec, DesiredState, Mode, MountKind,
+        NetworkDriver, Node, NodeState, Service, Task, TaskMove, TaskState, TaskTemplate, VolumeMove,
         local_name::creating_node,
     },
     state::{Rejection, State},
@@ -248,6 +248,10 @@ impl<'a> RunningTask<'a> {
         let mut locations = Locations::new(state);
         let allocation = compute_allocation(candidate, to, &state.load(to.id), &locations)
             .map_err(|reason| self.reject(&format!("cannot run on {}: {reason}", to.name)))?;
+        // A cordoned node accepts a task for its data. But this task can stay where it is.
+        if to.availability == Availability::Cordoned {
+            return Err(self.reject(&format!("cannot run on {}: {}", to.name, Reason::Unavailable)));
+        }
         Ok(Placement { events: locations.add_placement(candidate, to.id), allocation })
     }
 
