@@ -11,6 +11,7 @@ mod encrypted;
 mod env_file;
 mod extends;
 mod find;
+mod hidden_values;
 mod implied_dependencies;
 mod include;
 mod interpolate;

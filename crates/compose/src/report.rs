@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_units::text::escape_value;
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity};
+use crate::hidden_values::HiddenValues;
 
 /// Largest number of errors that are reported, and also of warnings. More messages would hide the important
 /// ones.
@@ -61,8 +62,8 @@ pub(crate) struct Report {
     unset: BTreeSet<String>,
     /// Positions of values about which no further messages are reported.
     suppressed: BTreeSet<Pos>,
-    /// Texts with variables, as their files have them.
-    written: BTreeMap<Pos, String>,
+    /// Values of variables, which no message shows.
+    pub(crate) hidden_values: HiddenValues,
     /// Set if there were more than [`MAX_FINDINGS`] errors.
     overflowed: bool,
     /// See [`crate::Loaded::relative_mounts`]. Only the step that makes the paths absolute knows how they
@@ -157,15 +158,10 @@ impl Report {
         }
     }
 
-    /// Remembers a text before its variables are replaced.
-    pub(crate) fn remember_written(&mut self, pos: Pos, text: &str) {
-        self.written.insert(pos, text.to_owned());
-    }
-
     /// Returns the `text` at a position as its file has it. A hint must neither show the value of a variable,
     /// which may be a password, nor advise to write it into the file.
     pub(crate) fn find_written<'a>(&'a self, pos: Pos, text: &'a str) -> &'a str {
-        self.written.get(&pos).map_or(text, String::as_str)
+        self.hidden_values.find_written(pos).unwrap_or(text)
     }
 
     /// Suppresses further messages about a value that was replaced after an error.
@@ -238,7 +234,7 @@ impl Report {
 
     /// Returns all errors and warnings, sorted by file and line.
     pub(crate) fn finish(self) -> Diagnostics {
-        let Report { errors: mut findings, warnings, sources, .. } = self;
+        let Report { errors: mut findings, warnings, sources, hidden_values, .. } = self;
         findings.extend(warnings);
         // Messages without a position, such as an unreadable file, come first.
         findings.sort_by_key(|finding| finding.pos);
@@ -248,6 +244,10 @@ impl Report {
                 let source = finding.pos.file.and_then(|file| sources.get(file.0 as usize));
                 // Line 0 means the whole file, which has no source line.
                 let line_index = finding.pos.line.checked_sub(1);
+                let (mut message, mut hint) =
+                    (finding.full_message(), finding.hint.as_deref().map(escape_value));
+                let text = source.map_or("", |source| source.text.as_str());
+                hidden_values.hide(finding.pos, text, &mut message, hint.as_mut());
                 Diagnostic {
                     severity: finding.severity,
                     file: source.map(|source| source.name.clone()).unwrap_or_default(),
@@ -258,8 +258,8 @@ impl Report {
                         .and_then(|(source, index)| source.text.lines().nth(index))
                         .filter(|line| line.len() <= MAX_LINE_BYTES)
                         .map(str::to_owned),
-                    message: finding.full_message(),
-                    hint: finding.hint,
+                    message,
+                    hint,
                 }
             })
             .collect();
