@@ -261,6 +261,11 @@ fn convert_registry_error(error: &RegistryError) -> ApiError {
     match error {
         RegistryError::NotFound { .. } => ApiError::new(Code::ManifestUnknown, error.to_string()),
         RegistryError::Unauthorized { .. } => ApiError::new(Code::Denied, error.to_string()),
+        // The client adds the name of the registry and the advice.
+        RegistryError::RateLimited { detail, .. } => ApiError::new(
+            Code::TooManyRequests,
+            if detail.is_empty() { "too many requests" } else { detail.as_str() },
+        ),
         _ => bad_gateway(error.to_string()),
     }
 }

@@ -30,6 +30,8 @@ pub enum Code {
     PaginationNumberInvalid,
     SizeInvalid,
     TagInvalid,
+    #[serde(rename = "TOOMANYREQUESTS")]
+    TooManyRequests,
     AccountExists,
     AccountInvalid,
     AccountUnknown,
@@ -51,6 +53,7 @@ impl Code {
             Code::Unauthorized => StatusCode::UNAUTHORIZED,
             Code::Denied => StatusCode::FORBIDDEN,
             Code::Unsupported => StatusCode::METHOD_NOT_ALLOWED,
+            Code::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
             Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
             Code::AccountInvalid
             | Code::BlobUploadInvalid

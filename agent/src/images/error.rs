@@ -68,7 +68,7 @@ impl From<RegistryError> for UserImageError {
         let code = match &error {
             RegistryError::NotFound { .. } => Code::NotFound,
             RegistryError::Unauthorized { .. } => Code::Unauthenticated,
-            RegistryError::Unreachable { .. } => Code::Unavailable,
+            RegistryError::Unreachable { .. } | RegistryError::RateLimited { .. } => Code::Unavailable,
             _ => Code::Internal,
         };
         UserImageError::new(code, error.to_string())

@@ -17,6 +17,7 @@ struct State {
     /// Number of layers and their total compressed size, once known.
     total: Option<(usize, u64)>,
     layers: BTreeMap<Digest, LayerProgress>,
+    warning: Option<String>,
 }
 
 #[derive(Default)]
@@ -28,6 +29,11 @@ struct LayerProgress {
 }
 
 impl PullProgress {
+    /// Returns what is doubtful about the image, if anything.
+    pub(super) fn warning(&self) -> Option<String> {
+        self.state.lock().warning.clone()
+    }
+
     /// Returns a string such as `pulling 3/8 layers, 120 of 300 MB`, or `None` until the image's size is
     /// known.
     pub fn text(&self) -> Option<String> {
@@ -62,6 +68,7 @@ impl Progress for PullProgress {
                     LayerPhase::Uploading => {}
                 }
             }
+            ProgressEvent::Warning(text) => state.warning = Some(text.clone()),
             // Other events do not change the progress.
             _ => {}
         }

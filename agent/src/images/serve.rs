@@ -212,6 +212,9 @@ async fn pull(
             send_reply(sender, Reply::Progress(text)).await;
         }
     };
+    if let Some(warning) = progress.warning() {
+        send_reply(sender, Reply::Progress(format!("warning: {warning}"))).await;
+    }
     // Other nodes may download the image from this node, although it was not pulled for a task.
     let image = images.offer(image).await;
     let stored = images.list_images().await?.into_iter().find(|stored| stored.image.name == image.name);

@@ -11,7 +11,9 @@ mod extension;
 mod http;
 mod inspect;
 mod mirrors;
+mod name_lookups;
 mod node_rights;
+mod redirects;
 mod settings;
 mod stream;
 mod tags;
@@ -48,7 +50,7 @@ use crate::formats::manifest::{Descriptor, Document, MAX_DOCUMENT_SIZE, media_ty
 use crate::formats::reference::ImageName;
 use crate::registry::auth::Tokens;
 use crate::registry::error::Failure;
-use crate::registry::http::{Http, RequestSpec, read_body};
+use crate::registry::http::{Http, MAX_REQUESTED_DELAY, RequestSpec, SHORT_REQUESTED_DELAY, read_body};
 use crate::storage::content::{ContentError, Ingest};
 
 /// Options for connections to registries.
@@ -65,7 +67,7 @@ pub struct RegistryOptions {
     pub plain_http: HashSet<String>,
     /// Tunnels through other machines, for registries with TLS that this machine cannot reach directly.
     pub tunnels: Option<Arc<Tunnels>>,
-    /// Timeout for connecting.
+    /// Timeout for connecting. The lookup of the host's name may take longer.
     pub connect_timeout: Duration,
     /// Maximum time between two reads from a registry.
     pub read_timeout: Duration,
@@ -141,7 +143,18 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Option<Digest>, RegistryError> {
-        let spec = self.manifest_request(Method::HEAD, name, &name.manifest_reference()).await;
+        self.resolve_within(name, credentials, MAX_REQUESTED_DELAY).await
+    }
+
+    /// Like [`RegistryClient::resolve`], but fails if a rate limit lasts for longer than `max_delay`.
+    async fn resolve_within(
+        &self,
+        name: &ImageName,
+        credentials: Option<&Credentials>,
+        max_delay: Duration,
+    ) -> Result<Option<Digest>, RegistryError> {
+        let mut spec = self.manifest_request(Method::HEAD, name, &name.manifest_reference()).await;
+        spec.max_delay = max_delay;
         let response = match self.http.send(name, credentials, &spec).await {
             Ok(response) => response,
             // Some registries do not support HEAD requests.
@@ -153,13 +166,14 @@ impl RegistryClient {
         Ok(digest)
     }
 
-    /// Returns the digest that a name refers to in its own registry.
+    /// Returns the digest that a name refers to in its own registry. Does not wait for the end of a rate
+    /// limit.
     pub async fn resolve_without_mirrors(
         &self,
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<Digest, RegistryError> {
-        match self.resolve(name, credentials).await? {
+        match self.resolve_within(name, credentials, SHORT_REQUESTED_DELAY).await? {
             Some(digest) => Ok(digest),
             None => Ok(self.fetch_manifest(name, credentials).await?.descriptor.digest),
         }

@@ -17,9 +17,11 @@ use crate::manifest::Manifest;
 use crate::name::{Reference, RepoName};
 use crate::storage::{Storage, StorageError};
 
-/// Maximum time for asking another registry about a tag if a copy of the image exists. Nodes wait only a few
-/// seconds before they ask the other registry themselves.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time for asking another registry about a tag if a copy of the image can be used instead. With
+/// tokens and a redirect, a moved tag takes about ten answers.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same if the client demands a confirmation. The name server may be slow, too.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reason why there is no copy of a manifest.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +58,8 @@ impl From<CopyError> for ApiError {
 /// How current the answer about a tag must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
+    /// Any copy suffices.
+    Stale,
     /// A recent check suffices, and so does an older one while the other registry is unavailable.
     Remembered,
     /// The other registry must confirm the tag now.
@@ -63,12 +67,20 @@ pub enum Freshness {
 }
 
 impl Freshness {
-    /// Returns what a request asks for. `Cache-Control: no-cache` demands a confirmation, as in all of HTTP.
+    /// Returns what a request asks for. As in all of HTTP, `Cache-Control: no-cache` demands a confirmation,
+    /// and `max-stale` accepts any copy.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let values = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
-        let mut directives = values.flat_map(|value| value.split(','));
-        if directives.any(|directive| directive.trim().eq_ignore_ascii_case("no-cache")) {
+        let has_directive = |wanted: &str| {
+            let values =
+                headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok());
+            values
+                .flat_map(|value| value.split(','))
+                .any(|directive| directive.trim().eq_ignore_ascii_case(wanted))
+        };
+        if has_directive("no-cache") {
             Freshness::Confirmed
+        } else if has_directive("max-stale") {
+            Freshness::Stale
         } else {
             Freshness::Remembered
         }
@@ -127,6 +139,13 @@ impl ManifestCopies {
     /// * Without a copy, the manifest is downloaded.
     /// * With [`Freshness::Confirmed`], the other registry is always asked about a tag, and must answer.
     pub(super) async fn copy(&self, manifest: &RemoteManifest<'_>) -> Result<Digest, CopyError> {
+        // This takes no lock, because its holder may be waiting for the other registry.
+        if manifest.freshness == Freshness::Stale {
+            let record = records::find(&self.storage, manifest.repository, manifest.reference).await?;
+            if let Some(copy) = self.find_copy(manifest, record).await? {
+                return Ok(copy.digest);
+            }
+        }
         let key = (manifest.repository.clone(), manifest.reference.to_string());
         let _lock = self.locks.lock(key).await;
         let now = SystemTime::now();
@@ -178,7 +197,9 @@ impl ManifestCopies {
         now: SystemTime,
     ) -> Result<StoredCopy, CopyError> {
         let registry = manifest.image.registry();
-        let checked = tokio::time::timeout(CHECK_TIMEOUT, self.update(manifest, &existing.digest)).await;
+        let limit =
+            if manifest.freshness == Freshness::Confirmed { CONFIRMATION_TIMEOUT } else { CHECK_TIMEOUT };
+        let checked = tokio::time::timeout(limit, self.update(manifest, &existing.digest)).await;
         let checked = checked.unwrap_or_else(|_| Err(CopyError::TimedOut { registry: registry.to_owned() }));
         match checked {
             Ok(latest) if latest == existing.digest => Ok(existing.checked_at(now)),

@@ -5,22 +5,24 @@
 //! images. So a node must prove that it has the cluster's login for the image's registry, unless the image is
 //! public: its registry also serves it without a login.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use wharf_image::ImageName;
 use wharf_image::formats::digest::Digest;
-use wharf_image::registry::RegistryError;
+use wharf_image::registry::{RegistryClient, RegistryError};
 
 use super::upstreams::ClusterLogin;
 use super::{ImageCache, Item, RemoteContent, records};
 use crate::error::{ApiError, Code};
 use crate::name::RepoName;
-use crate::storage::StorageError;
+use crate::storage::{Storage, StorageError};
 
-/// Timeout for asking whether a repository is still public. It is short, because the last answer can be used,
-/// and nodes wait only a few seconds before they ask the other registry themselves.
+/// Time for which a client waits for the check whether a repository is still public. It is short, because the
+/// last answer can be used. The check goes on, so that a slow registry's answer counts for later clients.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(800);
-/// Timeout for asking about a repository that is not known to be public.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the check itself.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ImageCache {
     /// Checks that a node may pull from a repository of this registry. It may if one of these is true:
@@ -84,22 +86,42 @@ impl ImageCache {
         let Some(RemoteContent { image, item: Item::Manifest(_), .. }) = content else {
             return Ok(was_public);
         };
+        let (storage, client) = (Arc::clone(&self.storage), self.upstreams.client().clone());
+        let (image, repository) = (image.clone(), repository.clone());
+        let check =
+            tokio::spawn(
+                async move { check_public(&storage, &client, &image, &repository, was_public).await },
+            );
         let limit = if was_public { RECHECK_TIMEOUT } else { CHECK_TIMEOUT };
-        // `None` sends the request without a login.
-        let anonymous_request =
-            self.upstreams.client().resolve_without_mirrors(image, /* credentials */ None);
-        let is_public = match tokio::time::timeout(limit, anonymous_request).await {
-            Ok(Ok(_)) => true,
-            // A missing tag says nothing about the repository, so the record stays as it is.
-            Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
-            Ok(Err(error)) if error.denies_image() => false,
-            _ => was_public,
-        };
-        if is_public {
-            records::set_public(&self.storage, repository, Some(now)).await?;
-        } else if was_public {
-            records::set_public(&self.storage, repository, /* checked */ None).await?;
+        match tokio::time::timeout(limit, check).await {
+            Ok(Ok(result)) => result,
+            _ => Ok(was_public),
         }
-        Ok(is_public)
     }
+}
+
+/// Asks whether a registry serves `image` without a login, and records the answer for `repository`.
+async fn check_public(
+    storage: &Storage,
+    client: &RegistryClient,
+    image: &ImageName,
+    repository: &RepoName,
+    was_public: bool,
+) -> Result<bool, StorageError> {
+    let now = SystemTime::now();
+    let anonymous_request = client.resolve_without_mirrors(image, /* credentials */ None);
+    let is_public = match tokio::time::timeout(CHECK_TIMEOUT, anonymous_request).await {
+        Ok(Ok(_)) => true,
+        // A missing tag says nothing about the repository, so the record stays as it is.
+        Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
+        Ok(Err(error)) if error.denies_image() => false,
+        // Another check may have ended meanwhile, so only a record that still exists is renewed.
+        _ => records::find_public(storage, repository).await?.is_some(),
+    };
+    if is_public {
+        records::set_public(storage, repository, Some(now)).await?;
+    } else if was_public {
+        records::set_public(storage, repository, /* checked */ None).await?;
+    }
+    Ok(is_public)
 }

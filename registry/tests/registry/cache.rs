@@ -3,6 +3,7 @@
 mod commands;
 mod members;
 mod moved_tags;
+mod public_registries;
 mod upstream;
 
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use wharf_registry::{
     CacheSettings, GarbageOptions, Limits, Location, Storage, find_recently_used, forget_unused,
 };
 
+use crate::mock::faults::Fault;
 use crate::support::{DEADLINE, Registry, assert_error, header, settings, sha256};
-use upstream::{Fault, Image, LAYER_BYTES, Upstream};
+use upstream::{Image, LAYER_BYTES, Upstream};
 
 const REPOSITORY: &str = "team/app";
 
@@ -34,7 +36,7 @@ async fn start_cache_in(dir: TempDir, cache: CacheSettings) -> Registry {
 
 fn upstream_settings(upstream: &Upstream) -> CacheSettings {
     CacheSettings {
-        upstreams: vec![upstream.addr.to_string()],
+        upstreams: vec![upstream.address.to_string()],
         tag_lifetime: Duration::ZERO,
         ..CacheSettings::default()
     }
@@ -42,7 +44,7 @@ fn upstream_settings(upstream: &Upstream) -> CacheSettings {
 
 /// Requests a manifest or blob of an upstream registry, as containerd does.
 async fn request(registry: &Registry, upstream: &Upstream, item: &str) -> Response {
-    registry.get(&format!("/v2/{REPOSITORY}/{item}?ns={}", upstream.addr)).send().await.unwrap()
+    registry.get(&format!("/v2/{REPOSITORY}/{item}?ns={}", upstream.address)).send().await.unwrap()
 }
 
 async fn read(registry: &Registry, upstream: &Upstream, item: &str) -> Vec<u8> {
@@ -77,21 +79,22 @@ async fn wait_until_stored(registry: &Registry, upstream: &Upstream, blob: &str)
 #[tokio::test]
 async fn images_are_available_after_their_registry_has_stopped() {
     let upstream = Upstream::start().await;
+    upstream.state.habits.lock().closes_connections = true;
     let image = upstream.publish(REPOSITORY, "latest", 1);
     let registry = start_cache(&upstream).await;
     pull(&registry, &upstream, "latest", &image).await;
     let expected = [
-        format!("GET {REPOSITORY}/manifests/latest"),
-        format!("GET {REPOSITORY}/manifests/{}", image.manifest),
-        format!("GET {REPOSITORY}/blobs/{}", image.config),
-        format!("GET {REPOSITORY}/blobs/{}", image.layer),
+        format!("GET /v2/{REPOSITORY}/manifests/latest"),
+        format!("GET /v2/{REPOSITORY}/manifests/{}", image.manifest),
+        format!("GET /v2/{REPOSITORY}/blobs/{}", image.config),
+        format!("GET /v2/{REPOSITORY}/blobs/{}", image.layer),
     ];
     assert_eq!(upstream.take_requests(), expected);
     // The next pull only asks for the tag.
     pull(&registry, &upstream, "latest", &image).await;
-    assert_eq!(upstream.take_requests(), [format!("HEAD {REPOSITORY}/manifests/latest")]);
+    assert_eq!(upstream.take_requests(), [format!("HEAD /v2/{REPOSITORY}/manifests/latest")]);
 
-    let addr = upstream.addr;
+    let addr = upstream.address;
     upstream.stop().await;
     // Clients that cannot name the other registry in a parameter use a longer repository name.
     let local = format!("/v2/127.0.0.1_{}/{REPOSITORY}", addr.port());
@@ -110,7 +113,7 @@ async fn clients_share_a_download_while_it_is_running() {
     let image = upstream.publish(REPOSITORY, "latest", 2);
     let registry = start_cache(&upstream).await;
     let permits = Arc::new(Semaphore::new(0));
-    upstream.set_fault(Some(Fault::Hold(Arc::clone(&permits))));
+    upstream.disturb_layer(&image, Fault::HoldSecondHalf(Arc::clone(&permits)));
     let layer = format!("blobs/{}", image.layer);
     let mut responses = join_all((0..5).map(|_| request(&registry, &upstream, &layer))).await;
     // Every client receives the first half, although the other registry has not sent the second one.
@@ -128,7 +131,7 @@ async fn clients_share_a_download_while_it_is_running() {
         content.extend(response.bytes().await.unwrap());
         assert!(content == image.layer_content);
     }
-    assert_eq!(upstream.take_requests(), [format!("GET {REPOSITORY}/{layer}")]);
+    assert_eq!(upstream.take_requests(), [format!("GET /v2/{REPOSITORY}/{layer}")]);
 
     // A burst of requests for a tag causes one request too, because rate limits count them.
     let tag = || request(&registry, &upstream, "manifests/latest");
@@ -145,9 +148,9 @@ async fn downloads_are_resumed_and_wrong_content_is_not_stored() {
     let image = upstream.publish(REPOSITORY, "latest", 3);
     let registry = start_cache(&upstream).await;
     let layer = format!("blobs/{}", image.layer);
-    upstream.set_fault(Some(Fault::Corrupt));
+    upstream.disturb_layer(&image, Fault::Corrupt);
     assert!(read(&registry, &upstream, &layer).await != image.layer_content);
-    upstream.set_fault(None);
+    upstream.state.faults.lock().clear();
     // A client that repeats its request soon may still get the wrong content.
     let deadline = Instant::now() + DEADLINE;
     while read(&registry, &upstream, &layer).await != image.layer_content {
@@ -157,7 +160,7 @@ async fn downloads_are_resumed_and_wrong_content_is_not_stored() {
     let image = upstream.publish(REPOSITORY, "latest", 4);
     let layer = format!("blobs/{}", image.layer);
     upstream.take_requests();
-    upstream.set_fault(Some(Fault::BreakOnce));
+    upstream.disturb_layer(&image, Fault::BreakOnce(LAYER_BYTES / 2));
     assert!(read(&registry, &upstream, &layer).await == image.layer_content);
     assert_eq!(upstream.take_requests().len(), 2);
 }
@@ -172,15 +175,15 @@ async fn copies_are_used_if_a_registry_limits_the_rate_but_not_if_an_image_was_d
         (response.status(), sha256(&response.bytes().await.unwrap()))
     };
     assert_eq!(latest().await, (StatusCode::OK, first.index.clone()));
-    upstream.set_fault(Some(Fault::Status(StatusCode::TOO_MANY_REQUESTS)));
+    upstream.fail_with(Some(StatusCode::TOO_MANY_REQUESTS));
     assert_eq!(latest().await, (StatusCode::OK, first.index));
     let unknown = request(&registry, &upstream, "manifests/other").await;
-    assert_error(unknown, StatusCode::BAD_GATEWAY, "UNKNOWN").await;
+    assert_error(unknown, StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS").await;
 
-    upstream.set_fault(None);
+    upstream.fail_with(None);
     let second = upstream.publish(REPOSITORY, "latest", 6);
     assert_eq!(latest().await, (StatusCode::OK, second.index.clone()));
-    upstream.set_fault(Some(Fault::Status(StatusCode::NOT_FOUND)));
+    upstream.fail_with(Some(StatusCode::NOT_FOUND));
     assert_eq!(latest().await.0, StatusCode::NOT_FOUND);
     // A digest always refers to the same content.
     let by_digest = request(&registry, &upstream, &format!("manifests/{}", second.index)).await;
@@ -205,14 +208,14 @@ async fn only_configured_registries_are_asked_with_their_own_credentials() {
 
     let dir = TempDir::new().unwrap();
     let docker_config = dir.path().join("config.json");
-    let login = json!({"auths": {upstream.addr.to_string(): {"username": "ann", "password": "secret"}}});
+    let login = json!({"auths": {upstream.address.to_string(): {"username": "ann", "password": "secret"}}});
     std::fs::write(&docker_config, login.to_string()).unwrap();
     let cache = CacheSettings { docker_config: Some(docker_config), ..upstream_settings(&upstream) };
     let registry = start_cache_in(dir, cache).await;
     pull(&registry, &upstream, "latest", &image).await;
 
     // The copies cannot be replaced.
-    let repository = format!("127.0.0.1_{}/{REPOSITORY}", upstream.addr.port());
+    let repository = format!("127.0.0.1_{}/{REPOSITORY}", upstream.address.port());
     let pushed = registry.put_manifest(&repository, "latest", "application/json", &json!({})).await;
     assert_error(pushed, StatusCode::FORBIDDEN, "DENIED").await;
     // Clients learn this before they upload layers.
@@ -229,7 +232,7 @@ async fn images_are_deleted_when_they_are_not_used_any_more() {
     let unused_for = Duration::from_secs(30 * 24 * 3600);
     let now = SystemTime::now();
     // From now on, only copies in the cache can be read.
-    upstream.set_fault(Some(Fault::Status(StatusCode::SERVICE_UNAVAILABLE)));
+    upstream.fail_with(Some(StatusCode::SERVICE_UNAVAILABLE));
 
     let location = Location::Directory(registry.dir.path().to_owned());
     let storage = Storage::open_shared(&location, Limits::default()).await.unwrap();

@@ -13,6 +13,9 @@ mod garbage;
 mod hostile;
 mod management;
 mod manifests;
+#[path = "../../../crates/image/tests/image/support/registry/mod.rs"]
+#[allow(dead_code, reason = "the tests of images own this module")]
+mod mock;
 mod operations;
 mod power;
 mod pull;

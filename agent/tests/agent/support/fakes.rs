@@ -356,7 +356,7 @@ impl ImageSource for FakeImages {
     }
 
     async fn resolve(&self, _: &str) -> Result<ResolvedTag, ImageError> {
-        Ok(ResolvedTag { digest: Digest::of(b"image"), is_unconfirmed: false })
+        Ok(ResolvedTag { digest: Digest::of(b"image"), is_unconfirmed: false, is_rate_limited: false })
     }
 
     async fn probe_digest(&self, name: &str) -> Result<Digest, ImageError> {

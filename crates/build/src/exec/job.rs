@@ -176,7 +176,7 @@ impl BuildState {
         platform: &Platform,
         options: &PullOptions,
     ) -> Result<ImageName> {
-        if name.digest().is_some() || Platform::host().match_score(platform).is_some() {
+        if name.digest().is_some() || Platform::host().includes(platform) {
             return Ok(name);
         }
         let images = &self.images;

@@ -62,7 +62,7 @@ pub(super) struct StepResult {
 }
 
 /// Converts the error of the instruction in `line`. Keeps the exit code of a failed command, and marks the
-/// error as transient if a registry was unreachable.
+/// error as transient if a registry was unreachable or has limited the rate.
 fn describe_failure(line: usize, error: &anyhow::Error) -> DockerfileError {
     let exit_code = error.downcast_ref::<run_step::CommandFailed>().map(|failed| failed.0);
     let registry_error = match error.downcast_ref::<PullError>() {
@@ -70,7 +70,7 @@ fn describe_failure(line: usize, error: &anyhow::Error) -> DockerfileError {
         Some(PullError::Undelivered { registry, .. }) => Some(&**registry),
         _ => error.downcast_ref::<RegistryError>(),
     };
-    let is_transient = matches!(registry_error, Some(RegistryError::Unreachable { .. }));
+    let is_transient = registry_error.is_some_and(RegistryError::is_transient);
     DockerfileError { exit_code, is_transient, ..DockerfileError::new(line, error) }
 }
 

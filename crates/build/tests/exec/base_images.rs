@@ -5,7 +5,7 @@ use std::fs;
 use wharf_build::exec::Container;
 use wharf_image::Credentials;
 
-use super::registry::Registry;
+use super::registry::{Registry, public::PublicRegistry};
 use super::support::{BuildTest, new_spec, text};
 
 /// Stands for the command of each `RUN` instruction. Creates a file with the name of the command.
@@ -21,7 +21,7 @@ async fn missing_layers_are_downloaded_with_the_credentials_of_the_build() {
     let publisher = BuildTest::new(create_file);
     let published = publisher.build(new_spec("FROM scratch\nRUN first\n")).await.unwrap();
     publisher.builder.push(&published, &base, None).await.unwrap();
-    registry.require_login();
+    registry.require_password("user", "password");
 
     let test = BuildTest::new(create_file);
     let mut spec = new_spec(&format!("FROM {base}\nRUN second\n"));
@@ -34,4 +34,14 @@ async fn missing_layers_are_downloaded_with_the_credentials_of_the_build() {
     assert!(content.remove(&layer).unwrap());
     test.builder.fetch_missing_blobs(&built).await.unwrap();
     assert!(content.contains(&layer));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rate_limit_for_the_base_image_is_reported_with_its_remedy() {
+    let registry = PublicRegistry::start().await;
+    registry.limit_rate(/* seconds */ 21_600);
+    let base = registry.front.name("base:1");
+    let failed = BuildTest::new(create_file).build(new_spec(&format!("FROM {base}\nRUN x\n"))).await;
+    let error = failed.map(drop).unwrap_err();
+    assert!(error.contains(&format!("wharf login {}", base.registry())), "{error}");
 }

@@ -70,9 +70,9 @@ async fn caches_of_buildkit_are_named_as_such() {
     let old = registry.name("cache:old");
     let new = registry.name("cache:new");
     let index = json!({"schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [layer, config]});
-    registry.insert_manifest(&old, media_type::OCI_INDEX, &index);
+    registry.insert_manifest("cache", "old", media_type::OCI_INDEX, &index.to_string());
     let manifest = json!({"schemaVersion": 2, "mediaType": media_type::OCI_MANIFEST, "config": config, "layers": [layer]});
-    registry.insert_manifest(&new, media_type::OCI_MANIFEST, &manifest);
+    registry.insert_manifest("cache", "new", media_type::OCI_MANIFEST, &manifest.to_string());
     for name in [old, new] {
         let test = BuildTest::new(create_file);
         test.build(new_spec_with_cache(&name)).await.unwrap();

@@ -11,6 +11,8 @@ mod git_server;
 mod limits;
 mod mounts;
 mod platforms;
+#[path = "../../../image/tests/image/support/registry/mod.rs"]
+#[allow(dead_code, reason = "the tests of images own this module")]
 mod registry;
 mod ssh;
 mod support;

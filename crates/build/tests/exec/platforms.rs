@@ -66,7 +66,7 @@ COPY --from=compiler /output /
         let found = client.inspect(&name, platform, None).await.unwrap();
         assert_eq!((found.target.digest, found.descriptor.digest), (built.target.digest, entry.digest));
         assert_eq!(found.config.architecture, platform.architecture);
-        assert!(registry.has_blob(&found.manifest.layers[0].digest));
+        assert!(registry.state.blobs.lock().contains_key(&found.manifest.layers[0].digest));
     }
 }
 

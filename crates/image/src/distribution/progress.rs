@@ -20,6 +20,8 @@ pub enum ProgressEvent {
         /// it counts too.
         bytes: u64,
     },
+    /// The image is used, but something about it is doubtful.
+    Warning(String),
     /// The state of a layer has changed.
     Layer {
         /// Digest of the compressed blob.

@@ -14,6 +14,7 @@ mod active;
 mod documents;
 mod download;
 mod layers;
+mod platforms;
 
 use std::sync::Arc;
 
@@ -114,12 +115,10 @@ pub enum PullError {
 impl PullError {
     /// Returns whether a later attempt may succeed without any changes on this node.
     pub fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            PullError::Registry(RegistryError::Unreachable { .. })
-                | PullError::Undelivered { .. }
-                | PullError::Stopped
-        )
+        match self {
+            PullError::Registry(error) => error.is_transient(),
+            other => matches!(other, PullError::Undelivered { .. } | PullError::Stopped),
+        }
     }
 }
 
@@ -196,8 +195,8 @@ impl Pull {
     /// Tries the sources in order: the mirrors, and last the registry itself. The outcomes for a source are:
     ///
     /// * A mirror fails with a `RegistryError`: the next source is tried.
-    /// * The registry is unreachable, or lacks an image that is requested by its digest: the neighbours are
-    ///   tried, unless a mirror has denied access to the image.
+    /// * The registry is unreachable, limits the rate, or lacks an image that is requested by its digest: the
+    ///   neighbours are tried, unless a mirror has denied access to the image.
     /// * Anything else, including success, is the result of the pull.
     ///
     /// `check_tag` is set for `PullPolicy::Always`. A local image of this name may then exist, and is kept if
@@ -208,6 +207,7 @@ impl Pull {
         let mut sources = images.registry().list_sources(&self.name).into_iter().peekable();
         let callers_credentials = self.credentials.take();
         let mut has_mirror_denied_access = false;
+        let mut mirror_error = None;
         while let Some(source) = sources.next() {
             let is_mirror = source.registry() != self.name.registry();
             // The caller's credentials are only for the registry itself, not for its mirrors.
@@ -222,12 +222,16 @@ impl Pull {
                     let mirror = self.source.registry();
                     tracing::info!(mirror, image = self.name.familiar(), %error, "mirror failed, trying the next source");
                     has_mirror_denied_access |= matches!(error, RegistryError::Unauthorized { .. });
+                    mirror_error = Some(error);
                 }
                 // Neighbours must not supply an image to which a mirror has denied access.
                 Err(PullError::Registry(error))
                     if !has_mirror_denied_access && self.can_neighbours_replace_registry(&error) =>
                 {
-                    return self.pull_without_registry(error, check_tag).boxed().await;
+                    return self
+                        .pull_without_registry(error.or_limit_of(mirror_error), check_tag)
+                        .boxed()
+                        .await;
                 }
                 outcome => return outcome,
             }
@@ -239,11 +243,10 @@ impl Pull {
     /// Returns whether the whole image may come from neighbours after this error of the registry.
     fn can_neighbours_replace_registry(&self, error: &RegistryError) -> bool {
         match error {
-            RegistryError::Unreachable { .. } => true,
             // A registry that has lost its data is treated like an unreachable one. This is safe only for a
             // name with a digest, which means the same image everywhere.
             RegistryError::NotFound { .. } => self.name.digest().is_some(),
-            _ => false,
+            other => other.is_transient(),
         }
     }
 
@@ -306,12 +309,8 @@ impl Pull {
                 Document::Manifest(manifest) => break (fetched.descriptor, manifest),
                 Document::Index(index) => search.add_index(&index),
             }
-            let Some(entry) = search.next_entry() else {
-                return Err(PullError::WrongPlatform {
-                    name: self.name.familiar(),
-                    wanted: self.platform.clone(),
-                    available: search.available_platforms(),
-                });
+            let Some(entry) = self.choose_entry(&mut search) else {
+                return Err(self.reject_index(search.available_platforms()));
             };
             if let Some(image) = self.reuse_local_image(&entry.digest, &target).await? {
                 return Ok(image);
@@ -324,21 +323,28 @@ impl Pull {
         if let Some(image) = self.reuse_local_image(&descriptor.digest, &target).await? {
             return Ok(image);
         }
-        self.fetch_content(target, descriptor, *manifest, pinned).await
+        self.fetch_content(target, descriptor, *manifest, search.listed_platform(), pinned).await
     }
 
     /// Downloads the configuration and the layers of a manifest, and stores the image record. `target` is the
     /// digest that the name resolves to: an index or the manifest itself. `descriptor` describes the
-    /// manifest.
+    /// manifest, and `listed` is the platform for which an index lists it.
     async fn fetch_content(
         &self,
         target: Digest,
         descriptor: Descriptor,
         manifest: Manifest,
+        listed: Option<&Platform>,
         mut pinned: PinGuard,
     ) -> PullResult {
         pinned.add(manifest.layers.iter().map(|l| l.digest).chain([manifest.config.digest]));
         let config = self.fetch_config(target, descriptor.digest, &manifest).await?;
+        // Some old tools name no architecture. Such an image is assumed to fit.
+        let configured = config.platform().unwrap_or_else(|| self.platform.clone());
+        let Some(platform) = self.accept_platform(&configured, listed) else {
+            let (name, wanted) = (self.name.familiar(), self.platform.clone());
+            return Err(PullError::WrongPlatform { name, wanted, available: vec![configured] });
+        };
         // A chain ID identifies a layer together with all layers below it. Snapshots are stored under it.
         let chain_ids = config.chain_ids();
         pinned.add(chain_ids.iter().copied());
@@ -358,7 +364,7 @@ impl Pull {
             .await?;
         let record = ImageRecord {
             target,
-            platform: config.platform().unwrap_or_else(|| self.platform.clone()),
+            platform,
             unpacked: self.inner().snapshots.is_some(),
             // An image that was pulled with neighbours can be downloaded by them in turn.
             is_offered: self.sharing.is_some(),
@@ -379,7 +385,7 @@ impl Pull {
         Ok(stored)
     }
 
-    /// Returns the image configuration, after checking it against the manifest and the platform.
+    /// Returns the image configuration, after checking it against the manifest.
     async fn fetch_config(
         &self,
         target: Digest,
@@ -399,17 +405,7 @@ impl Pull {
             }
         };
         let config_error = |cause| PullError::BadConfig { name: self.name.familiar(), cause };
-        let config = ConfigFile::parse_for_manifest(&bytes, manifest.layers.len()).map_err(config_error)?;
-        match config.platform() {
-            Some(platform) if self.platform.match_score(&platform).is_none() => {
-                Err(PullError::WrongPlatform {
-                    name: self.name.familiar(),
-                    wanted: self.platform.clone(),
-                    available: vec![platform],
-                })
-            }
-            _ => Ok(config),
-        }
+        ConfigFile::parse_for_manifest(&bytes, manifest.layers.len()).map_err(config_error)
     }
 
     /// Looks for a complete local image, under any name, whose manifest or index has the digest `manifest`.

@@ -1,5 +1,7 @@
 //! Platforms of images and machines, such as `linux/amd64`, and how well they match.
 
+mod processor;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -77,12 +79,41 @@ impl Platform {
 
     /// Returns how well an image for the platform `image` runs on this platform; higher is better. Returns
     /// none if it does not run.
+    ///
+    /// `linux/amd64` and `linux/arm64` also stand for newer processors, whose variants come directly after
+    /// the plain one, the oldest first. So machines with different processors choose the same image.
     pub fn match_score(&self, image: &Platform) -> Option<u32> {
-        let image = image.clone().normalized();
-        let position =
-            self.clone().normalized().fallbacks().iter().position(|fallback| *fallback == image)?;
-        // The first fallback is the best match, so it gets the highest score.
-        u32::try_from(position).ok().map(|position| u32::MAX - position)
+        let (own, image) = (self.clone().normalized(), image.clone().normalized());
+        let rank = match own.fallbacks().iter().position(|fallback| *fallback == image) {
+            Some(position) => u32::try_from(position).ok()? << 16,
+            None if own.variant.is_none() && own == (Platform { variant: None, ..image.clone() }) => {
+                let version = image.variant.as_deref().and_then(parse_version)?;
+                u32::from(u16::from_be_bytes([version.0, version.1]))
+            }
+            None => return None,
+        };
+        Some(u32::MAX - rank)
+    }
+
+    /// Returns whether a processor of exactly this variant runs an image for the platform `image`.
+    pub fn includes(&self, image: &Platform) -> bool {
+        self.fallbacks().contains(&image.clone().normalized())
+    }
+
+    /// Decides as which platform an image counts that was chosen for this one, or returns none if it does not
+    /// fit. `configured` is what its configuration names, and `listed` what its entry in an index names.
+    ///
+    /// Cross builds often leave the builder's architecture or variant in the configuration. So, as in Docker,
+    /// the index is trusted, and a variant alone is no reason for a refusal.
+    pub(crate) fn accept(&self, configured: &Platform, listed: Option<&Platform>) -> Option<Platform> {
+        if self.match_score(configured).is_some() {
+            return Some(configured.clone());
+        }
+        if configured.os != self.os {
+            return None;
+        }
+        let by_architecture = || (configured.architecture == self.architecture).then(|| self.clone());
+        listed.map(|listed| listed.clone().normalized()).or_else(by_architecture)
     }
 
     /// Returns the platforms whose images run on this platform, best first. These are the platforms that
@@ -202,7 +233,8 @@ mod tests {
             }
         };
         let arm = ["linux/arm64", "linux/arm/v8", "linux/arm/v7", "linux/arm/v6", "linux/arm/v5"];
-        order("linux/arm64", &arm, &["linux/arm64/v8.1", "linux/arm64/v9", "linux/amd64"]);
+        order("linux/arm64", &arm, &["linux/amd64", "linux/amd64/v2"]);
+        order("linux/arm64", &["linux/arm64", "linux/arm64/v8.1", "linux/arm64/v9", "linux/arm/v8"], &[]);
         order(
             "linux/arm64/v8.2",
             &["linux/arm64/v8.2", "linux/arm64/v8.1", "linux/arm64", "linux/arm/v8"],
@@ -213,7 +245,11 @@ mod tests {
             &["linux/arm64/v9.1", "linux/arm64/v9", "linux/arm64/v8.6", "linux/arm64/v8", "linux/arm/v7"],
             &["linux/arm64/v8.7"],
         );
-        order("linux/amd64", &["linux/amd64", "linux/386"], &["linux/amd64/v2", "linux/arm64"]);
+        order(
+            "linux/amd64",
+            &["linux/amd64", "linux/amd64/v2", "linux/amd64/v3", "linux/386"],
+            &["linux/arm64"],
+        );
         order("linux/amd64/v3", &["linux/amd64/v3", "linux/amd64/v2", "linux/amd64", "linux/386"], &[]);
         order("linux/386", &["linux/386"], &["linux/amd64"]);
     }

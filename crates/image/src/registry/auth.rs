@@ -74,6 +74,8 @@ pub(super) enum Access {
     Catalog,
     /// Check the credentials only.
     Login,
+    /// Pull from this origin, to which the registry has redirected.
+    Redirected(String),
 }
 
 impl Access {
@@ -83,7 +85,9 @@ impl Access {
     fn scopes(&self, repository: &str, challenge: Option<&str>) -> Vec<String> {
         let scope = |repository: &str, actions: &str| format!("repository:{repository}:{actions}");
         let needed = match self {
-            Access::Pull => vec![scope(repository, "pull")],
+            // The repository may have another name at the other host.
+            Access::Redirected(_) if challenge.is_some_and(|scopes| !scopes.trim().is_empty()) => Vec::new(),
+            Access::Pull | Access::Redirected(_) => vec![scope(repository, "pull")],
             Access::Push => vec![scope(repository, "pull,push")],
             Access::Mount(from) => vec![scope(repository, "pull,push"), scope(from, "pull")],
             // Registries have different names for this action, so the scope in the challenge is used.

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use reqwest::{Client, ClientBuilder, NoProxy, Proxy, redirect};
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy};
 
+use crate::registry::name_lookups::NameLookups;
 use crate::registry::tls::ClientCertificate;
-use crate::registry::{RegistryOptions, tls};
+use crate::registry::{RegistryOptions, redirects, tls};
 
 /// Hosts that are this machine, in the format of `NO_PROXY`.
 const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
-/// Maximum number of redirects that a request follows.
-const MAX_REDIRECTS: usize = 10;
 
 /// HTTP clients with the same settings except for timeouts.
 pub(super) struct Clients {
@@ -28,13 +27,16 @@ pub(super) fn build_clients(
     options: &RegistryOptions,
     certificate: Arc<ClientCertificate>,
     sends_certificate: bool,
+    names: Arc<NameLookups>,
 ) -> Result<Clients> {
     if let Some(identity) = &options.identity {
         certificate.initialize(identity)?;
     }
     let tls = tls::build_client_config(&options.extra_roots, certificate, sends_certificate)?;
-    let default = create_client_builder(options, tls.clone()).read_timeout(options.read_timeout);
-    let upload = create_client_builder(options, tls);
+    let default = create_client_builder(options, tls.clone())
+        .dns_resolver(names.clone())
+        .read_timeout(options.read_timeout);
+    let upload = create_client_builder(options, tls).dns_resolver(names);
     // Limits the time without an acknowledgement of sent data. It is long, because registries stop reading
     // for some time while they store data. Other systems lack this option, and use their own limit.
     #[cfg(target_os = "linux")]
@@ -43,16 +45,6 @@ pub(super) fn build_clients(
 }
 
 fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -> ClientBuilder {
-    let redirect_policy = redirect::Policy::custom(|attempt| {
-        let from_tls = attempt.previous().iter().any(|url| url.scheme() == "https");
-        if attempt.previous().len() > MAX_REDIRECTS {
-            attempt.error("too many redirects")
-        } else if from_tls && attempt.url().scheme() != "https" {
-            attempt.error("it redirects from HTTPS to plain HTTP")
-        } else {
-            attempt.follow()
-        }
-    });
     // By default, reqwest uses the environment's proxies, even for loopback addresses. `no_proxy` turns that
     // off, and the proxies are added again below, with an exception for this machine.
     let mut builder = wharf_tls::http::prepare_client(tls).no_proxy();
@@ -68,7 +60,7 @@ fn create_client_builder(options: &RegistryOptions, tls: rustls::ClientConfig) -
         .user_agent(concat!("wharf/", env!("CARGO_PKG_VERSION")))
         .connect_timeout(options.connect_timeout)
         .pool_idle_timeout(Duration::from_secs(15))
-        .redirect(redirect_policy)
+        .redirect(redirects::create_policy())
 }
 
 /// Returns the proxies that the environment defines, in the order in which they are tried. This machine is

@@ -2,7 +2,8 @@
 
 use std::error::Error as _;
 use std::time::Duration;
-use wharf_units::text::clean_output_line;
+use wharf_tls::NO_SYSTEM_ROOTS;
+use wharf_units::text::{clean_output_line, quote_word};
 
 use reqwest::StatusCode;
 use thiserror::Error;
@@ -33,6 +34,9 @@ pub enum RegistryError {
     /// Connections fail or time out, after all retries.
     #[error("registry {registry} is unreachable ({attempts} attempts): {cause}")]
     Unreachable { registry: String, attempts: u32, cause: String },
+    /// The registry has answered with status 429, after all retries.
+    #[error("registry {registry} has a rate limit, which is used up{}; wait, or raise it with a login, which is docker login on your own computer. For all nodes, run: wharf login {}", format_detail(.detail), quote_word(registry))]
+    RateLimited { registry: String, detail: String },
     /// The TLS handshake fails: one side does not trust the other's certificate, or the registry does not
     /// support TLS.
     #[error("cannot establish a TLS connection to registry {registry}: {cause}{}", find_tls_advice(cause))]
@@ -65,6 +69,22 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
+    /// Returns whether the registry cannot serve this machine now, but may later. Other places, such as
+    /// mirrors, may then be asked in its place.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, RegistryError::Unreachable { .. } | RegistryError::RateLimited { .. })
+    }
+
+    /// Returns this error of a registry, or the rate limit that its mirror has reported. A machine that
+    /// cannot reach the registry depends on the mirror, so the limit is what the user can change.
+    pub(crate) fn or_limit_of(self, mirror_error: Option<RegistryError>) -> Self {
+        match (self, mirror_error) {
+            (RegistryError::Unreachable { .. }, Some(limit @ RegistryError::RateLimited { .. })) => limit,
+            (error, _) => error,
+        }
+    }
+
     /// Returns whether the registry has given a definite negative answer, which a retry would repeat: the
     /// image does not exist, is not accessible, or has an invalid manifest. Returns false if the registry is
     /// unreachable or overloaded, because that says nothing about the image.
@@ -107,6 +127,7 @@ const TLS_PROBLEMS: [(&str, &str); 5] = [
 pub(super) const NO_TLS: &str = "received corrupt message";
 
 fn find_tls_advice(cause: &str) -> String {
+    // On a machine without CA certificates, the cause itself has the advice.
     let advice = TLS_PROBLEMS.iter().find(|(error_text, _)| cause.contains(error_text));
     advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default()
 }
@@ -118,6 +139,8 @@ pub(super) enum Failure {
     Transient(String),
     /// Transient failure, with the time to wait that the registry requested.
     RetryAfter(String, Duration),
+    /// Status 429, with the registry's message and the time to wait that it requested, which may be zero.
+    RateLimited(String, Duration),
     /// Permanent failure.
     Permanent(PermanentFailure),
 }
@@ -125,7 +148,15 @@ pub(super) enum Failure {
 /// Permanent failure of a request.
 #[derive(Debug)]
 pub(super) enum PermanentFailure {
-    Status { status: StatusCode, detail: String, with_credentials: bool },
+    Status {
+        status: StatusCode,
+        detail: String,
+        with_credentials: bool,
+    },
+    /// The rate limit lasts for longer than the caller can wait. The text is the registry's message.
+    RateLimited(String),
+    /// The lookup of a host's name has failed, and has taken too long to repeat it.
+    NoAddress(String),
     Tls(String),
     Protocol(String),
     Setup(String),
@@ -136,7 +167,9 @@ impl From<reqwest::Error> for Failure {
         let cause = find_innermost_cause(&e);
         if e.is_builder() {
             Failure::Permanent(PermanentFailure::Protocol(cause))
-        } else if TLS_PROBLEMS.iter().any(|(error_text, _)| cause.contains(error_text)) {
+        } else if cause.contains(NO_SYSTEM_ROOTS)
+            || TLS_PROBLEMS.iter().any(|(error_text, _)| cause.contains(error_text))
+        {
             Failure::Permanent(PermanentFailure::Tls(cause))
         } else if e.is_redirect() {
             Failure::Permanent(PermanentFailure::Protocol(format!("invalid redirect: {cause}")))
@@ -156,17 +189,24 @@ fn find_innermost_cause(e: &reqwest::Error) -> String {
 }
 
 impl Failure {
-    /// Converts the last failure of a request for the image `name` into the public error. A transient failure
-    /// becomes `Unreachable`, the only variant that shows the number of `attempts`.
+    /// Converts the last failure of a request for the image `name` into the public error. `Unreachable` is
+    /// the only variant that shows the number of `attempts`.
     pub(super) fn into_error(self, name: &ImageName, attempts: u32) -> RegistryError {
         let registry = name.registry().to_owned();
         let failure = match self {
             Failure::Transient(cause) | Failure::RetryAfter(cause, _) => {
                 return RegistryError::Unreachable { registry, attempts, cause };
             }
+            Failure::RateLimited(detail, _) => PermanentFailure::RateLimited(detail),
             Failure::Permanent(failure) => failure,
         };
         match failure {
+            // The cluster's cache passes on the limit of the registry behind it, which needs the login.
+            PermanentFailure::RateLimited(detail) => match name.upstream() {
+                Some(upstream) => RegistryError::RateLimited { registry: upstream.to_owned(), detail },
+                None => RegistryError::RateLimited { registry, detail },
+            },
+            PermanentFailure::NoAddress(cause) => RegistryError::Unreachable { registry, attempts, cause },
             PermanentFailure::Tls(cause) => RegistryError::Tls { registry, cause },
             PermanentFailure::Protocol(what) => RegistryError::Protocol { registry, what },
             PermanentFailure::Setup(what) => RegistryError::Setup(what),

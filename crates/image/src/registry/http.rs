@@ -4,6 +4,7 @@
 //!   failover of the cluster's registry, or through a tunnel (a proxy for a registry that this machine cannot
 //!   reach directly).
 //! * `send_once` makes one attempt. After a 401 response, it obtains a token and repeats the request.
+//!   `redirects` continues at other hosts, and `name_lookups` bears with a slow name server.
 //! * `send` and `with_retries` retry transient failures with exponential backoff.
 //! * `check_response` classifies a response as success, transient failure or permanent failure.
 
@@ -20,7 +21,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use parking_lot::{Mutex, RwLock};
 use reqwest::header::{CONTENT_LENGTH, HeaderMap, HeaderName, RETRY_AFTER};
-use reqwest::{Client, Method, Response, StatusCode};
+use reqwest::{Client, Method, Response, StatusCode, Url};
 use tokio::sync::OnceCell;
 
 use crate::formats::reference::ImageName;
@@ -28,6 +29,7 @@ use crate::registry::auth::{Access, Authorization, Credentials, PlainHttp, Token
 use crate::registry::body::RequestBody;
 use crate::registry::clients::{Clients, build_clients};
 use crate::registry::error::{Failure, NO_TLS, PermanentFailure, RegistryError, parse_error_message};
+use crate::registry::name_lookups::{NameLookups, repeat_after_slow_lookups};
 use crate::registry::tls::ClientCertificate;
 use crate::registry::{RegistryOptions, RegistrySettings};
 
@@ -38,7 +40,9 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum of this delay. A delay that the registry requests is added to it.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum time that a registry can request before a retry. If it requests more, the request fails.
-const MAX_REQUESTED_DELAY: Duration = Duration::from_secs(90);
+pub(super) const MAX_REQUESTED_DELAY: Duration = Duration::from_secs(90);
+/// The same for a rate limit, if the caller has a deadline. It should learn of the limit, not of a timeout.
+pub(super) const SHORT_REQUESTED_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for detecting whether a registry on this machine supports TLS.
 const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,7 +52,8 @@ pub(super) struct Http {
     pub(super) settings: Arc<RwLock<RegistrySettings>>,
     /// Set if the registry logins that the cluster has distributed (`settings.logins`) must not be used.
     pub(super) ignores_logins: bool,
-    tokens: Tokens,
+    pub(super) tokens: Tokens,
+    pub(super) names: Arc<NameLookups>,
     /// Built for the first request.
     clients: OnceCell<Clients>,
     pub(super) certificate: Arc<ClientCertificate>,
@@ -65,11 +70,20 @@ pub(super) struct RequestSpec {
     pub headers: Vec<(HeaderName, String)>,
     pub body: Option<RequestBody>,
     pub access: Access,
+    /// Longest wait for the end of a rate limit.
+    pub max_delay: Duration,
 }
 
 impl RequestSpec {
     pub(super) fn new(method: Method, url: String) -> Self {
-        RequestSpec { method, url, headers: Vec::new(), body: None, access: Access::Pull }
+        RequestSpec {
+            method,
+            url,
+            headers: Vec::new(),
+            body: None,
+            access: Access::Pull,
+            max_delay: MAX_REQUESTED_DELAY,
+        }
     }
 }
 
@@ -80,6 +94,7 @@ impl Http {
             settings: Arc::default(),
             ignores_logins: false,
             tokens,
+            names: Arc::default(),
             clients: OnceCell::new(),
             certificate: Arc::default(),
             sends_certificate: true,
@@ -177,11 +192,12 @@ impl Http {
         let options = self.options.clone();
         let certificate = self.certificate.clone();
         let sends_certificate = self.sends_certificate;
+        let names = self.names.clone();
         self.clients
             .get_or_try_init(async || {
                 // Reading the system's certificates takes time.
                 let built = tokio::task::spawn_blocking(move || {
-                    build_clients(&options, certificate, sends_certificate)
+                    build_clients(&options, certificate, sends_certificate, names)
                 })
                 .await;
                 built.unwrap_or_else(|_| Err(anyhow::anyhow!("the setup was interrupted")))
@@ -233,7 +249,7 @@ impl Http {
         failure: Failure,
     ) -> Option<RegistryError> {
         let requested_delay = match &failure {
-            Failure::RetryAfter(_, retry_delay) => *retry_delay,
+            Failure::RetryAfter(_, retry_delay) | Failure::RateLimited(_, retry_delay) => *retry_delay,
             _ => Duration::ZERO,
         };
         let is_permanent = matches!(failure, Failure::Permanent(_)) || requested_delay > MAX_REQUESTED_DELAY;
@@ -266,66 +282,100 @@ impl Http {
         error
     }
 
-    /// Makes one attempt. It sends the request with the cached authorization, if any. After a 401 response,
-    /// it answers the registry's challenge, and sends the request a second time.
+    /// Makes one attempt.
     pub(super) async fn send_once(
         &self,
         name: &ImageName,
         credentials: Option<&Credentials>,
         spec: &RequestSpec,
     ) -> Result<Response, Failure> {
-        let client = self.client().await?;
+        let attempt = || self.send_authorized(name, credentials, spec).boxed();
+        // A part of a body may have arrived, so only the caller knows how to repeat its request.
+        let sent =
+            if spec.body.is_some() { attempt().await } else { repeat_after_slow_lookups(attempt).await };
+        sent.map_err(|failure| match failure {
+            Failure::RateLimited(detail, delay) if delay > spec.max_delay => {
+                Failure::Permanent(PermanentFailure::RateLimited(detail))
+            }
+            other => other,
+        })
+    }
+
+    /// Sends a request with the cached authorization, if any. After a 401 response, it answers the registry's
+    /// challenge, and sends the request a second time.
+    async fn send_authorized(
+        &self,
+        name: &ImageName,
+        credentials: Option<&Credentials>,
+        spec: &RequestSpec,
+    ) -> Result<Response, Failure> {
+        // The scheme and host are determined again for each attempt, because another replica may have become
+        // the registry's primary. So only the rest is taken from the URL: `https://HOST/v2/a?b` gives
+        // `v2/a?b`.
+        let path_and_query = spec.url.splitn(4, '/').nth(3);
+        let url = match path_and_query {
+            Some(path) => format!("{}/{path}", self.base_url(name.registry()).await),
+            None => spec.url.clone(),
+        };
+        let origin = Url::parse(&url).ok().map(|url| url.origin());
+        let is_from_registry = |response: &Response| origin == Some(response.url().origin());
         let cached = self.tokens.get(name, &spec.access, credentials);
-        let mut response = self.transmit(spec, Some(name), cached.as_ref()).await?;
-        if response.status() == StatusCode::UNAUTHORIZED {
-            // If a registry is accessed over plain HTTP, its token server may use plain HTTP too.
-            let is_used_by_registry = self.base_url(name.registry()).await.starts_with("http:");
-            let hosts = self.options.plain_http.union(&self.settings.read().plain_http).cloned().collect();
-            let plain_http = PlainHttp { is_used_by_registry, hosts };
-            let renewed = self
-                .tokens
-                .authorize(client, name, &spec.access, credentials, response.headers(), &plain_http)
-                .await?;
+        let mut response = self.transmit(spec, &url, Some(name), cached.as_ref()).await?;
+        if response.status() == StatusCode::UNAUTHORIZED && is_from_registry(&response) {
+            let renewed = self.authorize(name, &spec.access, credentials, response.headers()).await?;
             // Repeating the request with the authorization that was just refused would be useless.
             if let Some(renewed) = renewed
                 && cached.as_ref() != Some(&renewed)
             {
-                response = self.transmit(spec, Some(name), Some(&renewed)).await?;
+                response = self.transmit(spec, &url, Some(name), Some(&renewed)).await?;
             }
         }
-        self.check(response, credentials.is_some()).await
+        if is_from_registry(&response) {
+            return self.check(response, credentials.is_some()).await;
+        }
+        let response = self.follow_redirects(name, spec, response).boxed().await?;
+        self.check(response, /* with_credentials */ false).await
+    }
+
+    /// Answers the challenge in the `headers` of a 401 response.
+    pub(super) async fn authorize(
+        &self,
+        name: &ImageName,
+        access: &Access,
+        credentials: Option<&Credentials>,
+        headers: &HeaderMap,
+    ) -> Result<Option<Authorization>, Failure> {
+        let client = self.client().await?;
+        // If a registry is accessed over plain HTTP, its token server may use plain HTTP too.
+        let is_used_by_registry = self.base_url(name.registry()).await.starts_with("http:");
+        let hosts = self.options.plain_http.union(&self.settings.read().plain_http).cloned().collect();
+        let plain_http = PlainHttp { is_used_by_registry, hosts };
+        self.tokens.authorize(client, name, access, credentials, headers, &plain_http).await
     }
 
     /// Sends a request to another server than the registry, and checks the response.
     pub(super) async fn send_without_credentials(&self, spec: &RequestSpec) -> Result<Response, Failure> {
-        let response = self.transmit(spec, /* image */ None, /* authorization */ None).await?;
+        let response = self.transmit(spec, &spec.url, /* image */ None, /* authorization */ None).await?;
         self.check(response, /* with_credentials */ false).await
     }
 
-    /// Sends a request with the given authorization, and returns the response whatever its status. `image` is
-    /// the image in whose registry the URL lies, or `None` for a request to another server.
-    async fn transmit(
+    /// Sends a request to `url` with the given authorization, and returns the response whatever its status.
+    /// `image` is the image in whose registry the URL lies, or `None` for a request to another server.
+    pub(super) async fn transmit(
         &self,
         spec: &RequestSpec,
+        url: &str,
         image: Option<&ImageName>,
         authorization: Option<&Authorization>,
     ) -> Result<Response, Failure> {
         let clients = self.clients().await?;
         let client = if spec.body.is_some() { &clients.upload } else { &clients.default };
-        // The scheme and host are determined again for each attempt, because another replica may have become
-        // the registry's primary. So only the rest is taken from the URL: `https://HOST/v2/a?b` gives
-        // `v2/a?b`.
-        let path_and_query = spec.url.splitn(4, '/').nth(3);
-        let url = match (image, path_and_query) {
-            (Some(name), Some(path)) => format!("{}/{path}", self.base_url(name.registry()).await),
-            _ => spec.url.clone(),
-        };
-        let mut request = client.request(spec.method.clone(), &url);
+        let mut request = client.request(spec.method.clone(), url);
         for (key, value) in &spec.headers {
             request = request.header(key, value);
         }
         // The cluster's registry needs a further header for private images, see `node_rights.rs`.
-        if let Some((key, value)) = image.and_then(|name| self.find_permission_header(name, &url)) {
+        if let Some((key, value)) = image.and_then(|name| self.find_permission_header(name, url)) {
             request = request.header(key, value);
         }
         if let Some(authorization) = authorization {
@@ -349,8 +399,8 @@ impl Http {
     }
 
     /// Returns whether a URL belongs to the registry. Credentials are not sent to other hosts.
-    pub(super) async fn is_registry_url(&self, name: &ImageName, url: &reqwest::Url) -> bool {
-        let base = reqwest::Url::parse(&self.base_url(name.registry()).await);
+    pub(super) async fn is_registry_url(&self, name: &ImageName, url: &Url) -> bool {
+        let base = Url::parse(&self.base_url(name.registry()).await);
         base.is_ok_and(|base| base.origin() == url.origin())
     }
 }
@@ -364,8 +414,11 @@ pub(super) async fn check_response(response: Response, with_credentials: bool) -
     let retry_delay = parse_retry_after(response.headers());
     let body = read_body(response, MAX_ERROR_BODY).await.unwrap_or_default();
     let detail = parse_error_message(&body);
+    if status == StatusCode::TOO_MANY_REQUESTS {
+        return Err(Failure::RateLimited(detail, retry_delay.unwrap_or_default()));
+    }
     let is_transient = (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
-        || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
+        || status == StatusCode::REQUEST_TIMEOUT;
     if is_transient {
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         let cause = format!("it returned status {}{detail}", status.as_u16());
@@ -440,6 +493,48 @@ mod tests {
             assert_eq!(parse_http_date(date), Some(expected), "{date}");
         }
         assert_eq!(parse_http_date("soon"), None);
+    }
+
+    /// Requests a manifest once from a server on this machine, whose name is looked up with `names`. The
+    /// timeout for connecting is one second.
+    async fn request_by_name(names: NameLookups) -> Result<Response, RegistryError> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = format!("localhost:{}", listener.local_addr().unwrap().port());
+        let app: axum::Router = axum::Router::new().fallback(|| async { "{}" });
+        tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
+        let options = RegistryOptions {
+            plain_http: [host.clone()].into(),
+            connect_timeout: Duration::from_secs(1),
+            attempts: 1,
+            ..RegistryOptions::default()
+        };
+        let http = Http { names: Arc::new(names), ..Http::new(options, Tokens::default()) };
+        let name: ImageName = format!("{host}/app").parse().unwrap();
+        let spec = RequestSpec::new(Method::GET, http.repository_url(&name, "manifests/latest").await);
+        http.send(&name, /* credentials */ None, &spec).await
+    }
+
+    #[tokio::test]
+    async fn a_name_lookup_may_take_longer_than_the_timeout_for_connecting() {
+        let names = NameLookups::new(|_| {
+            Box::pin(async {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                Ok(vec![std::net::SocketAddr::from(([127, 0, 0, 1], 0))])
+            })
+        });
+        assert_eq!(request_by_name(names).await.unwrap().status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn the_failure_of_a_slow_name_lookup_is_reported() {
+        let names = NameLookups::new(|_| {
+            Box::pin(async {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                Err(std::io::Error::other("no such name"))
+            })
+        });
+        let error = request_by_name(names).await.unwrap_err();
+        assert!(error.is_transient() && error.to_string().ends_with("no such name"), "{error}");
     }
 
     #[tokio::test]

@@ -49,7 +49,8 @@ impl RegistryClient {
         top: FetchedManifest,
         platform: &Platform,
     ) -> Result<Option<ImageVariant>, RegistryError> {
-        let found = self.find_image(name, top, &mut ImageSearch::new(platform), credentials.as_ref()).await?;
+        let mut search = ImageSearch::new(platform);
+        let found = self.find_image(name, top, &mut search, credentials.as_ref()).await?;
         let Some((_, manifest)) = found else { return Ok(None) };
         let bytes = self.fetch_small_blob(name, &manifest.config, credentials.as_ref()).await?;
         let config = ConfigFile::parse(&bytes).map_err(|error| RegistryError::BadManifest {
@@ -57,15 +58,11 @@ impl RegistryClient {
             cause: ManifestError::Malformed(error.to_string()),
         })?;
         // Some old tools name no architecture. Such an image is assumed to fit.
-        let image_platform = if config.architecture.is_empty() {
-            platform.clone()
-        } else {
-            Platform::linux(&config.architecture)
+        let configured = config.platform().unwrap_or_else(|| platform.clone());
+        let Some(image_platform) = platform.accept(&configured, search.listed_platform()) else {
+            return Ok(None);
         };
         let created = config.created.and_then(|text| text.parse::<jiff::Timestamp>().ok());
-        if platform.match_score(&image_platform).is_none() {
-            return Ok(None);
-        }
         Ok(Some(ImageVariant {
             id: manifest.config.digest,
             is_native: image_platform.architecture == platform.architecture,

@@ -12,11 +12,12 @@ use tokio::time::timeout;
 use crate::formats::digest::Digest;
 use crate::formats::platform::Platform;
 use crate::formats::reference::ImageName;
+use crate::registry::http::SHORT_REQUESTED_DELAY;
 use crate::registry::{Credentials, FetchedManifest, ImageVariant, RegistryClient, RegistryError};
 
 /// Timeout for resolving a tag in a mirror. It is short, because a caller is waiting and the registry itself
 /// can also resolve the tag.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for answers that a mirror may have to download first.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -89,7 +90,7 @@ impl RegistryClient {
             let digest = if source.name.upstream().is_some() {
                 self.revalidate(&source.name, credentials).await
             } else {
-                self.resolve(&source.name, credentials).await?
+                self.resolve_within(&source.name, credentials, SHORT_REQUESTED_DELAY).await?
             };
             digest.ok_or_else(|| RegistryError::Protocol {
                 registry: source.name.registry().to_owned(),
@@ -120,8 +121,8 @@ impl RegistryClient {
         self.describe_variant(&source, top, platform).await
     }
 
-    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable, or has not
-    /// answered in `time_limit`.
+    /// Returns the answer of the registry itself. Mirrors are only asked if it is unreachable, limits
+    /// the rate, or has not answered in `time_limit`.
     async fn ask_registry_first<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         name: &ImageName,
@@ -133,7 +134,7 @@ impl RegistryClient {
         // Without mirrors there is no alternative, so giving up early would gain nothing.
         let limit = if mirrors.is_empty() { Duration::MAX } else { time_limit };
         let error = match timeout(limit, ask(PullSource { name: name.clone(), credentials })).await {
-            Ok(Err(error @ RegistryError::Unreachable { .. })) => error,
+            Ok(Err(error)) if error.is_transient() => error,
             Ok(answer) => return answer,
             Err(_) => {
                 let registry = name.registry().to_owned();
@@ -160,16 +161,19 @@ impl RegistryClient {
         mirror_timeout: Duration,
         ask: impl Fn(PullSource) -> F,
     ) -> Result<T, RegistryError> {
+        let mut mirror_error = None;
         for mirror in self.list_mirrors(name) {
             let credentials = self.stored_credentials(mirror.registry()).await;
-            if let Ok(Ok(answer)) =
-                timeout(mirror_timeout, ask(PullSource { name: mirror, credentials })).await
-            {
-                return Ok(answer);
+            match timeout(mirror_timeout, ask(PullSource { name: mirror, credentials })).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => mirror_error = Some(error),
+                Err(_) => {}
             }
         }
         let credentials = self.credentials_or_stored(credentials, name).await;
-        ask(PullSource { name: name.clone(), credentials }).await
+        ask(PullSource { name: name.clone(), credentials })
+            .await
+            .map_err(|error| error.or_limit_of(mirror_error))
     }
 
     /// Returns the name of an image in the cluster's cache, if its tag is requested there.

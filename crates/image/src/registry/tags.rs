@@ -4,6 +4,7 @@
 //! a pull, but it would hide an image that was just pushed. So the registry itself is asked first. The
 //! mirrors that an admin has declared stand for the registry, and keep their precedence.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use reqwest::{Method, header};
@@ -15,8 +16,11 @@ use crate::registry::{Credentials, RegistryClient, RegistryError};
 
 /// Time after which the cache is told to ask the registry too. Some machines reach it only through the cache.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Time after which a digest that the cache remembers is better than none. Clients wait 10 seconds in all.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time after which a digest that the cache remembers is better than none. With tokens and a redirect, a tag
+/// takes six answers. Some clients wait only 10 seconds in all.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(6);
+/// Further time for the registry if the name server is slow.
+const SLOW_LOOKUP_TIME: Duration = Duration::from_secs(10);
 /// Longest wait for a digest that the cache remembers.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,6 +31,8 @@ pub struct ResolvedTag {
     pub digest: Digest,
     /// Set if only the cache has answered, from its memory. The tag may have moved since.
     pub is_unconfirmed: bool,
+    /// Set if the digest is unconfirmed because of the registry's rate limit.
+    pub is_rate_limited: bool,
 }
 
 impl RegistryClient {
@@ -37,7 +43,7 @@ impl RegistryClient {
         name: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Result<ResolvedTag, RegistryError> {
-        let confirm = |digest| ResolvedTag { digest, is_unconfirmed: false };
+        let confirm = |digest| ResolvedTag { digest, is_unconfirmed: false, is_rate_limited: false };
         let Some(cached) = self.find_name_in_cache(name) else {
             return self.resolve_with_mirrors(name, credentials).await.map(confirm);
         };
@@ -64,12 +70,20 @@ impl RegistryClient {
                 }
             }
         };
-        if let Ok(Some(answer)) = timeout(REGISTRY_TIMEOUT, ask_registry).await {
+        let answer = {
+            let mut ask_registry = pin!(ask_registry);
+            match timeout(REGISTRY_TIMEOUT, &mut ask_registry).await {
+                Err(_) if self.http.names.is_slow() => timeout(SLOW_LOOKUP_TIME, ask_registry).await,
+                answer => answer,
+            }
+        };
+        if let Ok(Some(answer)) = answer {
             return answer.map(confirm);
         }
-        let remembered = Box::pin(self.resolve_without_mirrors(&cached, cache_credentials.as_ref()));
+        let remembered = Box::pin(self.ask_cache(&cached, cache_credentials.as_ref(), "max-stale"));
+        let is_rate_limited = matches!(failure, Some(RegistryError::RateLimited { .. }));
         match (timeout(CACHE_TIMEOUT, remembered).await, failure) {
-            (Ok(Ok(digest)), _) => Ok(ResolvedTag { digest, is_unconfirmed: true }),
+            (Ok(Some(digest)), _) => Ok(ResolvedTag { digest, is_unconfirmed: true, is_rate_limited }),
             (_, Some(error)) => Err(error),
             (_, None) => directly.await.map(confirm),
         }
@@ -90,8 +104,18 @@ impl RegistryClient {
         cached: &ImageName,
         credentials: Option<&Credentials>,
     ) -> Option<Digest> {
+        self.ask_cache(cached, credentials, "no-cache").await
+    }
+
+    /// Asks the cache for the digest of a tag. `control` is the value of the header `Cache-Control`.
+    async fn ask_cache(
+        &self,
+        cached: &ImageName,
+        credentials: Option<&Credentials>,
+        control: &str,
+    ) -> Option<Digest> {
         let mut spec = self.manifest_request(Method::HEAD, cached, &cached.manifest_reference()).await;
-        spec.headers.push((header::CACHE_CONTROL, "no-cache".to_owned()));
+        spec.headers.push((header::CACHE_CONTROL, control.to_owned()));
         let response = self.http.send(cached, credentials, &spec).await.ok()?;
         response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
     }

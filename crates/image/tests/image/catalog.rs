@@ -82,7 +82,7 @@ async fn a_long_list_of_tags_has_no_time_limit_and_an_empty_mirror_is_no_answer(
     assert_eq!(tags.len(), PAGES * 1000);
     server.abort();
 
-    down.state.is_down.store(true, Ordering::Relaxed);
+    down.go_down();
     let listed = client.probe_tags(&down.name("app")).await;
     assert!(matches!(listed, Err(RegistryError::Unreachable { .. })), "{listed:?}");
 }

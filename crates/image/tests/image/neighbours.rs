@@ -2,7 +2,6 @@
 //! image.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -218,7 +217,7 @@ async fn neighbours_replace_a_registry_that_is_unreachable_or_lacks_a_pinned_ima
     assert!(matches!(error, PullError::Registry(RegistryError::NotFound { .. })), "{error}");
 
     let other_repository = registry.name("other").with_digest(index);
-    registry.state.is_down.store(true, Ordering::Relaxed);
+    registry.go_down();
     let image = Node::new().pull(&list_neighbours(&pinned, &nodes)).await.unwrap();
     assert_eq!((image.target, image.manifest.digest, image.is_offered), (index, own.manifest, true));
     let known_tag = list_neighbours_with_pin(&tag, &nodes, Some(index));
@@ -242,7 +241,7 @@ async fn a_damaged_blob_is_deleted_after_a_complaint_and_the_error_names_its_nei
     let name = registry.name("app:amd64").with_digest(published.manifest);
     let layer = published.layers[0];
     holder.pull(&list_neighbours(&name, &[])).await.unwrap();
-    registry.state.is_down.store(true, Ordering::Relaxed);
+    registry.go_down();
     Node::new().pull(&list_neighbours(&name, &[(&holder, Conduct::Lying)])).await.unwrap_err();
     assert!(!holder.images.remove_if_damaged(&name, published.manifest, layer).await.unwrap());
     assert!(holder.images.content().contains(&published.manifest), "a complaint alone deletes nothing");

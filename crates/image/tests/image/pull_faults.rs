@@ -171,7 +171,7 @@ async fn honours_retry_after() {
     // The client does not wait for an hour, but reports the error.
     registry.fault(published.layers[0], Fault::Busy("3600".into()));
     let text = pull_error(&images, &registry.name("app")).await.to_string();
-    assert!(text.contains("it returned status 429"), "{text}");
+    assert!(text.contains("has a rate limit, which is used up (it is TOOMANYREQUESTS)"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -208,3 +208,35 @@ async fn refuses_a_registry_that_its_cluster_has_revoked() {
         assert!(error.as_ref().is_none_or(|text| text.to_lowercase().contains("revoked")), "{error:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_without_ca_certificates_names_the_package_and_needs_no_restart() {
+    const MARK: &str = "WHARF_TEST_WITHOUT_ROOTS";
+    // The environment of this process is shared by all tests, so another process runs this test again.
+    if std::env::var_os(MARK).is_none() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut second_process = std::process::Command::new(std::env::current_exe().unwrap());
+        second_process.args([
+            "--exact",
+            "tls::a_machine_without_ca_certificates_names_the_package_and_needs_no_restart",
+        ]);
+        second_process
+            .env(MARK, "1")
+            .env("SSL_CERT_FILE", directory.path().join("roots.pem"))
+            .env_remove("SSL_CERT_DIR");
+        let output = tokio::task::spawn_blocking(move || second_process.output().unwrap()).await.unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && text.contains("1 passed"), "{text}");
+        return;
+    }
+    let registry = start_registry().await;
+    let ca = Authority::new("public");
+    let port = start_tls_proxy(registry.address, &ca, ClientCertificates::None).await;
+    let name = format!("127.0.0.1:{port}/app").parse().unwrap();
+    let client = RegistryClient::new(RegistryOptions::default());
+    let error = client.resolve(&name, /* credentials */ None).await.unwrap_err();
+    assert!(matches!(error, RegistryError::Tls { .. }), "{error}");
+    assert!(error.to_string().ends_with("install the package ca-certificates"), "{error}");
+    std::fs::write(std::env::var_os("SSL_CERT_FILE").unwrap(), ca.pem()).unwrap();
+    client.resolve(&name, /* credentials */ None).await.unwrap();
+}

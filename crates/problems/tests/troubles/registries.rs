@@ -31,6 +31,17 @@ fn a_pull_has_failed_if_the_agent_says_so_and_not_if_a_program_names_the_image()
 }
 
 #[test]
+fn the_remedy_for_a_rate_limit_reaches_the_problem() {
+    let message = format!(
+        "cannot pull image nginx:1: registry docker.io has a rate limit, which is used up ({}); wait, or raise it \
+         with a login, which is docker login on your own computer. For all nodes, run: wharf login docker.io",
+        "x".repeat(200)
+    );
+    let problem = create_failure("shop/web", Task { message, ..fail_pull("nginx:1") });
+    assert!(problem.reason.contains("wharf login docker.io"), "{}", problem.reason);
+}
+
+#[test]
 fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from_it() {
     let mut tracker = ProblemTracker::default();
     let problems = vec![
@@ -48,6 +59,6 @@ fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from
     let listed = tracker.compile(Timestamp(31_000)).problems;
     let [registry, own, other] = &listed[..] else { panic!("{listed:?}") };
     assert!(own.cause == registry.id && own.remedies.starts_with(&registry.remedies), "{own:?}");
-    let offers_apply = |problem: &Problem| crate::list_commands(problem).contains(&"wharf apply");
+    let offers_apply = |problem: &Problem| crate::list_commands(problem).contains(&"wharf apply -p shop");
     assert!(other.cause.is_empty() && offers_apply(other) && !offers_apply(own), "{listed:?}");
 }

@@ -9,7 +9,9 @@ impl From<RegistryError> for Failure {
         let message = format_error(&error);
         match error {
             RegistryError::NotFound { .. } => Failure::not_found(message),
-            RegistryError::Unreachable { .. } | RegistryError::Tls { .. } => Failure::unreachable(message),
+            RegistryError::Unreachable { .. }
+            | RegistryError::RateLimited { .. }
+            | RegistryError::Tls { .. } => Failure::unreachable(message),
             _ => Failure::failed(message),
         }
     }
@@ -72,6 +74,10 @@ mod tests {
             NOT_FOUND
         );
         assert_eq!(Failure::from(PushError::from(unreachable)).exit_code, UNREACHABLE);
+        let limit = RegistryError::RateLimited { registry: "docker.io".to_owned(), detail: String::new() };
+        let limit = Failure::from(PullError::from(limit));
+        assert_eq!(limit.exit_code, UNREACHABLE);
+        assert!(limit.message.ends_with("wharf login docker.io"), "{}", limit.message);
         assert_eq!(Failure::from(PullError::NotLocal("app:1".to_owned())).exit_code, FAILED);
     }
 }

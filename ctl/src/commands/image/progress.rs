@@ -64,6 +64,9 @@ impl Progress for ProgressDisplay {
                 state.done.insert(*digest, done);
                 self.bar.set_position(state.previous_images + state.done.values().sum::<u64>());
             }
+            ProgressEvent::Warning(text) => {
+                self.bar.suspend(|| eprintln!("warning: {}", wharf_units::text::clean_output_line(text)));
+            }
             // Other events do not affect the bar.
             _ => {}
         }

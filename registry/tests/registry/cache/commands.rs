@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::StatusCode;
 
-use super::upstream::{Fault, Upstream};
+use super::upstream::Upstream;
 use super::{REPOSITORY, pull, request, start_cache};
 use crate::support::{DEADLINE, Registry, command};
 
@@ -24,7 +24,7 @@ async fn an_option_shortens_the_time_for_which_copies_are_kept() {
     let registry = start_cache(&upstream).await;
     pull(&registry, &upstream, "latest", &image).await;
     // From now on, only copies in the cache can be read.
-    upstream.set_fault(Some(Fault::Status(StatusCode::SERVICE_UNAVAILABLE)));
+    upstream.fail_with(Some(StatusCode::SERVICE_UNAVAILABLE));
     run(&registry, &["gc", "--grace", "0s"]).await;
     assert_eq!(request(&registry, &upstream, "manifests/latest").await.status(), StatusCode::OK);
 

@@ -15,7 +15,7 @@ use wharf_registry::{
     Settings, Storage, fetch_images_in_use,
 };
 
-use super::upstream::{Fault, Upstream};
+use super::upstream::Upstream;
 use super::{REPOSITORY, start_cache_in};
 use crate::cluster::{cluster_client, issue_credentials, start_with_controller};
 use crate::controller::Controller;
@@ -34,7 +34,7 @@ async fn the_cluster_enables_the_cache_and_provides_the_credentials() {
     upstream.require_password("ann", "secret");
     // Linux connects this address to the same machine, but it does not count as a loopback address. For
     // those, the cache would use plain HTTP without the cluster's setting.
-    let host = format!("0.0.0.0:{}", upstream.addr.port());
+    let host = format!("0.0.0.0:{}", upstream.address.port());
     let login =
         RegistryLogin { registry: host.clone(), user: "ann".to_owned(), password: b"secret".to_vec().into() };
     let reach = RegistryReach { host: host.clone(), plain_http: true, ..RegistryReach::default() };
@@ -59,7 +59,7 @@ async fn the_cluster_enables_the_cache_and_provides_the_credentials() {
     assert_eq!(get(&registry, &host).await, StatusCode::OK);
     assert!(!upstream.take_requests().is_empty());
     // Clients without a certificate can only use registries that the cluster has settings for.
-    assert_eq!(get(&registry, &upstream.addr.to_string()).await, StatusCode::NOT_FOUND);
+    assert_eq!(get(&registry, &upstream.address.to_string()).await, StatusCode::NOT_FOUND);
     let registry = start("").await;
     assert_eq!(get(&registry, &host).await, StatusCode::NOT_FOUND);
     assert_eq!(upstream.take_requests(), [""; 0]);
@@ -70,7 +70,7 @@ async fn copies_need_an_identity_although_everyone_can_pull() {
     let upstream = Upstream::start().await;
     let image = upstream.publish(REPOSITORY, "latest", 2);
     // As above, this is the same machine.
-    let host = format!("0.0.0.0:{}", upstream.addr.port());
+    let host = format!("0.0.0.0:{}", upstream.address.port());
     let reach = RegistryReach { host: host.clone(), plain_http: true, ..RegistryReach::default() };
     let cache = "reg.lan:5000".to_owned();
     let settings_of_cluster = Registries { reaches: vec![reach], cache, ..Registries::default() };
@@ -92,7 +92,7 @@ async fn copies_need_an_identity_although_everyone_can_pull() {
     let layer = as_ann(&format!("/v2/{REPOSITORY}/blobs/{}?ns={host}", image.layer)).await.unwrap();
     assert!(layer.bytes().await.unwrap() == image.layer_content);
     // The cache stores copies in a repository that is named after the other registry.
-    let repository = format!("0.0.0.0_{}/{REPOSITORY}", upstream.addr.port());
+    let repository = format!("0.0.0.0_{}/{REPOSITORY}", upstream.address.port());
     let copy = format!("/v2/{repository}/blobs/{}", image.layer);
     let deadline = Instant::now() + DEADLINE;
     while as_ann(&copy).await.unwrap().status() != StatusCode::OK {
@@ -128,7 +128,7 @@ async fn nodes_get_private_images_only_if_they_have_the_login() {
     let upstream = Upstream::start().await;
     let public = upstream.publish("public", "1", 1);
     let private = upstream.publish("private", "1", 2);
-    let host = upstream.addr.to_string();
+    let host = upstream.address.to_string();
     let login =
         RegistryLogin { registry: host.clone(), user: "ann".to_owned(), password: b"secret".to_vec().into() };
     let settings = Registries { logins: vec![login], cache: "own:5000".to_owned(), ..Registries::default() };
@@ -150,9 +150,9 @@ async fn nodes_get_private_images_only_if_they_have_the_login() {
         assert_eq!(get(path, None).await, StatusCode::OK, "{path}");
     }
     // The copy of a public image also answers during an outage.
-    upstream.set_fault(Some(Fault::Status(StatusCode::BAD_GATEWAY)));
+    upstream.fail_with(Some(StatusCode::BAD_GATEWAY));
     assert_eq!(get(&public_paths[0], None).await, StatusCode::OK);
-    upstream.set_fault(None);
+    upstream.fail_with(None);
 
     upstream.require_password("ann", "secret");
     let prove = |password: &str| {
@@ -172,7 +172,7 @@ async fn nodes_get_private_images_only_if_they_have_the_login() {
     for path in &public_paths {
         assert_eq!(get(path, None).await, StatusCode::FORBIDDEN, "{path}");
     }
-    upstream.set_fault(Some(Fault::Status(StatusCode::BAD_GATEWAY)));
+    upstream.fail_with(Some(StatusCode::BAD_GATEWAY));
     assert_eq!(get(&private_paths[0], None).await, StatusCode::FORBIDDEN);
 
     let stored = "docker/images/manifests/1";

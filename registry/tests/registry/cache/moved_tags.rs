@@ -7,11 +7,7 @@ use tempfile::TempDir;
 use wharf_image::{RegistryOptions, RegistrySettings, registry::RegistryClient};
 use wharf_registry::CacheSettings;
 
-use super::{
-    REPOSITORY, start_cache_in,
-    upstream::{Fault, Upstream},
-    upstream_settings,
-};
+use super::{REPOSITORY, start_cache_in, upstream::Upstream, upstream_settings};
 use crate::support::header;
 
 #[tokio::test]
@@ -21,7 +17,7 @@ async fn a_client_can_demand_that_the_other_registry_confirms_a_tag() {
     let settings = CacheSettings { tag_lifetime: Duration::from_secs(3600), ..upstream_settings(&upstream) };
     let registry = start_cache_in(TempDir::new().unwrap(), settings).await;
     let ask = async |control: &str| {
-        let request = registry.head(&format!("/v2/{REPOSITORY}/manifests/latest?ns={}", upstream.addr));
+        let request = registry.head(&format!("/v2/{REPOSITORY}/manifests/latest?ns={}", upstream.address));
         let response = request.header("cache-control", control).send().await.unwrap();
         response.status().is_success().then(|| header(&response, "docker-content-digest"))
     };
@@ -30,7 +26,7 @@ async fn a_client_can_demand_that_the_other_registry_confirms_a_tag() {
     assert_eq!(ask("max-stale").await.as_ref(), Some(&first.index));
     assert_eq!(ask("no-cache").await.as_ref(), Some(&second.index));
 
-    upstream.set_fault(Some(Fault::Status(StatusCode::TOO_MANY_REQUESTS)));
+    upstream.fail_with(Some(StatusCode::TOO_MANY_REQUESTS));
     assert_eq!(ask("no-cache").await, None);
     assert_eq!(ask("max-stale").await.as_ref(), Some(&second.index));
 }
@@ -44,9 +40,9 @@ async fn a_tag_is_resolved_by_its_registry_and_not_by_the_cache() {
     let new = outside.publish(REPOSITORY, "latest", 6);
     let client = RegistryClient::new(RegistryOptions { attempts: 1, ..RegistryOptions::default() });
     client.update_settings(RegistrySettings {
-        plain_http: [HOST.to_owned(), outside.addr.to_string(), cache.addr.to_string()].into(),
-        addresses: [(HOST.to_owned(), outside.addr.to_string())].into(),
-        cache: Some(cache.addr.to_string()),
+        plain_http: [HOST.to_owned(), outside.address.to_string(), cache.address.to_string()].into(),
+        addresses: [(HOST.to_owned(), outside.address.to_string())].into(),
+        cache: Some(cache.address.to_string()),
         ..RegistrySettings::default()
     });
     let name = format!("{HOST}/{REPOSITORY}:latest").parse().unwrap();
@@ -54,7 +50,7 @@ async fn a_tag_is_resolved_by_its_registry_and_not_by_the_cache() {
     assert_eq!((resolved.digest.to_string(), resolved.is_unconfirmed), (new.index, false));
 
     // A machine that cannot use the registry itself still gets an answer.
-    outside.set_fault(Some(Fault::Status(StatusCode::FORBIDDEN)));
+    outside.fail_with(Some(StatusCode::FORBIDDEN));
     assert_eq!(
         client.resolve_tag(&name, /* credentials */ None).await.unwrap().digest.to_string(),
         old.index

@@ -18,11 +18,13 @@ pub(crate) struct ImageSearch<'a> {
     available: Vec<Platform>,
     /// Number of entries that were requested by the caller.
     tried: usize,
+    /// Platform of the last of them.
+    listed: Option<Platform>,
 }
 
 impl<'a> ImageSearch<'a> {
     pub(crate) fn new(platform: &'a Platform) -> Self {
-        ImageSearch { platform, entries: Vec::new(), available: Vec::new(), tried: 0 }
+        ImageSearch { platform, entries: Vec::new(), available: Vec::new(), tried: 0, listed: None }
     }
 
     /// Adds the matching entries of an index. These entries are tried before the entries of earlier indexes.
@@ -35,7 +37,13 @@ impl<'a> ImageSearch<'a> {
     pub(crate) fn next_entry(&mut self) -> Option<Descriptor> {
         self.tried += 1;
         let entry = self.entries.pop();
+        self.listed = entry.as_ref().and_then(|entry| entry.platform.clone());
         if self.tried <= MAX_ENTRIES { entry } else { None }
+    }
+
+    /// Returns the platform that the last entry names.
+    pub(crate) fn listed_platform(&self) -> Option<&Platform> {
+        self.listed.as_ref()
     }
 
     /// Returns the platforms in the indexes, sorted.

@@ -2,10 +2,9 @@
 
 pub(crate) mod archive;
 pub(crate) mod directory;
-pub(crate) mod faults;
 pub(crate) mod publish;
+#[allow(dead_code, reason = "the tests of builds and of the cache use other parts of it")]
 pub(crate) mod registry;
-mod scopes;
 
 use wharf_image::registry::RegistryClient;
 use wharf_image::storage::content::ContentStore;
@@ -17,7 +16,7 @@ use wharf_image::{
 pub(crate) use archive::Archive;
 pub(crate) use directory::TestDirectory;
 pub(crate) use publish::TestImage;
-pub(crate) use registry::Registry;
+pub(crate) use registry::{Registry, faults};
 
 /// Opens a directory of images, with few retries.
 pub(crate) fn open_images(directory: &TestDirectory) -> Images {

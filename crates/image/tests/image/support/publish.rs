@@ -1,8 +1,8 @@
 //! Publishes images in the test registry.
 
 use serde_json::{Value, json};
-use wharf_image::Digest;
 use wharf_image::formats::manifest::media_type;
+use wharf_image::{Digest, Platform};
 
 use super::{Archive, Registry, archive::gzip};
 
@@ -11,7 +11,7 @@ const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
 /// Image that tests publish in the registry.
 pub(crate) struct TestImage {
-    architecture: &'static str,
+    platform: Platform,
     config: Value,
     /// Compressed bytes, media type, and digest of the uncompressed archive.
     layers: Vec<(Vec<u8>, String, Digest)>,
@@ -24,16 +24,25 @@ pub(crate) struct PublishedImage {
     /// Size of the manifest in bytes.
     pub size: usize,
     pub layers: Vec<Digest>,
-    pub architecture: &'static str,
+    pub platform: Platform,
 }
 
 impl TestImage {
     pub(crate) fn new() -> Self {
-        TestImage { architecture: "amd64", config: json!({"Cmd": ["sh"]}), layers: Vec::new(), docker: false }
+        TestImage {
+            platform: Platform::linux("amd64"),
+            config: json!({"Cmd": ["sh"]}),
+            layers: Vec::new(),
+            docker: false,
+        }
     }
 
-    pub(crate) fn architecture(self, architecture: &'static str) -> Self {
-        TestImage { architecture, ..self }
+    pub(crate) fn architecture(self, architecture: &str) -> Self {
+        self.platform(Platform { architecture: architecture.to_owned(), ..Platform::linux("amd64") })
+    }
+
+    pub(crate) fn platform(self, platform: Platform) -> Self {
+        TestImage { platform, ..self }
     }
 
     /// Uses Docker's media types instead of OCI's, also for layers that are added afterwards.
@@ -72,9 +81,10 @@ impl TestImage {
     /// Stores the image under `repository:tag`.
     pub(crate) fn publish(self, registry: &Registry, repository: &str, tag: &str) -> PublishedImage {
         let diff_ids: Vec<String> = self.layers.iter().map(|(_, _, diff_id)| diff_id.to_string()).collect();
-        let config = json!({"architecture": self.architecture, "os": "linux", "config": self.config,
-                            "rootfs": {"type": "layers", "diff_ids": diff_ids}})
-        .to_string();
+        let mut config = json!(self.platform);
+        config["config"] = self.config;
+        config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
+        let config = config.to_string();
         let (manifest_type, config_type) = if self.docker {
             (media_type::DOCKER_MANIFEST, "application/vnd.docker.container.image.v1+json")
         } else {
@@ -94,7 +104,7 @@ impl TestImage {
         let manifest = json!({"schemaVersion": 2, "mediaType": manifest_type, "config": config,
                               "layers": descriptors});
         let (digest, size) = put_manifest(registry, repository, tag, manifest_type, &manifest);
-        PublishedImage { manifest: digest, size, layers, architecture: self.architecture }
+        PublishedImage { manifest: digest, size, layers, platform: self.platform }
     }
 }
 
@@ -109,7 +119,7 @@ pub(crate) fn publish_index(
         .iter()
         .map(|image| {
             json!({"mediaType": media_type::OCI_MANIFEST, "digest": image.manifest, "size": image.size,
-                   "platform": {"os": "linux", "architecture": image.architecture}})
+                   "platform": image.platform})
         })
         .collect();
     let index = json!({"schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": entries});
@@ -124,11 +134,6 @@ pub(crate) fn put_manifest(
     media_type: &str,
     document: &Value,
 ) -> (Digest, usize) {
-    let bytes = document.to_string().into_bytes();
-    let digest = Digest::of(&bytes);
-    let size = bytes.len();
-    let mut manifests = registry.state.manifests.lock();
-    manifests.insert(format!("{repository}:{tag}"), (media_type.to_owned(), bytes.clone().into()));
-    manifests.insert(format!("{repository}@{digest}"), (media_type.to_owned(), bytes.into()));
-    (digest, size)
+    let text = document.to_string();
+    (registry.insert_manifest(repository, tag, media_type, &text), text.len())
 }

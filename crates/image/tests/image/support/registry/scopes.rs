@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 
-use super::registry::query_values;
+use super::query_values;
 
 /// Returns whether a token (its scopes, separated by spaces) allows a request, and the scope for the
 /// challenge. As in some registries, the challenge does not contain the scope for the source of a mounted

@@ -1,6 +1,13 @@
 //! Registry server for tests. It speaks the distribution protocol over HTTP, and can simulate faults.
+//!
+//! The tests of builds and of the cache use it too, so it needs no library that their crates lack.
+
+pub(crate) mod faults;
+pub(crate) mod public;
+mod scopes;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,10 +25,11 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use wharf_image::{Digest, ImageName};
 
-use super::faults::{Authentication, Fault};
-use super::scopes;
+use faults::{Authentication, Fault};
+use public::Habits;
 
 const TOKEN: &str = "a-good-token";
+const ANONYMOUS_TOKEN: &str = "an-anonymous-token";
 
 /// Content and settings of the registry.
 #[derive(Default)]
@@ -43,8 +51,12 @@ pub(crate) struct State {
     pub stall_upload: Mutex<Option<usize>>,
     /// Manifests can only be deleted by digest, as in docker-registry 2.8.
     pub keeps_tags: AtomicBool,
-    /// If set, every request gets the status 503.
-    pub is_down: AtomicBool,
+    /// If set, every request gets this status.
+    pub status: Mutex<Option<StatusCode>>,
+    /// Ways in which it behaves like a public registry.
+    pub habits: Mutex<Habits>,
+    /// Received headers `Authorization`, including those for tokens.
+    pub authorizations: Mutex<Vec<String>>,
     requests: Mutex<Vec<String>>,
     /// Queries of the requested URLs.
     pub queries: Mutex<Vec<String>>,
@@ -75,6 +87,43 @@ impl Registry {
         Registry { address, state, server }
     }
 
+    /// Stops the server. When this returns, nothing listens on its port.
+    pub(crate) async fn stop(mut self) {
+        self.server.abort();
+        assert!((&mut self.server).await.unwrap_err().is_cancelled());
+    }
+
+    /// From now on, every request gets the status 503.
+    pub(crate) fn go_down(&self) {
+        self.fail_with(Some(StatusCode::SERVICE_UNAVAILABLE));
+    }
+
+    /// From now on, every request gets `status`, or its usual answer for `None`.
+    pub(crate) fn fail_with(&self, status: Option<StatusCode>) {
+        *self.state.status.lock() = status;
+    }
+
+    /// From now on, requests need these credentials.
+    pub(crate) fn require_password(&self, username: &'static str, password: &'static str) {
+        *self.state.authentication.lock() = Some(Authentication::Basic { username, password });
+    }
+
+    /// Stores a manifest or index under a tag and under its digest, without checking what it refers to.
+    pub(crate) fn insert_manifest(
+        &self,
+        repository: &str,
+        tag: &str,
+        media_type: &str,
+        document: &str,
+    ) -> Digest {
+        let digest = Digest::of(document.as_bytes());
+        let mut manifests = self.state.manifests.lock();
+        for key in [format!("{repository}:{tag}"), format!("{repository}@{digest}")] {
+            manifests.insert(key, (media_type.to_owned(), document.to_owned().into()));
+        }
+        digest
+    }
+
     /// Returns the name of an image in this registry. `rest` is the repository, with or without a tag.
     pub(crate) fn name(&self, rest: &str) -> ImageName {
         format!("{}/{rest}", self.address).parse().unwrap()
@@ -94,7 +143,7 @@ impl Registry {
 fn create_app(state: Arc<State>, address: SocketAddr) -> axum::Router {
     axum::Router::new().fallback(move |request: Request| {
         let state = state.clone();
-        async move { state.answer(address, request).await }
+        async move { state.answer_with_habits(address, request).await }
     })
 }
 
@@ -110,8 +159,10 @@ impl State {
     async fn answer(&self, address: SocketAddr, request: Request) -> Response {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        if self.is_down.load(Ordering::Relaxed) {
-            return error(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE");
+        self.authorizations.lock().extend(find_authorization(&request));
+        let status = *self.status.lock();
+        if let Some(status) = status {
+            return error(status, "UNAVAILABLE");
         }
         if path == "/token" && method == Method::POST {
             let form = to_bytes(request.into_body(), 1 << 16).await.unwrap();
@@ -124,6 +175,9 @@ impl State {
         self.queries.lock().extend(request.uri().query().map(str::to_owned));
         if let Some(refusal) = self.refuse(address, &request) {
             return refusal;
+        }
+        if let Some(diversion) = self.divert(&request) {
+            return diversion;
         }
         let rest = path.strip_prefix("/v2/").unwrap_or_default();
         if let Some((repository, reference)) = rest.split_once("/manifests/") {
@@ -151,12 +205,15 @@ impl State {
     /// accepted.
     fn refuse(&self, address: SocketAddr, request: &Request) -> Option<Response> {
         let authentication = self.authentication.lock().clone()?;
-        let sent = request.headers().get(header::AUTHORIZATION).map(|h| h.to_str().unwrap().to_owned());
+        let sent = find_authorization(request);
         let (wanted, challenge) = match authentication {
+            Authentication::OptionalLogin { .. } if is_anonymous(request) => return None,
             Authentication::Basic { username, password } => {
                 (encode_basic(username, password), "Basic realm=\"test\"".to_owned())
             }
-            Authentication::Token { .. } | Authentication::IdentityToken(_) => (
+            Authentication::Token { .. }
+            | Authentication::OptionalLogin { .. }
+            | Authentication::IdentityToken(_) => (
                 format!("Bearer {TOKEN}"),
                 format!("Bearer realm=\"http://{address}/token\",service=\"test\",scope=\"x\""),
             ),
@@ -198,8 +255,15 @@ impl State {
 
     /// Issues an access token for the credentials in a request.
     fn issue_token(&self, request: &Request) -> Response {
+        let sent = find_authorization(request);
         let (username, password) = match self.authentication.lock().clone() {
-            Some(Authentication::Token { username, password }) => (username, password),
+            Some(Authentication::OptionalLogin { .. }) if sent.is_none() => {
+                return response(StatusCode::OK, format!(r#"{{"token":"{ANONYMOUS_TOKEN}"}}"#));
+            }
+            Some(
+                Authentication::Token { username, password }
+                | Authentication::OptionalLogin { username, password },
+            ) => (username, password),
             Some(Authentication::ScopedToken { forbidden_repository }) => {
                 return match scopes::issue(request, forbidden_repository) {
                     Ok(token) => response(StatusCode::OK, format!(r#"{{"token":"{token}"}}"#)),
@@ -208,7 +272,6 @@ impl State {
             }
             _ => return error(StatusCode::NOT_FOUND, "UNKNOWN"),
         };
-        let sent = request.headers().get(header::AUTHORIZATION).map(|h| h.to_str().unwrap().to_owned());
         if sent != Some(encode_basic(username, password)) {
             return error(StatusCode::UNAUTHORIZED, "DENIED");
         }
@@ -315,7 +378,16 @@ impl State {
             Some(Fault::Short(length)) => return response(StatusCode::OK, bytes.slice(..length)),
             Some(Fault::BreakOnce(at)) => {
                 self.faults.lock().remove(&digest);
-                return broken(bytes.slice(..at));
+                return with_length(broken(bytes.slice(..at)), bytes.len());
+            }
+            Some(Fault::HoldSecondHalf(permits)) => {
+                let (first, second) = (bytes.slice(..bytes.len() / 2), bytes.slice(bytes.len() / 2..));
+                let rest = futures::stream::once(async move {
+                    permits.acquire().await.unwrap().forget();
+                    second
+                });
+                let pieces = futures::stream::iter([first]).chain(rest).map(Ok::<Bytes, io::Error>);
+                return with_length(response(StatusCode::OK, Body::from_stream(pieces)), bytes.len());
             }
             Some(Fault::BreakOnceWithoutRanges(at)) => {
                 if start == 0 {
@@ -339,7 +411,7 @@ impl State {
             Some(Fault::Cut(n)) => {
                 self.faults.lock().insert(digest, Fault::Cut(n - 1));
                 // The cuts are usually small, so that the blob lasts for all of them.
-                let at = start + fastrand::usize(1..=(bytes.len() - start).div_ceil(8));
+                let at = start + 1 + draw_number() as usize % (bytes.len() - start).div_ceil(8);
                 return broken_from(bytes.slice(start..at), start, bytes.len());
             }
             Some(Fault::Hold(permits)) => permits.acquire().await.unwrap().forget(),
@@ -361,7 +433,7 @@ impl State {
             if mounted.is_some_and(|digest: Digest| self.blobs.lock().contains_key(&digest)) {
                 return response(StatusCode::CREATED, "");
             }
-            let id = fastrand::u64(..);
+            let id = draw_number();
             self.uploads.lock().insert(id, Vec::new());
             return upload_response(StatusCode::ACCEPTED, &format!("{path}{id}"), 0);
         }
@@ -430,6 +502,26 @@ impl State {
         }
         true
     }
+}
+
+/// Returns a random number.
+fn draw_number() -> u64 {
+    RandomState::new().hash_one(0_u8)
+}
+
+fn find_authorization(request: &Request) -> Option<String> {
+    request.headers().get(header::AUTHORIZATION).map(|value| value.to_str().unwrap().to_owned())
+}
+
+/// Returns whether a request has the token that is issued without a login.
+fn is_anonymous(request: &Request) -> bool {
+    find_authorization(request).is_some_and(|sent| sent.ends_with(ANONYMOUS_TOKEN))
+}
+
+/// Announces the length of a body that is sent in pieces.
+fn with_length(mut answer: Response, length: usize) -> Response {
+    answer.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    answer
 }
 
 /// Returns the values of a parameter in a request's URL.

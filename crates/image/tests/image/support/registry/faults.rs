@@ -17,6 +17,8 @@ pub(crate) enum Fault {
     Unavailable(usize),
     /// The response waits for a permit.
     Hold(Arc<Semaphore>),
+    /// The second half of the blob waits for a permit.
+    HoldSecondHalf(Arc<Semaphore>),
     /// The connection is closed at a random byte of the requested range, this number of times.
     Cut(usize),
     /// The next request is rejected with this Retry-After header.
@@ -32,6 +34,8 @@ pub(crate) enum Authentication {
     Basic { username: &'static str, password: &'static str },
     /// Token from `/token`, which requires these credentials.
     Token { username: &'static str, password: &'static str },
+    /// Token from `/token`, which is anonymous unless it is requested with these credentials.
+    OptionalLogin { username: &'static str, password: &'static str },
     /// Token from `/token`, which requires this identity token.
     IdentityToken(&'static str),
     /// Token with the scopes that the request needs. Anonymous tokens are issued for all repositories except
