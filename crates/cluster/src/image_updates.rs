@@ -335,7 +335,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
         let message = format!("the user who has deployed the service may not change it now: {refusal}");
         return Assessment::new(Stage::Blocked, &chosen.image, old_enough_at(chosen), message).with_remedy(
             "restore the permit, or apply the stack as a user who may",
-            [CommandLine::wharf(["apply"])],
+            [CommandLine::wharf(["apply", "-p", &*service.name.stack])],
         );
     }
     match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {

@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_cluster::access::{Action, Rights};
+use wharf_cluster::{
+    access::{Action, Rights},
+    model::RUN_STACK,
+};
 use wharf_proto::{
     remedies::RemedyKind,
     v1::{Problem, Remedy},
@@ -87,9 +90,21 @@ pub(crate) fn offer(kind: RemedyKind, text: &str, arguments: &[&str]) -> Remedy 
     Remedy::of_kind(kind, text, &CommandLine::wharf(arguments.iter().copied()))
 }
 
-/// Offers to deploy a changed Compose file.
+/// Offers to deploy a changed Compose file. The tracker adds the name of the stack.
 pub(crate) fn offer_apply(text: &str) -> Remedy {
     offer(RemedyKind::Apply, text, &["apply"])
+}
+
+/// Lets the remedies that deploy a Compose file name the problem's stack. Otherwise the directory, or the
+/// variables of the reader's shell, could choose another one.
+pub(crate) fn name_stack_in_remedies(problem: &mut Problem) {
+    if problem.stack.is_empty() || problem.stack == RUN_STACK {
+        return;
+    }
+    for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::Apply) {
+        let command = CommandLine::new(remedy.words.clone()).args(["-p", problem.stack.as_str()]);
+        *remedy = Remedy::of_kind(RemedyKind::Apply, remedy.text.clone(), &command);
+    }
 }
 
 /// Offers the log of a task. It takes the task's id, because its name would refer to the task that has

@@ -23,6 +23,7 @@ use wharf_proto::v1::Problem;
 use crate::{
     Kind, ProblemId, Severity, TypedProblem,
     causes::{CauseFinder, ProblemsById},
+    problem::name_stack_in_remedies,
     registries::explain_failed_pull,
 };
 
@@ -88,7 +89,8 @@ impl<Part> Default for ProblemTracker<Part> {
 
 impl<Part: Ord> ProblemTracker<Part> {
     /// Replaces the problems of a part.
-    pub fn record(&mut self, part: Part, problems: Vec<Problem>) {
+    pub fn record(&mut self, part: Part, mut problems: Vec<Problem>) {
+        problems.iter_mut().for_each(name_stack_in_remedies);
         if self.found.get(&part).map(Vec::as_slice).unwrap_or_default() == problems {
             return;
         }

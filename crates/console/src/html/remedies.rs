@@ -86,7 +86,7 @@ pub(super) fn choose_control(
         // `RUN_STACK` collects containers without a Compose file, so there is nothing to edit. The console
         // cannot build, so it offers nothing for `--build`.
         RemedyKind::Apply => {
-            let is_plain = remedy.command_line() == Some(CommandLine::wharf(["apply"]));
+            let is_plain = !remedy.words.iter().any(|word| word == "--build");
             (is_plain && stack != RUN_STACK && rights.allows(Action::Deploy, stack))
                 .then(|| Replacement::Link(link("deploy", "stack", stack), "Edit"))
         }
