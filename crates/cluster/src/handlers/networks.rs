@@ -4,6 +4,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
+mod address_pool;
 pub(super) mod connections;
 mod legacy_addresses;
 pub(super) mod network_allocator;
