@@ -35,50 +35,36 @@ pub(super) fn avoid_risks(
     has_changed
 }
 
-/// Keeps the services with written data that the rollback would remove, if another one cannot return. That
-/// may be an earlier name of theirs, so the stack would end up without its database. Returns false if there
-/// is none.
-pub(super) fn avoid_abandoned_data(scope: Scope<'_>, targets: &Targets, limits: &mut Limits) -> bool {
-    let absent = || targets.iter().filter(|(_, target)| target.spec.is_none());
-    if absent().all(|(_, target)| target.obstacle.is_none()) {
-        return false;
-    }
-    let mut has_changed = false;
-    for (name, _) in absent().filter(|(name, _)| !is_forced(scope, name)) {
-        let Some(service) = scope.find_service(name) else { continue };
-        let data = scope.state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
-        if data.keys().any(|data| scope.state.may_be_written(data)) {
-            let reason = "it has data, and a service that it may have replaced cannot return".to_owned();
-            has_changed |= raise(limits, name, u64::MAX, reason);
-        }
-    }
-    has_changed
-}
-
-/// Limits the return of the services whose earlier version would wait for one that does not return. Returns
-/// false if there is none.
-pub(super) fn avoid_missing_dependencies(scope: Scope<'_>, targets: &Targets, limits: &mut Limits) -> bool {
+/// Limits the return of the services that depend on one which stays away: those whose earlier version would
+/// wait for it, and those that may have replaced it. Returns false if there is none.
+pub(super) fn avoid_absences(scope: Scope<'_>, targets: &Targets, limits: &mut Limits) -> bool {
     let stays_away = |name: &str| {
         targets.get(name).is_some_and(|target| target.spec.is_none() && target.obstacle.is_some())
     };
+    let Some(absent) = targets.keys().find(|name| stays_away(name)) else { return false };
+    let free = || targets.iter().filter(|(name, _)| !is_forced(scope, name));
     let mut has_changed = false;
-    let mut absent = None;
-    for (name, target) in targets.iter().filter(|(name, _)| !is_forced(scope, name)) {
+    let mut absent_dependent = None;
+    for (name, target) in free() {
         let Some((spec, reverted)) = target.spec.as_ref().zip(target.reverted) else { continue };
         let mut dependencies = spec.depends_on.iter();
         if let Some((other, _)) = dependencies.find(|(other, needed)| needed.required && stays_away(other)) {
             let reason = format!("its earlier version needs {other}, which cannot return");
             has_changed |= raise(limits, name, reverted, reason);
-            absent = absent.or(scope.find_service(name).is_none().then_some(name));
+            absent_dependent = absent_dependent.or(scope.find_service(name).is_none().then_some(name));
         }
     }
-    // The stack must not end up with neither name of a renamed service.
-    if let Some(absent) = absent {
-        for (name, _) in
-            targets.iter().filter(|(_, target)| target.spec.is_none() && target.obstacle.is_none())
-        {
-            has_changed |=
-                raise(limits, name, u64::MAX, format!("it may have replaced {absent}, which cannot return"));
+    // The stack must not end up with neither name of a renamed service. One that stays away for the sake of
+    // its data can only have been replaced by a service with data.
+    for (name, _) in free().filter(|(_, target)| target.spec.is_none()) {
+        let Some(service) = scope.find_service(name) else { continue };
+        let has_data = || {
+            let data = scope.state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
+            data.keys().any(|data| scope.state.may_be_written(data))
+        };
+        if let Some(replaced) = absent_dependent.or_else(|| has_data().then_some(absent)) {
+            let reason = format!("it may have replaced {replaced}, which cannot return");
+            has_changed |= raise(limits, name, u64::MAX, reason);
         }
     }
     has_changed
