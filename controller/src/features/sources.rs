@@ -127,6 +127,9 @@ enum AttemptError {
     /// A permanent error with quotations, which may contain secrets.
     #[error("{summary}\n{details}")]
     Invalid { summary: String, details: String },
+    /// One of the other errors, whose cause is that the deployment would only repeat an earlier one.
+    #[error("{0}")]
+    Repetition(Box<AttemptError>),
 }
 
 impl AttemptError {
@@ -139,12 +142,21 @@ impl AttemptError {
         let (text, quoted) = match self {
             AttemptError::Transient(text) | AttemptError::Permanent(text) => (text, None),
             AttemptError::Invalid { summary, details } => (summary, Some(details.as_str())),
+            AttemptError::Repetition(error) => return error.to_parts(),
         };
         // A summary is one line. Errors of libraries may have more, of which nobody knows what they quote.
         let mut lines = text.trim().lines();
         let summary = shorten_text(lines.next().unwrap_or_default(), MAX_MESSAGE_LENGTH);
         let room = MAX_MESSAGE_LENGTH.saturating_sub(summary.chars().count());
         (summary, shorten_text(&Vec::from_iter(lines.chain(quoted)).join("\n"), room))
+    }
+
+    fn is_transient(&self) -> bool {
+        match self {
+            AttemptError::Transient(_) => true,
+            AttemptError::Permanent(_) | AttemptError::Invalid { .. } => false,
+            AttemptError::Repetition(error) => error.is_transient(),
+        }
     }
 
     fn transient(error: impl std::fmt::Display) -> Self {

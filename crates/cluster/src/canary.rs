@@ -27,7 +27,7 @@ use crate::{
     level::Level,
     model::{Canary, CanaryVerdict, Mode, Service, TaskState},
     planted_bugs::{self, Bug},
-    releases::plan_automatic_rollback,
+    releases::{RollbackObstacle, plan_automatic_rollback},
     routing::read_declarations,
     state::State,
 };
@@ -115,15 +115,14 @@ pub fn judge(state: &State, service: &Service, measured: &Measurements, now: Tim
         Ok(None)
     } else if state.level() < Level::RELEASES {
         let checked = check_automatic_rollback(state, service, rollout.from);
-        checked.map(|()| None).map_err(|refusal| format!("it can't go back: {refusal}"))
+        checked.map(|()| None).map_err(|refusal| RollbackObstacle::Refused(refusal.to_string()))
     } else {
         let planned = plan_automatic_rollback(state, service, &message);
-        planned.and_then(|rollback| {
-            rollback.map(Some).ok_or_else(|| "its release was taken back already".to_owned())
-        })
+        planned.and_then(|rollback| rollback.map(Some).ok_or(RollbackObstacle::AlreadyUndone))
     };
     let rollback = planned.unwrap_or_else(|obstacle| {
-        verdict = CanaryVerdict::Stuck;
+        let lacks_earlier_version = obstacle.lacks_earlier_version(state);
+        verdict = if lacks_earlier_version { CanaryVerdict::NoEarlierVersion } else { CanaryVerdict::Stuck };
         message = format!("{message}; {obstacle}");
         None
     });

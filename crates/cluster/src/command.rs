@@ -192,6 +192,9 @@ pub enum Command {
         message: String,
         /// True if the service's rollout stops.
         pauses: bool,
+        /// True if no earlier version has worked. (Since feature level 9.)
+        #[serde(default, skip_serializing_if = "is_default")]
+        lacks_earlier_version: bool,
     },
     /// Rolls a service back to an older template. From feature level 8 on, leaders propose `RollBack`
     /// instead.
@@ -491,8 +494,10 @@ pub enum Command {
         /// True if the new node has the data of the volumes that are on the old one.
         volumes: bool,
     },
-    /// Sets the availability of a node.
+    /// Sets the availability of a node. A drain takes all its tasks at once.
     SetAvailability { node: NodeId, availability: Availability },
+    /// Drains a node within the budgets of its services. (Since feature level 9.)
+    DrainNode { node: NodeId },
     /// Changes a node's labels.
     SetNodeLabels {
         node: NodeId,

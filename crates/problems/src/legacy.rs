@@ -45,15 +45,20 @@ pub(crate) fn parse_backup_warnings(message: &str) -> BackupWarnings {
 }
 
 /// Returns whether a deployment has done nothing, because it would only have repeated an earlier one.
+/// Only one of a level below 9, which has no `details`, is read from its message.
 pub(crate) fn is_repetition(deployment: &Deployment) -> bool {
+    if deployment.details.is_some() {
+        return deployment.is_repetition;
+    }
     deployment.message == REPEATS_TRIAL || deployment.message.starts_with(REPEATS_FAILURE)
 }
 
 /// Returns whether a failed update was not rolled back, because no earlier version has ever worked.
+/// Only a pause of a level below 9 is read from its message.
 #[must_use]
 pub fn lacks_earlier_version(rollout: &Rollout) -> bool {
     // The leader puts this after the reason of the failure, which can quote a program.
-    rollout.message.ends_with(NO_EARLIER_VERSION)
+    rollout.lacks_earlier_version.unwrap_or_else(|| rollout.message.ends_with(NO_EARLIER_VERSION))
 }
 
 /// Returns whether the kernel has refused the last connection of a proxy to a task.

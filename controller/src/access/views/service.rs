@@ -537,6 +537,7 @@ fn convert_rollout(state: &State, service: &model::Service, rollout: &model::Rol
         },
         failed_service: rollout.find_failed_service().unwrap_or_default().to_owned(),
         accepted: rollout.is_automatic && !state.awaits_acceptance(service),
+        lacks_earlier_version: if service.is_paused() { rollout.lacks_earlier_version } else { Some(false) },
     }
 }
 

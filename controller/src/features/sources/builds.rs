@@ -128,6 +128,7 @@ impl Builder<'_> {
                     AttemptError::Invalid { summary, details } => {
                         AttemptError::invalid(place(&summary), shorten(&details))
                     }
+                    repetition @ AttemptError::Repetition(_) => repetition,
                 }
             };
             let BuiltImage { inputs_digest, image, base_image } =

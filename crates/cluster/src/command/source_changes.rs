@@ -82,6 +82,9 @@ pub enum DeploymentStep {
         message: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<String>,
+        /// See `Deployment::is_repetition`. It is only set together with `details`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_repetition: bool,
     },
     /// The commit cannot be applied.
     Refuse {
@@ -89,6 +92,9 @@ pub enum DeploymentStep {
         message: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<String>,
+        /// See `Deployment::is_repetition`. It is only set together with `details`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_repetition: bool,
     },
     /// The commit gives the same stack as the running commit, so nothing is applied.
     Skip { prepared: Preparation },

@@ -37,6 +37,7 @@ impl Command {
             Command::RemoveNode { node, force } => nodes::remove(*node, *force),
             Command::ReplaceNode { node, by, volumes } => nodes::replace(*node, *by, *volumes),
             Command::SetAvailability { node, availability } => nodes::set_availability(*node, *availability),
+            Command::DrainNode { node } => nodes::drain(*node),
             Command::SetNodeLabels { node, set, remove } => nodes::set_labels(*node, set, remove),
             Command::DescribeNode { node, description } => nodes::describe(*node, description),
             Command::SetNodeStates { nodes } => nodes::set_states(nodes),
@@ -59,8 +60,8 @@ impl Command {
             Command::RestartService { service } => services::restart(service),
             Command::RollBack { rollback } => releases::rollbacks::roll_back(rollback),
             Command::ReportProgress { stack, reports } => releases::record_progress(stack, reports),
-            Command::FailRelease { service, version, message, pauses } => {
-                releases::fail(*service, *version, message, *pauses)
+            Command::FailRelease { service, version, message, pauses, lacks_earlier_version } => {
+                releases::fail(*service, *version, message, *pauses, *lacks_earlier_version)
             }
             Command::UndoRollout { service, to } => services::legacy::undo(service, *to),
             Command::PromoteRollout { service } => services::canaries::promote(service),

@@ -39,13 +39,20 @@ pub(crate) fn record_progress<'a>(name: &'a str, reports: &'a [ProgressReport]) 
 
 /// Records that a service has failed in its releases, which are not rolled back. With `pauses`, its rollout
 /// stops. The command is ignored unless the service still has this `version`.
-pub(crate) fn fail(id: ServiceId, version: u64, message: &str, pauses: bool) -> Handler<'_> {
-    Rules::for_controllers(Level::RELEASES).with_events(move |state| {
+pub(crate) fn fail(
+    id: ServiceId,
+    version: u64,
+    message: &str,
+    pauses: bool,
+    lacks_earlier_version: bool,
+) -> Handler<'_> {
+    let level = if lacks_earlier_version { Level::PAUSE_CAUSES } else { Level::RELEASES };
+    Rules::for_controllers(level).with_events(move |state| {
         let found = state.service(id).filter(|service| service.version == version && !service.removing);
         let Some(service) = found else { return Vec::new() };
         let mut events = derive_failure(state, service, message);
         if pauses {
-            events.extend(derive_pause(state, service, message));
+            events.extend(derive_pause(state, service, message, lacks_earlier_version));
         }
         events
     })
@@ -87,14 +94,25 @@ fn derive_failure(state: &State, service: &Service, message: &str) -> Vec<Event>
 }
 
 /// Returns the event that pauses the rollout of a service, if that is replacing tasks.
-fn derive_pause(state: &State, service: &Service, message: &str) -> Option<Event> {
+pub(super) fn derive_pause(
+    state: &State,
+    service: &Service,
+    message: &str,
+    lacks_earlier_version: bool,
+) -> Option<Event> {
     let rollout = service.rollout.as_ref()?;
     let paused = match rollout.state {
         RolloutState::Updating => RolloutState::Paused,
         RolloutState::RollingBack => RolloutState::RollbackPaused,
         _ => return None,
     };
-    let rollout =
-        Rollout { state: paused, since: state.now(), message: Arc::from(message), ..rollout.clone() };
+    let lacks_earlier_version = (state.level() >= Level::PAUSE_CAUSES).then_some(lacks_earlier_version);
+    let rollout = Rollout {
+        state: paused,
+        since: state.now(),
+        message: Arc::from(message),
+        lacks_earlier_version,
+        ..rollout.clone()
+    };
     Some(Event::RolloutChanged { id: service.id, rollout })
 }

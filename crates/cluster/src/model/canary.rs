@@ -89,6 +89,8 @@ pub enum CanaryVerdict {
     /// The canary has failed, but the user who deployed the service lacks the right to return to the previous
     /// version. The update pauses.
     Stuck,
+    /// The canary has failed, and no earlier version has worked. The update pauses. (Since feature level 9.)
+    NoEarlierVersion,
 }
 
 impl Service {

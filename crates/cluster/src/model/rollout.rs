@@ -122,6 +122,10 @@ pub struct Rollout {
     /// service has returned. (Only for rollbacks of feature levels 7 and 8; see `State::awaits_acceptance`.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_accepted: bool,
+    /// Whether the last pause has come in place of a rollback, because no earlier version has worked. `None`
+    /// before the first pause, and for one below feature level 9.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lacks_earlier_version: Option<bool>,
 }
 
 /// Cause of a rollback.

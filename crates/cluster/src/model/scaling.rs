@@ -173,8 +173,9 @@ pub struct ScalingHistory {
     /// Reason why a service that can sleep is awake, for users; otherwise empty. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub awake_reason: String,
-    /// True if the service has fallen asleep after a task has run, and was not stopped since. (Since feature
-    /// level 7.)
+    /// True if the service has fallen asleep after a task has run, and was not stopped since. It stands for
+    /// the tasks that sleep has removed. No release can tell that, because sleep changes no spec. (Since
+    /// feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub has_slept: bool,
 }

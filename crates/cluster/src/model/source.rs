@@ -273,6 +273,10 @@ pub struct Deployment {
     /// is `None`, and they follow the first line of `message`. `DeploymentMessage::of` reads both forms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
+    /// True if it waits or was refused, because it would only repeat an earlier deployment. (Since feature
+    /// level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_repetition: bool,
     /// Changes in its plan without values, and the notes and warnings about it.
     pub changes: Vec<String>,
     /// The warnings of its plan. (Since feature level 9.)

@@ -57,6 +57,7 @@ pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationB
                 version,
                 message,
                 pauses: false,
+                lacks_earlier_version: false,
             });
             return false;
         }

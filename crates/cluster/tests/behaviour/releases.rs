@@ -314,6 +314,22 @@ fn the_image_of_an_undone_commit_counts_as_rolled_back_whatever_its_tag_is() {
 }
 
 #[test]
+fn a_paused_update_records_whether_an_earlier_version_has_worked() {
+    for (first, lacks) in [("failing:1", true), ("web:1", false)] {
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, vec![("web", server(first))]);
+        let mut second = server("failing:2");
+        second.rollback_hints.is_default = lacks;
+        second.update.failure_action = FailureAction::Pause;
+        apply(&mut world, vec![("web", second)]);
+        let service = world.service("shop/web");
+        assert!(service.is_paused(), "{:?}", service.rollout);
+        assert_eq!(service.rollout.as_ref().unwrap().lacks_earlier_version, Some(lacks));
+        world.recreate_replica();
+    }
+}
+
+#[test]
 fn a_first_release_that_fails_stays_and_is_good_once_it_works() {
     let mut world = World::at_newest_level(1);
     apply(&mut world, vec![("web", server("failing:1"))]);

@@ -272,7 +272,12 @@ fn prepare_commit(state: &State, project: &Project, stack: &str, deployment: &De
     let commit = deployment.commit.clone();
     let mut spec = project.commits[&commit.id].create_spec(state, stack);
     if let Err(obstacle) = adapt_for_preview(project.blueprint.project, &mut spec) {
-        return DeploymentStep::Refuse { commit, message: obstacle.to_string(), details: None };
+        return DeploymentStep::Refuse {
+            commit,
+            message: obstacle.to_string(),
+            details: None,
+            is_repetition: false,
+        };
     }
     if stack != project.blueprint.project {
         separate_networks(state, &mut spec);
@@ -281,7 +286,12 @@ fn prepare_commit(state: &State, project: &Project, stack: &str, deployment: &De
     let expected_version = Some(state.stack(stack).map_or(0, |stack| stack.version));
     let command = Command::ApplyStack { spec, expected_version };
     if let Err(rejection) = derive_events(state, &command) {
-        return DeploymentStep::Refuse { commit, message: rejection.to_string(), details: None };
+        return DeploymentStep::Refuse {
+            commit,
+            message: rejection.to_string(),
+            details: None,
+            is_repetition: false,
+        };
     }
     let prepared = Preparation { fingerprint: commit.id.clone(), commit, ..Preparation::default() };
     let needs_approval = project.blueprint.source.as_ref().is_some_and(|source| source.needs_approval);

@@ -10,7 +10,10 @@ use crate::{
     command::Rollback,
     event::Event,
     handlers::{
-        releases::rollbacks::{derive_rollback, redact_rollback},
+        releases::{
+            derive_pause,
+            rollbacks::{derive_rollback, redact_rollback},
+        },
         rules::{Handler, Rules},
     },
     ids::ServiceId,
@@ -45,7 +48,11 @@ pub(crate) fn judge<'a>(
     message: &'a Arc<str>,
     rollback: Option<&'a Rollback>,
 ) -> Handler<'a> {
-    let level = if rollback.is_some() { Level::RELEASES } else { Level::SIXTH };
+    let level = match verdict {
+        CanaryVerdict::NoEarlierVersion => Level::PAUSE_CAUSES,
+        _ if rollback.is_some() => Level::RELEASES,
+        _ => Level::SIXTH,
+    };
     Rules::for_controllers(level).with_secrets(redact_rollback).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
         let is_outdated = service.version != version || !service.runs_canary() || service.is_paused();
@@ -53,7 +60,6 @@ pub(crate) fn judge<'a>(
             return Vec::new();
         }
         let Some(rollout) = &service.rollout else { return Vec::new() };
-        let change_state = |next| derive_rollout_state(state, service, rollout, next, message);
         match verdict {
             CanaryVerdict::Open => {
                 let rollout = Rollout { message: message.clone(), ..rollout.clone() };
@@ -63,9 +69,12 @@ pub(crate) fn judge<'a>(
             CanaryVerdict::Failed => match rollback {
                 // If the plan is outdated, the next verdict has a new one.
                 Some(rollback) => derive_rollback(state, rollback).unwrap_or_default(),
-                None => change_state(RolloutState::RollingBack),
+                None => derive_rollout_state(state, service, rollout, RolloutState::RollingBack, message),
             },
-            CanaryVerdict::Stuck => change_state(RolloutState::Paused),
+            CanaryVerdict::Stuck | CanaryVerdict::NoEarlierVersion => {
+                let lacks_earlier_version = verdict == CanaryVerdict::NoEarlierVersion;
+                Vec::from_iter(derive_pause(state, service, message, lacks_earlier_version))
+            }
         }
     })
 }

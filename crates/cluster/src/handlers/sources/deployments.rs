@@ -136,19 +136,22 @@ pub(super) fn advance<'a>(name: &'a str, number: u64, step: &'a DeploymentStep) 
         let mut updated = (**current).clone();
         let mut events = Vec::new();
         updated.message.clear();
+        updated.is_repetition = false;
         // Only a preparation quotes files and builds.
         updated.details = (state.level() >= Level::DEPLOYMENT_DETAILS).then(String::new);
         match step {
-            DeploymentStep::Delay { commit, message, details } => {
+            DeploymentStep::Delay { commit, message, details, is_repetition } => {
                 updated.commit = commit.clone();
                 updated.message = message.clone();
                 updated.details.clone_from(details);
+                updated.is_repetition = *is_repetition;
             }
-            DeploymentStep::Refuse { commit, message, details } => {
+            DeploymentStep::Refuse { commit, message, details, is_repetition } => {
                 updated.state = DeploymentState::Failed;
                 updated.commit = commit.clone();
                 updated.message = message.clone();
                 updated.details.clone_from(details);
+                updated.is_repetition = *is_repetition;
             }
             // Both steps assume that the commit gives the same stack as the running commit.
             DeploymentStep::Skip { prepared } | DeploymentStep::Recheck { prepared }

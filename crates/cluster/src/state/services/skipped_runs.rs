@@ -1,5 +1,9 @@
 //! Jobs that a rollback has restored. They count as completed without running, because an older migration
 //! must not run on newer data.
+//!
+//! `skipped_since` stands for the completed tasks that such a job lacks. It is no progress of a change: it
+//! holds until the job gets other work, also after the stack has dropped the release of that rollback. It is
+//! stored in the service's `ChangeRecord`, because snapshots have had it there since feature level 7.
 
 use crate::{
     model::{Mode, Service, ServiceSpec, Slot},

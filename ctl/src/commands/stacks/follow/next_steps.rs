@@ -243,7 +243,12 @@ mod tests {
         assert_eq!(describe(vec![updated.clone(), service("shop/db", 2, 2)]), expected);
         let mut first = updated.clone();
         first.rollout.as_mut().unwrap().message = format!("exit code 1; {NO_EARLIER_VERSION}");
-        assert!(!describe(vec![first]).contains("undo"));
+        assert!(!describe(vec![first.clone()]).contains("undo"));
+        // A program may print the same words.
+        for lacks in [false, true] {
+            first.rollout.as_mut().unwrap().lacks_earlier_version = Some(lacks);
+            assert_eq!(describe(vec![first.clone()]).contains("undo"), !lacks);
+        }
         let after_failure = Service { history: vec![TemplateVersion::default()], ..updated.clone() };
         assert!(!describe(vec![after_failure]).contains("undo"));
         for (host, is_advised) in [("a1", true), ("gone", false)] {
