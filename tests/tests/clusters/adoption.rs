@@ -144,6 +144,14 @@ fn a_revived_container_is_stopped_and_is_a_critical_problem() {
     server.dockerds[0].run_line("rm jobs-worker-1");
     wait_for("the problem ends", 30, || server.find_problem("docker-revived").is_none().then_some(()));
     assert_eq!(server.cluster.wait_for_running("jobs/worker", 1, 30)[0].id, task.id);
+
+    // The other remedy lets Docker have the project.
+    let _ = server.compose("jobs", "up --detach");
+    let problem = wait_for("the revival is a problem again", 30, || server.find_problem("docker-revived"));
+    assert!(problem["remedies"].to_string().contains("wharf adopt --undo"), "{problem}");
+    server.expect("adopt --undo --yes", 0, &["jobs: running in Docker"]);
+    wait_for("the undo ends it", 30, || server.find_problem("docker-revived").is_none().then_some(()));
+    assert_eq!(server.list_containers(0).len(), 1);
 }
 
 #[test]

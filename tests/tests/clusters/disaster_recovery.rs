@@ -153,9 +153,10 @@ fn a_remaining_controller_can_be_recovered() {
         "{}",
         format_output(&rejected)
     );
-    for index in 0..3 {
-        cluster.kill_controller(index);
-    }
+    lost.iter().for_each(|index| cluster.kill_controller(*index));
+    let advises_recovery = |status: &String| status.contains("no-leader") && status.contains("--recover");
+    wait_until("the problem names the recovery", 90, || cluster.read_status(""), advises_recovery);
+    cluster.kill_controller(survivor);
     let unconfirmed = cluster.recover_controller(survivor, &[]);
     let output = format_output(&unconfirmed);
     assert!(!unconfirmed.status.success() && output.contains("nothing was changed"), "{output}");
@@ -166,6 +167,12 @@ fn a_remaining_controller_can_be_recovered() {
     let recovered = cluster.recover_controller(survivor, &["--yes"]);
     assert!(recovered.status.success(), "{}", format_output(&recovered));
     cluster.start_controller(survivor);
+    wait_until(
+        "there is a leader again",
+        90,
+        || cluster.read_status(""),
+        |status| !status.contains("no-leader"),
+    );
     wait_until_ready(&cluster);
     assert_eq!(pids(&cluster.wait_for_running("idle/sleeper", 4, 60)), before, "a container was replaced");
     cluster.run_ok(&["scale", "idle/sleeper=5"]);

@@ -201,3 +201,30 @@ fn a_change_of_a_read_only_directory_that_was_uploaded_once_is_refused() {
     cluster.run_line(&apply);
     assert_eq!(cluster.run_line("exec site/web -- cat /www/index.html"), "2");
 }
+
+#[test]
+fn an_apply_ends_while_a_removed_service_has_a_task_on_a_lost_node() {
+    let mut cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    let image = import_busybox(&cluster, "1");
+    let declare = |name: &str, node: &str| {
+        let deploy = format!("{{placement: {{constraints: [node.hostname=={node}]}}}}");
+        format!("  {name}: {{image: '{image}', command: [sleep, '1000000'], init: true, deploy: {deploy}}}\n")
+    };
+    let rest = format!("name: shop\nservices:\n{}", declare("web", "a1"));
+    let both = rest.clone() + &declare("worker", "a2");
+    cluster.run_line(&format!("apply --yes -f {}", cluster.write_file("compose.yaml", &both)));
+    cluster.kill_agent(1);
+    let declare_down = || cluster.run(&["node", "down", "--yes", "a2"]).status.success();
+    wait_until("the node is declared down", 60, declare_down, |is_done| *is_done);
+
+    let apply = format!("apply --yes --timeout 60s -f {}", cluster.write_file("compose.yaml", &rest));
+    let output = cluster.run(&Vec::from_iter(apply.split(' ')));
+    let printed = join_words(&String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()));
+    assert!(
+        output.status.success() && printed.contains("except for tasks on a node that is down"),
+        "{printed}"
+    );
+    // The record of the service stays until the node returns, and must not hold up later changes either.
+    cluster.write_file("compose.yaml", &rest.replace("1000000", "2000000"));
+    cluster.run_line(&apply);
+}

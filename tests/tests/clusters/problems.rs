@@ -542,6 +542,8 @@ fn break_machines(cluster: &mut Cluster, observer: &Observer) {
     cluster.agent_host(1).drop_packets(Direction::Both, &others, ALL_PACKETS);
     observer
         .expect(cluster, &[&format!("controller-troubled:{name}"), "disk-filling:a2", "nodes-unreached:a2"]);
+    observer.operator.look_up(cluster, "nodes-unreached:a2", "wharf doctor", "reach");
+    observer.operator.find_full_disk(cluster, &format!("controller-troubled:{name}"), &cluster.path(&name));
     cluster.agent_host(1).accept_packets();
     wait_until(
         "the volume is named",

@@ -11,16 +11,20 @@ pub(super) enum Proof {
     EndsHere,
     /// The test of this module runs a remedy that shows the cause, removes that cause, and sees the end.
     ExplainedHere,
-    /// The test of this module removes the cause, and sees the end. No remedy can run there, for this reason.
-    CauseEndsHere(&'static str),
     /// A test in this file, from the root of the repository, runs a remedy that ends it.
     EndsIn(&'static str),
-    /// No command of Wharf ends it. A test in this file sees it end with its cause.
-    CauseEndsIn(&'static str),
+    /// A test in the file `remedy` runs a remedy, which shows the cause or clears up after it. One in `end`
+    /// sees the problem end, with its cause or because it reports an event of the past.
+    ExplainedIn { remedy: &'static str, end: &'static str },
+    /// Its only remedy is a program of systemd, which no test on clusters has. A test in this file sees it
+    /// end with its cause.
+    NeedsSystemd(&'static str),
 }
 
 pub(super) fn find_proof(kind: Kind) -> Proof {
-    use Proof::{CauseEndsHere, CauseEndsIn, EndsHere, EndsIn, ExplainedHere};
+    use Proof::{EndsHere, EndsIn, ExplainedHere, ExplainedIn, NeedsSystemd};
+    let lost_store = "tests/tests/clusters/standbys/lost_store.rs";
+    let standbys = "crates/problems/tests/troubles/standbys.rs";
     match kind {
         Kind::ControllerUnreachable
         | Kind::NodeLost
@@ -39,8 +43,8 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::NoNode => EndsIn("tests/sim/tests/scripts/cases/remedy_stranded_volume.script"),
         Kind::ServiceWaiting => EndsIn("tests/sim/tests/scripts/cases/remedy_waiting_service.script"),
         Kind::DataMissing => EndsIn("tests/sim/tests/scripts/cases/remedy_missing_data.script"),
-        Kind::ClusterSilent => EndsIn("tests/tests/clusters/disaster_recovery.rs"),
-        Kind::AdoptionStalled => EndsIn("tests/tests/clusters/adoption.rs"),
+        Kind::ClusterSilent | Kind::NoLeader => EndsIn("tests/tests/clusters/disaster_recovery.rs"),
+        Kind::AdoptionStalled | Kind::DockerRevived => EndsIn("tests/tests/clusters/adoption.rs"),
         Kind::RegistryUnreachable => EndsIn("tests/tests/clusters/lost_registry.rs"),
         Kind::RegistryUnreplicated => EndsIn("tools/scripts/test-machines"),
         Kind::DnsFailing => EndsIn("tests/tests/clusters/site_certificates/dns_records.rs"),
@@ -57,6 +61,8 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         | Kind::RouteUnusable
         | Kind::RouteErrors
         | Kind::CommitFailed
+        | Kind::ControllerTroubled
+        | Kind::NodesUnreached
         | Kind::NodeTroubled
         | Kind::DiskFilling
         | Kind::PortTaken
@@ -65,16 +71,10 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         | Kind::NodeNeeded
         | Kind::SourceFailing
         | Kind::BackupOverdue => ExplainedHere,
-        Kind::NoLeader => CauseEndsHere("its remedies need systemd on the machine"),
-        Kind::ControllerTroubled => {
-            CauseEndsHere("its remedies look at the disks and the clock of a machine")
-        }
-        Kind::NodesUnreached => CauseEndsHere("its remedy is for the time after the repair of the network"),
-        Kind::DockerRevived => CauseEndsIn("tests/tests/clusters/adoption.rs"),
-        Kind::QuorumLost | Kind::NodeClockWrong => CauseEndsIn("crates/problems/tests/troubles/machines.rs"),
-        Kind::StandbyBehind | Kind::StandbyLimited | Kind::FailedOver => {
-            CauseEndsIn("crates/problems/tests/troubles/standbys.rs")
-        }
+        Kind::StandbyBehind => ExplainedIn { remedy: lost_store, end: lost_store },
+        Kind::StandbyLimited => ExplainedIn { remedy: lost_store, end: standbys },
+        Kind::FailedOver => ExplainedIn { remedy: "tests/tests/clusters/standbys.rs", end: standbys },
+        Kind::QuorumLost | Kind::NodeClockWrong => NeedsSystemd("crates/problems/tests/troubles/machines.rs"),
     }
 }
 
@@ -82,13 +82,14 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
 fn the_tests_that_follow_remedies_name_their_kinds() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for kind in Kind::ALL {
-        match find_proof(*kind) {
-            Proof::EndsIn(file) | Proof::CauseEndsIn(file) => {
-                let text = fs::read_to_string(root.join(file)).unwrap_or_default();
-                assert!(text.contains(kind.name()), "{file} does not name {}", kind.name());
-            }
-            Proof::CauseEndsHere(reason) => assert!(!reason.is_empty(), "{kind:?}"),
-            Proof::EndsHere | Proof::ExplainedHere => {}
+        let files = match find_proof(*kind) {
+            Proof::EndsIn(file) | Proof::NeedsSystemd(file) => vec![file],
+            Proof::ExplainedIn { remedy, end } => vec![remedy, end],
+            Proof::EndsHere | Proof::ExplainedHere => Vec::new(),
+        };
+        for file in files {
+            let text = fs::read_to_string(root.join(file)).unwrap_or_default();
+            assert!(text.contains(kind.name()), "{file} does not name {}", kind.name());
         }
     }
 }

@@ -1,6 +1,10 @@
 //! Runs the remedies of problems as they are printed, and checks that each kind has one that helps.
 
-use std::{cell::RefCell, collections::BTreeSet, process::Output};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    process::{Command, Output},
+};
 
 use serde_json::Value;
 use wharf_problems::{Kind, ProblemId};
@@ -42,6 +46,20 @@ impl Operator {
         assert!(printed.contains(cause), "{id}: {command} does not show {cause}:\n{printed}");
     }
 
+    /// Runs the remedy for a machine that has to show that the file system at `path` is nearly full.
+    pub(super) fn find_full_disk(&self, cluster: &Cluster, id: &str, path: &str) {
+        let command = self.find_command(cluster, id, "df");
+        let output = Command::new("df").args(command.split(' ').skip(1)).output().expect("df can be run");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let line = printed.lines().find(|line| line.ends_with(path));
+        let share =
+            line.and_then(|line| line.split(' ').find_map(|word| word.strip_suffix('%')?.parse().ok()));
+        assert!(
+            share.is_some_and(|share: u8| share >= 90),
+            "{id}: {command} does not show {path}:\n{printed}"
+        );
+    }
+
     /// Runs a remedy that has to end the problem.
     pub(super) fn repair(&self, cluster: &Cluster, id: &str, start: &str) {
         expect_end(cluster, id, &self.find_command(cluster, id, start));
@@ -64,8 +82,7 @@ impl Operator {
         let missing = Vec::from_iter(Kind::ALL.iter().filter(|kind| is_due(kind) && !helped.contains(*kind)));
         assert!(missing.is_empty(), "run a remedy of {missing:?}, or correct `find_proof`");
         let ended = self.ended.borrow();
-        let must_end =
-            |kind: &Kind| matches!(find_proof(*kind), Proof::ExplainedHere | Proof::CauseEndsHere(_));
+        let must_end = |kind: &Kind| find_proof(*kind) == Proof::ExplainedHere;
         let missing =
             Vec::from_iter(Kind::ALL.iter().filter(|kind| must_end(kind) && !ended.contains(*kind)));
         assert!(missing.is_empty(), "remove the cause of {missing:?}, or correct `find_proof`");

@@ -18,7 +18,10 @@ fn check_run_stops_nothing(trial: &Trial, image: &str) {
     assert!(status.contains("run/look"), "{status}");
     trial.wait_for_writes(|_| true);
     assert_eq!(trial.find_task().id, task.id, "the database was stopped");
+    assert!(status.contains("wharf volume ls") && trial.cluster.run_line("volume ls").contains("shop_data"));
     trial.cluster.run_line("rm run/look --yes");
+    let read_ids = || trial.cluster.read_status("-o name");
+    wait_until("the volume gets its standby", TIMEOUT, read_ids, |ids| !ids.contains("standby-behind"));
 }
 
 fn check_one_controller_is_a_problem(trial: &Trial, writer: &str) {
