@@ -5,6 +5,7 @@
 //! Plans show the effects to people. Automation avoids them, or stops.
 //!
 //! * `uses`: who has mounted which data at which path, and who will
+//! * `successors`: which new service takes the place of one that is gone
 //! * `contents`: what a service finds at a path, and what stays behind
 //! * `writers`: who writes the data, and with which image
 //! * `copies`: backups, standbys and deletions
@@ -16,6 +17,7 @@ mod contents;
 mod copies;
 mod elsewhere;
 mod ownerless;
+mod successors;
 mod text;
 mod uses;
 mod writers;
@@ -79,6 +81,8 @@ pub enum EffectKind {
     StandbyEnds,
     /// The service begins to write data that `other` writes too.
     AnotherWriter { other: ServiceName },
+    /// The service begins to write data that `other`, of another stack, has written last.
+    TakenOver { other: ServiceName },
     /// Up to this number of tasks write the data, which one task has had for itself.
     MoreTasks { tasks: u32 },
     /// Nobody knows whether the new image declares the path of the data.

@@ -99,7 +99,6 @@ pub(super) fn find_omission(state: &State, spec: &StackSpec, last: &LastApply) -
     if last.origin == Origin::Same && last.left_out_files.is_empty() {
         return None;
     }
-    state.stack(&spec.name)?;
     let present = state.list_declared_specs(&spec.name);
     let other_project = match &last.origin {
         Origin::Repository(repository) => Some(repository),

@@ -9,9 +9,17 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use wharf_cluster::{model::ProjectContent, state::State};
+use wharf_cluster::{
+    model::{Blob, ProjectContent},
+    state::State,
+};
 use wharf_identity::VaultKey;
 use wharf_proto::{project::digest_chunk, v1::ProjectListing};
+
+/// Takes the place of an id in the encryption of an outline.
+const OUTLINE_ID: &str = "outline";
+/// Largest size of an outline. It outlives its stack, so no quota limits it.
+const MAX_OUTLINE_BYTES: usize = 4096;
 
 /// Access to the encrypted chunks and listings of one stack.
 pub struct Contents<'a> {
@@ -48,7 +56,34 @@ impl<'a> Contents<'a> {
         let data = self.key.encrypt(&self.create_additional_data(id), plain);
         let data =
             data.map_err(|error| Status::internal(format!("cannot encrypt a file of the project: {error}")))?;
-        Ok(Arc::new(ProjectContent { data: data.into(), size: plain.len() as u64, parts }))
+        Ok(Arc::new(ProjectContent {
+            data: data.into(),
+            size: plain.len() as u64,
+            parts,
+            outline: Blob::default(),
+        }))
+    }
+
+    /// Encrypts the outline of a project. The result is empty if it is too large.
+    pub(super) fn seal_outline(&self, outline: &ProjectListing) -> Result<Blob, Status> {
+        let encoded = outline.encode_to_vec();
+        if encoded.len() > MAX_OUTLINE_BYTES {
+            return Ok(Blob::default());
+        }
+        Ok(self.seal(OUTLINE_ID, &encoded, Vec::new())?.data.clone())
+    }
+
+    /// Returns the outline of the project that the stack had when it was removed, if it has left data.
+    pub(super) fn read_left_outline(&self) -> Option<ProjectListing> {
+        if self.state.stack(self.stack).is_some() {
+            return None;
+        }
+        self.state.list_data_written_by(self.stack).find_map(|(_, record)| {
+            // This fails for the outline of another stack that has shared the data.
+            let plain =
+                self.key.decrypt(&self.create_additional_data(OUTLINE_ID), record.find_project_outline()?);
+            ProjectListing::decode(plain.ok()?.as_slice()).ok()
+        })
     }
 
     /// Encrypts the chunks that the state lacks, and returns them by their ids.

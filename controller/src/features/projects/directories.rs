@@ -81,7 +81,9 @@ impl<'a> Staging<'a> {
         let stack = self.contents.stack;
         let previous_project =
             state.project_version(stack).map(|version| self.versions.read_stored(version)).transpose()?;
-        if let Some((last, new)) = previous_project.as_deref().zip(self.project.listing.as_ref()) {
+        let outline = self.contents.read_left_outline();
+        let last = previous_project.as_deref().or(outline.as_ref());
+        if let Some((last, new)) = last.zip(self.project.listing.as_ref()) {
             self.staged.last_apply = LastApply::compare(last, new);
             // A user has named the stack of a Git source, whatever its checkout is called.
             if self.project.is_relocated {

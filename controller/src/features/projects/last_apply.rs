@@ -2,6 +2,7 @@
 //! whether it comes from the same place.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsStr,
     path::{Path, PathBuf},
 };
@@ -88,6 +89,17 @@ impl LastApply {
             directory_name: directory.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         }
     }
+}
+
+/// Returns the part of a whole project's listing that [`LastApply::compare`] needs. It has no values of
+/// variables.
+pub(super) fn create_outline(listing: &ProjectListing) -> Option<ProjectListing> {
+    let mut layout = listing.layout.clone()?;
+    layout.variables.clear();
+    layout.uploaded_digests.clear();
+    let names = BTreeSet::from_iter(layout.compose_files.iter().chain(&layout.env_files));
+    let entries = listing.entries.iter().filter(|entry| names.contains(&entry.path)).cloned().collect();
+    Some(ProjectListing { entries, layout: Some(layout) })
 }
 
 fn is_default_file(path: &Path) -> bool {

@@ -175,7 +175,12 @@ impl<'a> Versions<'a> {
         }
         chunk_ids.sort();
         chunk_ids.dedup();
-        let encrypted = contents.seal(&version, &encoded, chunk_ids)?;
+        let mut encrypted = contents.seal(&version, &encoded, chunk_ids)?;
+        if contents.state.level() >= wharf_cluster::level::Level::DATA_RECORDS
+            && let Some(outline) = super::last_apply::create_outline(listing)
+        {
+            Arc::make_mut(&mut encrypted).outline = contents.seal_outline(&outline)?;
+        }
         self.new.listings.insert(version.clone(), encrypted);
         Ok(version)
     }

@@ -2,7 +2,7 @@
 
 use super::{
     DataEffect, EffectKind,
-    uses::{Comparison, Use, count_most_tasks, find_program, list_services},
+    uses::{Comparison, Use, count_most_tasks, list_services},
 };
 use crate::model::{DataId, NoticeKind, Service, ServiceName, Slot};
 use std::{
@@ -12,57 +12,31 @@ use std::{
 };
 
 /// Uses after the change, arranged for the questions of this module.
-struct Successors<'a> {
+struct LaterUses<'a> {
     /// Uses by service and root.
     by_root: BTreeMap<(&'a ServiceName, &'a str), Vec<&'a Use>>,
     /// Roots that a service begins to write.
     taken_over: BTreeSet<&'a str>,
-    /// Uses with which a service begins to write, by root and path.
-    heirs: BTreeMap<(&'a str, &'a str), &'a Use>,
-    /// Servers without a past, by the program of their image.
-    new_programs: BTreeMap<&'a str, &'a ServiceName>,
-    /// Their uses of unwritten data, by path.
-    new_targets: BTreeMap<&'a str, &'a Use>,
 }
 
-impl<'a> Successors<'a> {
+impl<'a> LaterUses<'a> {
     fn new(comparison: &'a Comparison<'a>) -> Self {
-        let is_new = |name: &ServiceName| {
-            comparison.before.service_named(name).is_none() && comparison.list_past_of(name).is_empty()
-        };
         let had: BTreeSet<(&ServiceName, &str)> =
             comparison.past.iter().map(|used| (&used.service, &*used.root)).collect();
-        let mut successors = Successors {
-            by_root: BTreeMap::new(),
-            taken_over: BTreeSet::new(),
-            heirs: BTreeMap::new(),
-            new_programs: BTreeMap::new(),
-            new_targets: BTreeMap::new(),
-        };
+        let mut later = LaterUses { by_root: BTreeMap::new(), taken_over: BTreeSet::new() };
         for used in comparison.wanted.values() {
-            successors.by_root.entry((&used.service, &*used.root)).or_default().push(used);
+            later.by_root.entry((&used.service, &*used.root)).or_default().push(used);
             if used.is_writable && !had.contains(&(&used.service, &*used.root)) {
-                successors.taken_over.insert(&*used.root);
-                successors.heirs.insert((&*used.root, &*used.target), used);
-            }
-            if used.is_writable && is_new(&used.service) && !comparison.before.may_be_written(&used.data) {
-                successors.new_targets.insert(&*used.target, used);
+                later.taken_over.insert(&*used.root);
             }
         }
-        for service in list_services(comparison.after, comparison.stack) {
-            if is_new(&service.name) && !service.spec.mode.is_job() {
-                successors
-                    .new_programs
-                    .insert(find_program(&service.spec.template.container.image), &service.name);
-            }
-        }
-        successors
+        later
     }
 
-    /// Returns the mounts with which the service of `past` still has that data.
-    fn list_continuations(&self, past: &'a Use) -> Vec<&'a Use> {
-        let uses = self.by_root.get(&(&past.service, &*past.root)).into_iter().flatten().copied();
-        uses.filter(|used| past.is_continued_by(used)).collect()
+    /// Returns the mounts with which `service` has the data of `past`.
+    fn list_continuations(&self, past: &'a Use, service: &'a Service) -> Vec<&'a Use> {
+        let uses = self.by_root.get(&(&service.name, &*past.root)).into_iter().flatten().copied();
+        uses.filter(|used| used.place == past.place).collect()
     }
 }
 
@@ -71,11 +45,11 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     if comparison.past.is_empty() {
         return effects;
     }
-    let successors = Successors::new(comparison);
+    let later = LaterUses::new(comparison);
     for past in &comparison.past {
         effects.extend(match comparison.after.service_named(&past.service) {
-            Some(service) => compare_path(comparison, &successors, past, service),
-            None => find_left_data(comparison, &successors, past),
+            Some(service) => compare_path(comparison, &later, past, service),
+            None => find_left_data(comparison, &later, past),
         });
     }
     effects
@@ -98,24 +72,20 @@ pub(super) fn list_deciding_images(comparison: &Comparison<'_>) -> BTreeSet<Stri
         }
     }
     // A service may get another name and another image at once.
-    let successors = Successors::new(comparison);
-    for past in comparison.past.iter().filter(|past| comparison.after.service_named(&past.service).is_none())
-    {
-        if let Some(heir) =
-            successors.heirs.get(&(&*past.root, &*past.target)).filter(|heir| heir.image != past.image)
-        {
-            images.extend([past.image.to_string(), heir.image.to_string()]);
+    for past in &comparison.past {
+        if let Some(successor) = comparison.find_successor(&past.service) {
+            images.extend([past.image.to_string(), successor.spec.template.container.image.clone()]);
         }
     }
     images
 }
 
-/// Returns the effect on an earlier use of a service that exists after the change.
+/// Returns the effect on `service`, which has had `past` under this name or an earlier one.
 fn compare_path<'a>(
     comparison: &Comparison<'_>,
-    successors: &Successors<'a>,
+    later: &LaterUses<'a>,
     past: &'a Use,
-    service: &Service,
+    service: &'a Service,
 ) -> Option<DataEffect> {
     // A slot that is scaled away finds its data when it returns.
     if let (Some(Slot::Replica(number)), Some(most)) = (past.slot, count_most_tasks(service))
@@ -126,12 +96,12 @@ fn compare_path<'a>(
     let container = &service.spec.template.container;
     let target = past.target.clone();
     let create = |kind, is_shown_by_file| {
-        Some(DataEffect { is_shown_by_file, ..DataEffect::new(&past.service, &past.data, kind) })
+        Some(DataEffect { is_shown_by_file, ..DataEffect::new(&service.name, &past.data, kind) })
     };
     let declared = comparison.find_declared(&container.image);
-    let continuations = successors.list_continuations(past);
-    if let Some(found) = comparison.find_wanted(&past.service, &past.target, past.slot) {
-        if !past.is_continued_by(found) {
+    let continuations = later.list_continuations(past, service);
+    if let Some(found) = comparison.find_wanted(&service.name, &past.target, past.slot) {
+        if found.place != past.place {
             // Whoever has filled the other volume knows of the data, unless another service has filled it.
             let is_foreign = |other: &Use| other.data == found.data && other.service != past.service;
             let is_shown = past.is_in_file
@@ -178,7 +148,7 @@ fn compare_path<'a>(
         return create(kind, false);
     }
     // A service may hand its data to another one, but its own image may still expect it.
-    if successors.taken_over.contains(&*past.root) && is_declared != Some(true) {
+    if later.taken_over.contains(&*past.root) && is_declared != Some(true) {
         None
     } else if comparison.index_writers().contains_key(&past.root) {
         create(EffectKind::OtherData { target, replacement: None }, true)
@@ -220,44 +190,29 @@ fn list_new_paths(comparison: &Comparison<'_>, past: &Use, service: &Service) ->
 }
 
 /// Returns the effect on an earlier use of a service that does not exist after the change.
-fn find_left_data(
-    comparison: &Comparison<'_>,
-    successors: &Successors<'_>,
-    past: &Use,
+fn find_left_data<'a>(
+    comparison: &Comparison<'a>,
+    later: &LaterUses<'a>,
+    past: &'a Use,
 ) -> Option<DataEffect> {
-    let before = comparison.before;
-    let is_removed_now = before.service_named(&past.service).is_some();
-    // A plan has named this data when its service went, but not what has changed since a `down`.
-    let was_named = !is_removed_now && before.stack(comparison.stack).is_some();
-    let target = past.target.clone();
-    let program = find_program(&past.image);
-    let may_succeed = |used: &&&Use| !was_named || find_program(&used.image) == program;
-    if let Some(heir) = successors.heirs.get(&(&*past.root, &*past.target)).filter(may_succeed) {
-        return find_moved_volume(comparison, past, heir);
-    }
-    // The same program under another name looks for the data at its image's path, which no file shows.
-    let namesake = successors.new_programs.get(program).filter(|_| !past.is_in_file);
-    let effect = if is_removed_now {
-        DataEffect::new(&past.service, &past.data, EffectKind::LeftBehind { target })
-    } else if before.find_data(&past.data)?.is_dismissed(NoticeKind::LeftBehind) {
-        return None;
-    } else {
-        let at_target = successors.new_targets.get(&*past.target).filter(may_succeed);
-        let service = namesake.copied().or(at_target.map(|used| &used.service))?;
-        let replacement = at_target.filter(|used| used.service == *service).map(|used| used.data.clone());
-        DataEffect::new(service, &past.data, EffectKind::OtherData { target, replacement })
+    // A successor may do without a mount, unless its image or its file has a use for it.
+    let expects_data = |successor: &&'a Service| {
+        let container = &successor.spec.template.container;
+        !past.is_in_file
+            || container.has_mount_at(&past.target)
+            || comparison.find_declared(&container.image).is_some_and(|paths| paths.contains(&past.target))
+            || !later.list_continuations(past, successor).is_empty()
     };
-    if let Some(writers) = comparison.index_writers().get(&past.root) {
-        // Others go on with the data, such as a job for dumps. A renamed service may still start without it.
-        let renamed = *successors.new_targets.get(&*past.target)?;
-        let is_cut_off = !was_named
-            && find_program(&renamed.image) == program
-            && writers.iter().all(|writer| writer.target != past.target);
-        let kind =
-            EffectKind::OtherData { target: past.target.clone(), replacement: Some(renamed.data.clone()) };
-        return is_cut_off.then(|| DataEffect::new(&renamed.service, &past.data, kind));
+    let successor = comparison.find_successor(&past.service).filter(expects_data);
+    let effect = successor.and_then(|successor| compare_path(comparison, later, past, successor));
+    if past.recorded_task.is_none() && !comparison.index_writers().contains_key(&past.root) {
+        let kind = EffectKind::LeftBehind { target: past.target.clone() };
+        let is_shown_by_file = effect.is_none_or(|effect| effect.is_shown_by_file);
+        return Some(DataEffect { is_shown_by_file, ..DataEffect::new(&past.service, &past.data, kind) });
     }
-    Some(DataEffect { is_shown_by_file: was_named || namesake.is_none(), ..effect })
+    let record = comparison.before.find_data(&past.data);
+    let is_given_up = record.is_some_and(|record| record.is_dismissed(NoticeKind::LeftBehind));
+    effect.filter(|effect| !(is_given_up && matches!(effect.kind, EffectKind::OtherData { .. })))
 }
 
 /// Returns the effects on what replicas have written to their image's paths. That data is in no volume.

@@ -90,8 +90,10 @@ pub fn add_node_effects<'a>(
     }
     effects.retain(|effect| {
         let key = (effect.service.clone(), effect.data.clone());
-        let needs_data =
-            matches!(effect.kind, EffectKind::AnotherWriter { .. } | EffectKind::AnotherImage { .. });
+        let needs_data = matches!(
+            effect.kind,
+            EffectKind::AnotherWriter { .. } | EffectKind::TakenOver { .. } | EffectKind::AnotherImage { .. }
+        );
         !needs_data || !separated.contains(&key) || joined.contains(&key)
     });
     effects.splice(..0, added);

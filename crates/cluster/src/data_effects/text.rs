@@ -2,7 +2,7 @@
 
 use super::{DataEffect, EffectKind};
 use crate::{
-    model::{DataId, DataRecord},
+    model::{DataId, DataRecord, ServiceName},
     state::State,
 };
 use wharf_units::text::escape_value;
@@ -24,6 +24,7 @@ impl EffectKind {
             EffectKind::BackupEnds => "backup-ends",
             EffectKind::StandbyEnds => "standby-ends",
             EffectKind::AnotherWriter { .. } => "another-writer",
+            EffectKind::TakenOver { .. } => "taken-over",
             EffectKind::MoreTasks { .. } => "more-tasks",
             EffectKind::UnreadImage { .. } => "unread-image",
             EffectKind::AnotherImage { .. } => "another-image",
@@ -55,6 +56,13 @@ impl DataEffect {
         let data = escape_value(&self.data.to_string());
         let target = escape_value(self.kind.find_target().unwrap_or_default());
         let behind = format!("its data in {target} stays behind in {data}");
+        let name_other = |other: &ServiceName| {
+            if is_readable(&other.stack) {
+                other.to_string()
+            } else {
+                "a service of another stack".to_owned()
+            }
+        };
         match &self.kind {
             EffectKind::Deleted => format!("{data} is deleted with its data"),
             EffectKind::VolumeMoved { new_target: Some(new), .. } => format!(
@@ -116,13 +124,14 @@ impl DataEffect {
             ),
             EffectKind::StandbyEnds => format!("the standby of {data} ends, so only one node has its data"),
             EffectKind::AnotherWriter { other } => {
-                let other = if is_readable(&other.stack) {
-                    other.to_string()
-                } else {
-                    "a service of another stack".to_owned()
-                };
+                let other = name_other(other);
                 format!("it writes to {data}, which {other} writes too; two databases would damage that data")
             }
+            EffectKind::TakenOver { other } => format!(
+                "it gets and changes the very data that {} has written to {data}; if this stack is meant as a copy, \
+                 mount something else",
+                name_other(other)
+            ),
             EffectKind::MoreTasks { tasks } => format!(
                 "up to {tasks} tasks write to {data} at once; that suits uploads, but a database needs a single task"
             ),

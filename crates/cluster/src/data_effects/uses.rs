@@ -1,13 +1,13 @@
 //! Collects who has mounted which data before a change, and who mounts it afterwards.
 
-use super::DeclaredVolumes;
+use super::{DeclaredVolumes, successors::find_successors};
 use crate::{
     ids::TaskId,
     model::{
         ContainerSpec, DataId, DataRecord, DataWriter, Mode, Mount, MountKind, Service, ServiceName, Slot,
         expand::has_placeholder,
     },
-    state::State,
+    state::{State, dependency::is_one_shot},
 };
 use std::{
     cell::OnceCell,
@@ -27,24 +27,14 @@ pub(super) struct Use {
     pub(super) data: DataId,
     /// Name of the volume, or the directory of a node. All names of one directory have the same.
     pub(super) root: Arc<str>,
-    /// `root` with the subpath of the mount; `None` if only a record tells of this use.
-    pub(super) place: Option<Arc<str>>,
+    /// `root` with the subpath of the mount.
+    pub(super) place: Arc<str>,
+    /// Last task, if the service was gone before the change, so that only a record tells of this use.
+    pub(super) recorded_task: Option<TaskId>,
     pub(super) image: Arc<str>,
     /// False if only the image declares the path.
     pub(super) is_in_file: bool,
     pub(super) is_writable: bool,
-}
-
-impl Use {
-    /// Returns the most exact location that is known.
-    pub(super) fn locate(&self) -> &Arc<str> {
-        self.place.as_ref().unwrap_or(&self.root)
-    }
-
-    /// Returns whether a use after the change has the data of this earlier one.
-    pub(super) fn is_continued_by(&self, later: &Use) -> bool {
-        if self.place.is_some() { self.place == later.place } else { self.root == later.root }
-    }
 }
 
 /// Service, path in its container, and slot.
@@ -61,6 +51,8 @@ pub(super) struct Comparison<'a> {
     pub(super) past: Vec<Use>,
     /// Uses of the stack's services after the change.
     pub(super) wanted: BTreeMap<UseKey, Use>,
+    /// New names of the services with a past that are gone after the change, by their earlier names.
+    pub(super) successors: BTreeMap<ServiceName, ServiceName>,
     /// Writable uses of all stacks after the change, by root. Most changes do not need them.
     writers: OnceCell<BTreeMap<Arc<str>, Vec<Use>>>,
 }
@@ -79,6 +71,7 @@ impl<'a> Comparison<'a> {
             declared,
             past: Vec::new(),
             wanted: BTreeMap::new(),
+            successors: BTreeMap::new(),
             writers: OnceCell::new(),
         };
         let mut is_written = BTreeMap::new();
@@ -99,6 +92,7 @@ impl<'a> Comparison<'a> {
             }
         }
         comparison.past = past;
+        comparison.successors = find_successors(&comparison);
         comparison
     }
 
@@ -118,6 +112,17 @@ impl<'a> Comparison<'a> {
         let first = self.wanted.range(create_key(None)..).next().map(|(_, used)| used);
         let first = first.filter(|used| used.service == *service && used.target == *target)?;
         if slot.is_none() || first.slot.is_none() { Some(first) } else { self.wanted.get(&create_key(slot)) }
+    }
+
+    /// Returns the service that takes the place of one that is gone.
+    pub(super) fn find_successor(&self, gone: &ServiceName) -> Option<&'a Service> {
+        self.after.service_named(self.successors.get(gone)?).map(|service| &**service)
+    }
+
+    /// Returns whether a service runs only for a while after the change, as a dump or a migration does.
+    pub(super) fn is_job(&self, name: &ServiceName) -> bool {
+        let service = self.after.service_named(name);
+        service.is_some_and(|service| service.spec.mode.is_job() || is_one_shot(self.after, service))
     }
 
     /// Returns the earlier uses of a service.
@@ -162,13 +167,15 @@ impl<'a> Comparison<'a> {
                     uses.clear();
                 }
                 if writer.task == *task && !has_heir(self.before, &data, writer) {
+                    let root = self.find_root(&data);
                     uses.push(Use {
                         service: writer.service.clone(),
                         slot: Some(writer.slot),
                         target: normalize_path(&writer.target),
                         data: data.clone(),
-                        root: self.find_root(&data),
-                        place: None,
+                        place: join_subpath(&root, writer.subpath.as_deref()),
+                        root,
+                        recorded_task: Some(writer.task),
                         image: writer.image.clone(),
                         is_in_file: !is_image_volume(self.before, &data),
                         is_writable: true,
@@ -207,17 +214,15 @@ impl<'a> Comparison<'a> {
                     continue;
                 }
                 let root = self.find_root(&found.data);
-                let place = match mount.and_then(find_subpath) {
-                    Some(subpath) => format!("{root}{}", normalize_path(subpath)).into(),
-                    None => root.clone(),
-                };
+                let place = join_subpath(&root, found.subpath.as_deref());
                 let used = Use {
                     service: service.name.clone(),
                     slot,
                     target: target.clone(),
                     data: found.data,
                     root,
-                    place: Some(place),
+                    place,
+                    recorded_task: None,
                     image: image.clone(),
                     is_in_file,
                     is_writable: found.is_writable,
@@ -311,11 +316,6 @@ fn differs_by_slot(mount: &Mount) -> bool {
     }
 }
 
-fn find_subpath(mount: &Mount) -> Option<&str> {
-    let subpath = match &mount.kind {
-        MountKind::Volume { subpath, .. } => subpath.as_deref(),
-        MountKind::Directory(directory) => Some(directory.subpath.as_str()),
-        MountKind::Bind { .. } | MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
-    };
-    subpath.filter(|subpath| !matches!(*subpath, "" | "."))
+fn join_subpath(root: &Arc<str>, subpath: Option<&str>) -> Arc<str> {
+    subpath.map_or_else(|| root.clone(), |subpath| format!("{root}{}", normalize_path(subpath)).into())
 }

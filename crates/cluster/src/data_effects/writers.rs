@@ -32,8 +32,7 @@ impl<'a> Predecessors<'a> {
         let continued: BTreeSet<(&ServiceName, &str)> =
             writable.map(|used| (&used.service, &*used.root)).collect();
         let mut predecessors = Predecessors { present: BTreeSet::new(), ending: BTreeMap::new() };
-        // Uses without a place are those of services that were gone before.
-        for used in comparison.past.iter().filter(|used| used.place.is_some()) {
+        for used in comparison.past.iter().filter(|used| used.recorded_task.is_none()) {
             predecessors.present.insert((&used.service, &*used.root));
             if !continued.contains(&(&used.service, &*used.root)) {
                 predecessors.ending.entry(&*used.root).or_default().push(used);
@@ -62,6 +61,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             let image = comparison.list_past_of(&used.service).first().map(|past| past.image.clone());
             (image, !has_tasks(before, &used.service))
         } else if before.may_be_written(&used.data) || predecessors.ending.contains_key(&*used.root) {
+            effects.extend(find_takeover(comparison, used));
             let replaced = predecessors.take_replaced(used);
             let is_rename = replaced.is_some_and(|old| {
                 is_same_program(&old.image, &used.image) && has_tasks(before, &old.service)
@@ -119,12 +119,28 @@ fn list_recorded<'a>(comparison: &Comparison<'a>, used: &Use) -> &'a [DataWriter
     comparison.before.find_data(&used.data).map(DataRecord::list_writers).unwrap_or_default()
 }
 
+/// Returns an effect if another stack has last written the data, and does not write it now. It may only be
+/// stopped, while this one is meant as a copy for tests.
+fn find_takeover(comparison: &Comparison<'_>, used: &Use) -> Option<DataEffect> {
+    let other =
+        &comparison.before.find_data(&used.data)?.find_last_writer().filter(|last| !last.is_run())?.service;
+    let is_written = || {
+        let mut writers = comparison.index_writers().get(&used.root).into_iter().flatten();
+        writers
+            .any(|writer| writer.service.stack == other.stack && has_tasks(comparison.after, &writer.service))
+    };
+    (other.stack != used.service.stack && !is_written())
+        .then(|| DataEffect::new(&used.service, &used.data, EffectKind::TakenOver { other: other.clone() }))
+}
+
 /// Returns the image with which a service, or one that it follows, has last written the data. Services that
-/// still exist only share the data.
+/// still exist, under any name, only share the data.
 fn find_recorded_image(comparison: &Comparison<'_>, used: &Use) -> Option<Arc<str>> {
     let is_candidate = |writer: &&DataWriter| {
         writer.service == used.service
-            || (!writer.is_run() && comparison.after.service_named(&writer.service).is_none())
+            || (!writer.is_run()
+                && comparison.after.service_named(&writer.service).is_none()
+                && comparison.successors.get(&writer.service).is_none_or(|name| *name == used.service))
     };
     let candidates = Vec::from_iter(list_recorded(comparison, used).iter().filter(is_candidate));
     let is_same =
@@ -138,8 +154,12 @@ fn find_recorded_image(comparison: &Comparison<'_>, used: &Use) -> Option<Arc<st
 fn list_other_writers(comparison: &Comparison<'_>, used: &Use) -> BTreeSet<ServiceName> {
     let recorded = list_recorded(comparison, used);
     // The short names also fit after the stack was renamed.
+    let is_same = |writer: &DataWriter, name: &ServiceName| {
+        writer.service.service == name.service || comparison.successors.get(&writer.service) == Some(name)
+    };
+    // A job is in the record only once it has run on written data.
     let has_written =
-        |name: &ServiceName| recorded.iter().any(|writer| writer.service.service == name.service);
+        |name: &ServiceName| recorded.iter().any(|writer| is_same(writer, name)) || comparison.is_job(name);
     // Services that start together, as after a `down`, share what they have shared before.
     let has_shared = |other: &ServiceName| {
         !has_tasks(comparison.before, other)
@@ -149,9 +169,9 @@ fn list_other_writers(comparison: &Comparison<'_>, used: &Use) -> BTreeSet<Servi
     let outer = list_outer_paths(&used.root).filter_map(|root| writers.get(root));
     let prefix: Arc<str> = format!("{}/", used.root).into();
     let inner = writers.range(prefix.clone()..).take_while(|(root, _)| root.starts_with(&*prefix));
-    let place = Path::new(&**used.locate());
+    let place = Path::new(&*used.place);
     let others = outer.chain(inner.map(|(_, uses)| uses)).flatten().filter(|other| {
-        let other_place = Path::new(&**other.locate());
+        let other_place = Path::new(&*other.place);
         other.service != used.service
             && (place.starts_with(other_place) || other_place.starts_with(place))
             && has_tasks(comparison.after, &other.service)

@@ -6,7 +6,7 @@
 mod legacy;
 mod observation;
 
-use super::{NoticeKind, RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
+use super::{Blob, NoticeKind, RUN_STACK, ServiceName, Slot, VolumeCopy, is_default};
 use crate::ids::{NodeId, TaskId, Timestamp};
 pub(super) use legacy::StoredVolume;
 pub use observation::DataObservation;
@@ -66,6 +66,8 @@ pub struct DataMount {
     pub data: DataId,
     /// Path in the container.
     pub target: Arc<str>,
+    /// Part of the volume that is mounted, if it is not all of it.
+    pub subpath: Option<Arc<str>>,
     /// False for a read-only mount.
     pub is_writable: bool,
 }
@@ -93,6 +95,9 @@ pub struct DataWriter {
     pub node: NodeId,
     /// Path in the container.
     pub target: Arc<str>,
+    /// Part of the volume that was mounted, if it was not all of it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subpath: Option<Arc<str>>,
     /// Image as in the task's template, so with its digest if that was resolved.
     pub image: Arc<str>,
     /// Id of the task, which may be gone. It orders the writers.
@@ -187,6 +192,9 @@ pub struct DataRecord {
     /// Notices about the data that a person has dismissed.
     #[serde(skip_serializing_if = "is_default")]
     dismissed: BTreeSet<NoticeKind>,
+    /// See [`DataRecord::find_project_outline`].
+    #[serde(skip_serializing_if = "is_default")]
+    project_outline: Blob,
 }
 
 /// Queries.
@@ -339,6 +347,13 @@ impl DataRecord {
         self.dismissed.contains(&kind)
     }
 
+    /// Returns the [outline](super::ProjectContent::outline) of the project of the writers' stack that was
+    /// removed last.
+    #[must_use]
+    pub fn find_project_outline(&self) -> Option<&[u8]> {
+        Some(self.project_outline.bytes()).filter(|bytes| !bytes.is_empty())
+    }
+
     /// Returns the writers, the oldest first. They outlive their services.
     #[must_use]
     pub fn list_writers(&self) -> &[DataWriter] {
@@ -418,6 +433,11 @@ impl DataRecord {
     /// Replaces the copies that `node` has reported.
     pub(crate) fn set_reported(&mut self, node: NodeId, copies: &[VolumeCopy]) {
         self.change_copy(node, |copy| copy.reported = copies.to_vec());
+    }
+
+    /// Records from which files the stack of a writer was made, because it is removed.
+    pub(crate) fn set_project_outline(&mut self, outline: Blob) {
+        self.project_outline = outline;
     }
 
     /// Dismisses a notice, or lets it appear again.

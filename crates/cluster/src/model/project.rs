@@ -23,6 +23,10 @@ pub struct ProjectContent {
     /// Ids of the chunks of a listing's files, sorted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub parts: Vec<Arc<str>>,
+    /// For the listing of a whole project: an encrypted listing of only its Compose files and env files. The
+    /// records of the stack's data keep it when the stack is removed. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outline: Blob,
 }
 
 impl ProjectContent {

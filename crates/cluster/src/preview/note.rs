@@ -43,7 +43,7 @@ impl Severity {
     #[must_use]
     pub fn weigh_effect(state: &State, effect: &DataEffect) -> Self {
         match &effect.kind {
-            EffectKind::OtherStack { is_in_use: true, .. } => Severity::Note,
+            EffectKind::OtherStack { is_in_use: true, .. } | EffectKind::TakenOver { .. } => Severity::Note,
             EffectKind::AnotherImage { after, .. } => {
                 // The plan shows an ordinary update as a difference, and many applications with uploads get
                 // one each day. It shows no image of a service that is created, nor that an image returns.

@@ -7,8 +7,8 @@ use crate::{
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
     model::{
-        ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, Node, Service, ServiceName,
-        ServiceSpec, Slot, Task, Volume,
+        ContainerSpec, DataId, DataMount, DataRecord, ImageMount, Mode, Mount, MountKind, Node, Service,
+        ServiceName, ServiceSpec, Slot, Task, Volume,
         expand::{self, TaskContext},
     },
 };
@@ -109,6 +109,17 @@ impl State {
             let mut unstarted = tasks.filter(|task| task.is_wanted() && !task.status.has_started());
             unstarted.find(|task| self.list_task_data(task).iter().any(|mount| mount.data == *id))
         })
+    }
+
+    /// Returns whether the node of a task lacks data that the task mounts.
+    #[must_use]
+    pub fn waits_for_data(&self, task: &Task) -> bool {
+        let is_missing = |mount: &DataMount| {
+            // A task after the last one that has looked may find the data again.
+            let found = self.find_data(&mount.data).zip(task.node);
+            found.is_some_and(|(record, node)| record.find_waiting_task(node) >= Some(task.id))
+        };
+        !task.status.has_started() && self.list_task_data(task).iter().any(is_missing)
     }
 
     /// Returns the records of all volumes, and then those of all paths.
@@ -258,11 +269,13 @@ fn list_mounts<'a>(
     let container = expand::expand_container(Cow::Borrowed(container), context);
     let own = container.mounts.iter().filter_map(|mount| {
         let data = find_mounted_data(mount)?;
-        Some(DataMount { data, target: mount.target.as_str().into(), is_writable: !mount.read_only })
+        let subpath = find_subpath(mount).map(Arc::from);
+        Some(DataMount { data, target: mount.target.as_str().into(), subpath, is_writable: !mount.read_only })
     });
     let declared = image_volumes.map(|(name, mount)| DataMount {
         data: DataId::Volume(name.clone()),
         target: mount.path.as_str().into(),
+        subpath: None,
         is_writable: true,
     });
     own.chain(declared).collect()
@@ -275,4 +288,13 @@ fn find_mounted_data(mount: &Mount) -> Option<DataId> {
     // A read-only mount reads data if the same mount could write some.
     let writable = Mount { read_only: false, ..mount.clone() };
     writable.data_directory().filter(|source| source.starts_with('/')).map(DataId::parse)
+}
+
+fn find_subpath(mount: &Mount) -> Option<&str> {
+    let subpath = match &mount.kind {
+        MountKind::Volume { subpath, .. } => subpath.as_deref(),
+        MountKind::Directory(directory) => Some(directory.subpath.as_str()),
+        MountKind::Bind { .. } | MountKind::Tmpfs { .. } | MountKind::Project { .. } => None,
+    };
+    subpath.filter(|subpath| !matches!(*subpath, "" | "."))
 }

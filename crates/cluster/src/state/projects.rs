@@ -55,7 +55,9 @@ impl State {
 }
 
 pub(crate) fn redact_content(content: &mut Arc<ProjectContent>) {
-    redact_blob(&mut Arc::make_mut(content).data);
+    let content = Arc::make_mut(content);
+    redact_blob(&mut content.data);
+    redact_blob(&mut content.outline);
 }
 
 /// Returns the size of `contents` in bytes.
@@ -71,8 +73,15 @@ pub fn reject_missing_files(stack: &str) -> Rejection {
     ))
 }
 
-/// Forgets the project of a stack that was removed. The files of its services stay until these have stopped.
+/// Forgets the project of a stack that was removed. The files of its services stay until these have stopped,
+/// and its outline as long as its data.
 pub(super) fn remove_stack(state: &mut State, stack: &Arc<str>) {
+    let listing = state.project_version(stack).and_then(|version| state.project_content(stack, version));
+    let outline = listing.map(|listing| listing.outline.clone()).unwrap_or_default();
+    let written = Vec::from_iter(state.list_data_written_by(stack).map(|(id, _)| id));
+    for id in &written {
+        state.change_data(id, |record| record.set_project_outline(outline.clone()));
+    }
     if let Some(record) = state.projects.get_mut(stack) {
         record.version.clear();
     }

@@ -4,7 +4,7 @@ use crate::{
     data_records::{DB, PATH, VOLUME, create_service, write},
     world::{
         World,
-        spec::{modify, replicated},
+        spec::{job, modify, replicated},
     },
 };
 use std::sync::Arc;
@@ -188,9 +188,42 @@ fn another_subpath_is_other_data() {
         };
         modify(create_service("db:1", VOLUME), |spec| spec.template.container.mounts[0].kind = kind)
     };
-    let world = start(vec![("db", mount("first"))]);
+    let mut world = start(vec![("db", mount("first"))]);
     assert_eq!(predict(&world, vec![("db", mount("second"))]), ["db other-data"]);
     assert_eq!(predict(&world, vec![("db", mount("first")), ("copy", mount("second"))]), NONE);
+    assert_eq!(predict(&world, vec![("postgres", mount("second"))]), ["postgres other-data"]);
+    take_down(&mut world);
+    for name in ["db", "postgres"] {
+        assert_eq!(predict(&world, vec![(name, mount("first"))]), NONE);
+        assert_eq!(predict(&world, vec![(name, mount("second"))]), [format!("{name} other-data")]);
+    }
+}
+
+#[test]
+fn a_rename_does_not_hide_another_target() {
+    let mut world = start(vec![("db", create_service("db:1", VOLUME))]);
+    let typo = || {
+        modify(create_service("db:1", VOLUME), |spec| {
+            "/dta".clone_into(&mut spec.template.container.mounts[0].target);
+        })
+    };
+    assert_eq!(predict(&world, vec![("postgres", typo())]), ["postgres other-target"]);
+    take_down(&mut world);
+    assert_eq!(predict(&world, vec![("postgres", typo())]), ["postgres other-target"]);
+}
+
+#[test]
+fn a_rename_after_a_down_is_no_further_writer_beside_a_job_or_a_server() {
+    let share = |image| create_service(image, VOLUME);
+    let dump = || ("dump", modify(share("dump:1"), |spec| spec.mode = job("dump:1", 1, 1).mode));
+    let mut world = start(vec![("db", share("db:1")), ("web", share("app:1"))]);
+    take_down(&mut world);
+    for name in ["db", "postgres"] {
+        assert_eq!(predict(&world, vec![(name, share("db:1")), ("web", share("app:1"))]), NONE);
+    }
+    assert_eq!(predict(&world, vec![("postgres", share("db:1")), ("site", share("app:1")), dump()]), NONE);
+    let doubled = vec![("db", share("db:1")), ("copy", share("db:1")), ("web", share("app:1"))];
+    assert!(predict(&world, doubled).contains(&"copy another-writer".to_owned()));
 }
 
 #[test]
@@ -276,10 +309,12 @@ fn a_further_writer_does_not_hide_that_a_renamed_service_starts_empty() {
 fn a_rename_in_two_steps_is_named_again_when_its_service_starts_empty() {
     let web = || ("web", replicated("web:1", 1));
     let named = (start(vec![("db", create_service("db:1", VOLUME))]), create_service("db:1", "shop_other"));
-    for (mut world, renamed) in [named, (start_with_image_volume(), replicated("db:1", 1))] {
+    let unnamed = (start_with_image_volume(), replicated("db:1", 1));
+    for ((mut world, renamed), effect) in [(named, "postgres other-data"), (unnamed, "postgres other-data!")]
+    {
         apply(&mut world, create_stack("shop", vec![web()]));
         assert_eq!(predict(&world, vec![web(), ("cache", create_service("cache:1", "shop_cache"))]), NONE);
-        assert_eq!(predict(&world, vec![web(), ("postgres", renamed.clone())]), ["postgres other-data"]);
+        assert_eq!(predict(&world, vec![web(), ("postgres", renamed.clone())]), [effect]);
         apply(&mut world, create_stack("shop", vec![web(), ("postgres", renamed.clone())]));
         assert_eq!(predict(&world, vec![web(), ("postgres", renamed)]), NONE);
     }
@@ -308,7 +343,20 @@ fn a_new_stack_name_is_told_of_the_volume_under_the_old_one() {
     };
     assert_eq!(store("store_data"), ["db other-stack"]);
     assert_eq!(store("store_cache"), NONE);
-    assert_eq!(store(VOLUME), NONE);
+    assert_eq!(store(VOLUME), ["db taken-over"]);
+}
+
+#[test]
+fn another_stack_is_told_that_it_gets_the_data_of_a_stopped_one() {
+    for source in [VOLUME, PATH] {
+        let staging = || create_stack("staging", vec![("db", create_service("db:1", source))]);
+        let mut world = start(vec![("db", create_service("db:1", source))]);
+        world.request(Command::ScaleServices { replicas: vec![(DB.parse().unwrap(), 0)] }).unwrap();
+        world.run_for(60_000);
+        assert_eq!(predict_with(&world, staging(), &[]), ["db taken-over"]);
+        apply(&mut world, staging());
+        assert_eq!(predict_with(&world, staging(), &[]), NONE);
+    }
 }
 
 #[test]

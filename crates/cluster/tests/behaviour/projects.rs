@@ -21,7 +21,9 @@ use wharf_cluster::{
 /// share.
 fn upload(stack: &str, version: &str, size: u64) -> Command {
     let chunk = format!("{version}chunk");
-    let content = |size, parts| Arc::new(ProjectContent { data: b"sealed".to_vec().into(), size, parts });
+    let content = |size, parts| {
+        Arc::new(ProjectContent { data: b"sealed".to_vec().into(), size, parts, ..ProjectContent::default() })
+    };
     let contents = BTreeMap::from([
         (Arc::from(chunk.as_str()), content(size, Vec::new())),
         (Arc::from("shared"), content(1, Vec::new())),

@@ -138,6 +138,7 @@ impl Reporter<'_> {
             slot: self.task.slot,
             node: self.report.node,
             target: mount.target.clone(),
+            subpath: mount.subpath.clone(),
             image: self.state.template_of(self.task)?.container.image.as_str().into(),
             task: self.task.id,
         };
