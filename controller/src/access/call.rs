@@ -30,7 +30,7 @@ use wharf_cluster::{
     command::Command,
     handlers::derive_events,
     ids::RequestId,
-    model::{AuditEntry, Delegate, NetworkSpec, ServiceName, ServiceSpec},
+    model::{AuditEntry, Delegate, NetworkSpec, Principal, ServiceName, ServiceSpec},
     state::State,
 };
 use wharf_traces::SpanContext;
@@ -77,10 +77,10 @@ impl Call {
 
     /// Returns the client in the form in which the cluster stores it, to act in its name later.
     pub(crate) fn to_delegate(&self) -> Delegate {
-        let account = self.actor.account.as_deref().map(str::to_owned);
+        let account = self.actor.account.clone().map_or(Principal::Admin, Principal::Account);
         // A client without an account has an admin's certificate, and is stored by that certificate's id.
         let admin = match (&account, self.caller.as_ref().and_then(Caller::identity)) {
-            (None, Some(identity)) => identity.id.clone(),
+            (Principal::Admin, Some(identity)) => identity.id.clone(),
             _ => String::new(),
         };
         Delegate { name: self.actor.name.to_string(), account, admin }
@@ -159,12 +159,18 @@ impl Call {
         let view = self.published.view();
         // A retry returns the stored result. Its first attempt may have changed what the check depends on.
         if let Some(outcome) = view.state.request_outcome(request) {
-            return Ok(Committed { index: view.index, reply: outcome.clone().map_err(WriteError::from)? });
+            let reply =
+                outcome.clone().map_err(|error| self.confine_error(WriteError::from(error).into()))?;
+            return Ok(Committed { index: view.index, reply });
         }
         if let Err(status) = self.check_and_try(&view.state, &command) {
             return Err(self.record_failure(audit::describe_command(&view.state, &command), status));
         }
-        self.propose_audited(request, command).await
+        self.propose_audited(request, command).await.map_err(|error| self.confine_error(error))
+    }
+
+    fn confine_error(&self, error: Status) -> Status {
+        self.to_requester().confine_error(&self.published.state(), error)
     }
 
     /// Checks a command, and also tries it on `state` without applying it.
@@ -173,7 +179,9 @@ impl Call {
     /// not be proposed, because it could succeed unchecked in a later state.
     fn check_and_try(&self, state: &State, command: &Command) -> Result<(), Status> {
         self.check(state, command)?;
-        derive_events(state, command).map(drop).map_err(|error| WriteError::Rejected(error).into())
+        derive_events(state, command)
+            .map(drop)
+            .map_err(|error| self.confine_error(WriteError::Rejected(error).into()))
     }
 
     /// Proposes a command that has passed the checks, together with its audit entry, and traces it.

@@ -8,7 +8,9 @@ use tonic::Status;
 use super::refuse;
 use crate::core::{propose::WriteError, vault::Vault};
 use wharf_cluster::{
-    access::{Rights, SocketUpdate, assign_socket_account, record_author},
+    access::{
+        Rights, SocketUpdate, assign_socket_account, check_authorship, hide_foreign_names, record_author,
+    },
     command::Command,
     handlers::{check_command, check_quotas},
     ids::Timestamp,
@@ -38,9 +40,24 @@ impl Requester<'_> {
     /// If a role, a permit or a quota does not allow the command, or it takes a port from the proxies.
     pub fn check(&self, state: &State, command: &Command) -> Result<(), Status> {
         check_command(state, self.rights, command)
+            .and_then(|()| check_authorship(state, self.rights, command))
             .and_then(|()| check_quotas(state, command))
             .map_err(refuse)?;
         check_taken_ports(state, self.rights, command).map_err(|error| WriteError::Rejected(error).into())
+    }
+
+    /// Returns an error of the state machine as this client may read it.
+    pub(crate) fn confine_error(&self, state: &State, error: Status) -> Status {
+        if self.rights.is_admin() {
+            return error;
+        }
+        let message = hide_foreign_names(state, self.rights, error.message());
+        Status::with_details_and_metadata(
+            error.code(),
+            message,
+            error.details().to_vec().into(),
+            error.metadata().clone(),
+        )
     }
 
     /// Completes the new spec of a service: sets its author, whether its routes need the ingress network, and

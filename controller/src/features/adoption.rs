@@ -207,7 +207,7 @@ impl Relay {
             let is_only_here = state.nodes_with_volume_data(&name).all(|node| node.id == self.node);
             (
                 volume.is_some_and(|volume| volume.data.is_on(self.node)),
-                is_only_here && volume.is_some_and(|volume| volume.found && !volume.data.has_home()),
+                is_only_here && volume.is_none_or(|volume| volume.found && !volume.data.has_home()),
             )
         };
         if is_assigned {

@@ -88,7 +88,7 @@ fn decide(core: &Core, reporters: &mut BTreeMap<Arc<str>, Reporter>) -> Vec<Comm
     for target in state.targets() {
         let name = &target.spec.name;
         // A target gets only messages about what its owner may read.
-        let rights = Rights::of_owner(&state, target.spec.owner.as_deref());
+        let rights = Rights::of_owner(&state, &target.spec.owner);
         let situation = Situation { state: &state, rights: &rights, problems, has_ended: &has_ended, now };
         if let Some(update) = reporters.entry(name.clone()).or_default().decide(target, situation) {
             let name = name.to_string();

@@ -37,7 +37,7 @@ use tonic::Status;
 use crate::{
     access::{Requester, refuse},
     core::propose::WriteError,
-    features::projects::{StagedProject, check_stack_files},
+    features::projects::{StagedProject, check_stack_files, list_inactive_services},
     leader::offload::run_preview,
 };
 use requests::{RequestedStack, SpecRequest};
@@ -50,7 +50,7 @@ use wharf_cluster::{
     preview::preview_command,
     releases::list_rolled_back_builds,
     scaling::keep_scaled_numbers,
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use wharf_proto::{
     legacy_restart_policies::keep_restart_policies,
@@ -72,7 +72,7 @@ pub async fn plan_stack(
     state: &State,
     mut request: PlanStackRequest,
 ) -> Result<PlanStackResponse, Status> {
-    let inactive_services = requests::list_inactive_services(request.spec.as_ref());
+    let inactive_services = list_inactive_services(requester, state, request.spec.as_ref());
     // This rewrites the relative bind mounts in `request.spec`, so it precedes the conversion of that spec.
     let project = StagedProject::take(requester, state, request.spec.as_mut())?;
     // From here on, `state` is a copy in which the project's files are already stored.
@@ -167,7 +167,7 @@ async fn create_plan(
         let state = &copy;
         let preview =
             preview_command(state, &spec, |spec| change.create_command(spec), &|| caller.is_closed())
-                .map_err(|rejection| convert_rejection(rejection, &spec))?
+                .map_err(convert_rejection)?
                 .ok_or_else(|| Status::cancelled("the caller of the plan has left"))?;
         let mut plan = convert_preview(state, &spec, &preview);
         // Open ports matter more than the other notes.
@@ -182,9 +182,11 @@ async fn create_plan(
         add_node_effects(state, &spec, placements, &mut data_effects);
         Ok((plan, data_effects, image_volumes::list_new_images(state, &spec, &preview.new_images)))
     });
-    let (mut plan, data_effects, new_images) = simulated
+    let simulated = simulated
         .await
-        .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))??;
+        .ok_or_else(|| Status::internal("the plan failed; see the logs of the controllers"))?;
+    let (mut plan, data_effects, new_images) =
+        simulated.map_err(|error| requester.confine_error(state, error))?;
     plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
@@ -254,8 +256,9 @@ fn choose_disclosure(
 
 /// Returns the error for a change that the state rejects. If an external volume is missing, the error also
 /// names that volume in machine-readable form (`Cause`).
-fn convert_rejection(rejection: Rejection, spec: &StackSpec) -> Status {
-    let missing = spec.volumes.keys().find(|name| rejection == Rejection::missing_external_volume(name));
+fn convert_rejection(rejection: Rejection) -> Status {
+    let advice = rejection.advice().filter(|advice| advice.kind == RejectionKind::MissingExternalVolume);
+    let missing = advice.and_then(|advice| advice.remedies.first()?.words().last());
     let cause = missing.map(|name| Cause::missing("volume", name));
     cause.unwrap_or_default().attach(WriteError::Rejected(rejection).into())
 }

@@ -25,7 +25,7 @@ use wharf_cluster::{
 };
 use wharf_image::{
     Credentials, ImageName, RegistryOptions, RegistrySettings,
-    registry::{ClientIdentity, RegistryClient, RevokedServers},
+    registry::{ClientIdentity, RegistryClient, RegistryError, RevokedServers},
 };
 use wharf_proto::v1::{
     ImageTags, ImageVariant, ImageVariants, NodeImagesReply, NodeImagesRequest, ProbeImage,
@@ -185,9 +185,8 @@ pub(crate) async fn probe(
 ) -> Result<NodeImagesReply> {
     let limit = if request.versions.is_empty() { DIGEST_TIMEOUT } else { TAGS_TIMEOUT };
     let template = service.templates.get(&service.template_version);
-    // Only non-admin users are recorded as authors.
-    let has_author = service.spec.author.is_some() || template.is_some_and(|found| found.author.is_some());
-    let named_by = if has_author { NamedBy::User } else { NamedBy::Admin };
+    let is_of_admin = service.spec.author.is_admin() && template.is_some_and(|found| found.author.is_admin());
+    let named_by = if is_of_admin { NamedBy::Admin } else { NamedBy::User };
     let own_error =
         match limit_time(limit, sessions.extension::<LeaderRegistries>().probe(core, &request, named_by))
             .await
@@ -204,6 +203,10 @@ pub(crate) async fn probe(
             Err(error) if first_error.is_none() => first_error = Some(error),
             Err(_) => {}
         }
+    }
+    // A node waits for the end of a rate limit, so its error may only be a timeout.
+    if matches!(own_error.downcast_ref::<RegistryError>(), Some(RegistryError::RateLimited { .. })) {
+        return Err(own_error);
     }
     Err(first_error.unwrap_or_else(|| anyhow!("{own_error}; no trusted node is ready to ask the registry")))
 }

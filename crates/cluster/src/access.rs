@@ -14,6 +14,7 @@
 //! * `connections`: who may make a controller call a server; `metadata`: the clouds' metadata services
 //! * `authors`: keeps later actions, which have no caller, within the rights of the user who wrote the spec
 //! * `quotas`: limits and usage
+//! * `hidden_names`: keeps the objects of other stacks out of rejections
 
 mod actions;
 mod authors;
@@ -22,6 +23,7 @@ mod connections;
 mod containers;
 mod forward_auth;
 mod grants;
+mod hidden_names;
 mod images;
 mod metadata;
 mod missing_permits;
@@ -40,7 +42,7 @@ pub use crate::model::{
 };
 
 pub use actions::Action;
-pub use authors::record_author;
+pub use authors::{check_authorship, record_author, record_backup_authors, record_undo_author};
 pub(crate) use authors::{
     check_late_entry, check_late_volume, credit_template, may_author_read, may_labels_control,
 };
@@ -50,6 +52,7 @@ pub(crate) use connections::is_public;
 pub use connections::{Reach, check_connection, suggest_connection_permit};
 pub use containers::check_entry;
 pub(crate) use forward_auth::{find_host, is_of_admin, list_host_names, would_be_asked};
+pub use hidden_names::hide_foreign_names;
 pub(crate) use images::is_pushed_to_cluster;
 pub use images::{
     ImageWrite, check_image_write, check_registry_call, find_image_store, is_own_registry,
@@ -58,10 +61,12 @@ pub use images::{
 pub use metadata::{MetadataService, list_metadata_services};
 pub use missing_permits::{check_build_permits, list_missing_permits};
 pub use objects::{Subject, check_backup_policy, label_with_stack};
-pub(crate) use objects::{check_adopted_volumes, check_existing_ids, check_network, check_volume};
+pub(crate) use objects::{
+    check_adopted_volumes, check_existing_ids, check_network, check_volume, to_backup_privilege,
+};
 pub(crate) use permits::is_permitted;
 pub use permits::{check_privilege, is_permitted_for};
-pub use privileges::{PRIVILEGE_KINDS, Privilege};
+pub use privileges::{PRIVILEGE_KINDS, Privilege, list_service_privileges};
 pub use pulls::{find_pinned_digest, may_get_image};
 pub(crate) use quotas::check_usage;
 pub use quotas::{Usage, check_new_limits, list_missing_limits, measure_usage};

@@ -109,6 +109,8 @@ pub enum Event {
     /// A job is not to run, because a rollback has only restored it. An earlier event of the same command has
     /// created or updated the job.
     RunSkipped { id: ServiceId },
+    /// A user's undo has restored the current template of a service, so that user is its author now.
+    TemplateCredited { id: ServiceId, author: crate::model::Author },
     /// A stack was applied with the version to which an automatic rollback has returned this service.
     RollbackAccepted { id: ServiceId },
     /// The file of a service has lost its `failure_action` (`is_default`), or has got one.
@@ -149,8 +151,8 @@ pub enum Event {
     NodeDescribed { node: NodeId, description: Arc<NodeDescription> },
     /// The connection state of a node, or its message, changed.
     NodeStateChanged { node: NodeId, state: NodeState, message: String },
-    /// The availability of a node changed.
-    AvailabilityChanged { node: NodeId, availability: Availability },
+    /// The availability of a node changed, or its drain is no longer paced.
+    AvailabilityChanged { node: NodeId, availability: Availability, is_paced: bool },
     /// The labels of a node changed.
     NodeLabelled { node: NodeId, labels: BTreeMap<String, String> },
 

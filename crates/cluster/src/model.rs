@@ -17,6 +17,7 @@ mod affinity;
 mod allocation;
 mod allowed_sources;
 mod audit;
+mod authority;
 mod backup;
 mod balance;
 mod branch_preview;
@@ -32,6 +33,7 @@ mod delegate;
 mod dependency;
 mod device;
 mod directory;
+mod drain;
 mod encrypted_values;
 pub mod expand;
 mod file;
@@ -81,13 +83,14 @@ mod volume_limit;
 mod volume_passwords;
 
 pub use access::{
-    AccessKind, AccessRecord, AccessRole, AccessValue, Account, AccountKind, AccountSecret, Author, Grant,
-    Group, Permit, Quota, RemovedAccount, StackPattern,
+    AccessKind, AccessRecord, AccessRole, AccessValue, Account, AccountKind, AccountSecret, Grant, Group,
+    Permit, Quota, RemovedAccount, StackPattern,
 };
 pub use affinity::{Affinity, Distance, MAX_AFFINITIES};
 pub use allocation::Allocation;
 pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule};
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
+pub use authority::{Author, Principal};
 pub use backup::{
     BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, CopyMode,
     REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
@@ -114,12 +117,13 @@ pub use delegate::Delegate;
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory, is_system_directory};
+pub use drain::Drain;
 pub use encrypted_values::{
     ENVIRONMENT_TARGET, decode_marked_values, encode_marked_values, format_mark, insert_marked_values,
     replace_marks,
 };
 pub use file::{Blob, FileKind, FileSpec, FileUse, FileVersion, StoredFile};
-pub use hooks::{Hook, Hooks};
+pub use hooks::{Hook, Hooks, refers_to_image};
 pub(crate) use image_updates::has_same_digest;
 pub use image_updates::{
     ExcludedImage, Exclusion, ImageCandidate, ImageCheckResult, ImageFindings, ImageHistory, ImageLabels,

@@ -65,10 +65,8 @@ pub fn plan_refill(state: &State, lost: &str, replacement: &str) -> Vec<Refilled
             let is_current = *version == service.template_version;
             // Anybody can write any digest after a tag. So a pinned image only claims its tag if its author
             // could have pushed it.
-            let may_move_tag = template.author.as_ref().is_none_or(|author| {
-                let write = ImageWrite::Repository(path.trim_start_matches('/'));
-                check_image_write(state, &author.to_rights(), write).is_ok()
-            });
+            let write = ImageWrite::Repository(path.trim_start_matches('/'));
+            let may_move_tag = check_image_write(state, &template.author.to_rights(), write).is_ok();
             let tagged = format!("{replacement}{path}:{tag}");
             let target =
                 digest.map_or_else(|| tagged.clone(), |digest| format!("{replacement}{path}@{digest}"));

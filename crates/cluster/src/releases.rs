@@ -23,7 +23,7 @@ mod undo;
 pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list_rolled_back_builds};
 pub use data_risks::{DataRisk, RiskKind, find_undo_risk, returns_in_any_case};
 pub use failures::NO_EARLIER_VERSION;
-pub(crate) use failures::{plan_automatic_rollback, plan_failure};
+pub(crate) use failures::{RollbackObstacle, plan_automatic_rollback, plan_failure};
 pub use left_failures::find_left_failure;
-pub use plan::limit_restored_routes;
+
 pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};

@@ -39,10 +39,10 @@ fn list_links<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item 
         spec.depends_on.keys().map(move |name| (Link::Dependency, ServiceName::new(stack, name)));
     let rules = spec.template.placement.affinities.iter().filter(|rule| rule.requires(Distance::Near));
     // An affinity may name a service of another stack. A non-admin user may have no permissions there and
-    // must not wake it, so such a link only counts in a spec of an admin, which has no `author`.
+    // must not wake it, so such a link only counts in a spec of an admin.
     let neighbours = rules
         .map(move |rule| rule.resolve(&service.name))
-        .filter(move |name| name.stack == *stack || spec.author.is_none());
+        .filter(move |name| name.stack == *stack || spec.author.is_admin());
     let target = spec
         .template
         .container

@@ -160,7 +160,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
         declared_by: None,
         parameters: deploy.parameters.iter().cloned().collect(),
         // The cluster sets the author, if a non-admin user applies the stack.
-        author: None,
+        author: cluster::Author::default(),
     })
 }
 

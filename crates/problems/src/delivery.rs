@@ -161,7 +161,7 @@ fn convert_advice(advice: &Advice) -> Vec<Remedy> {
 #[must_use]
 pub fn find_target_problem(target: &NotifyTarget) -> Option<Problem> {
     let name = &*target.spec.name;
-    if target.spec.owner.is_some() {
+    if target.spec.owner.find_account().is_some() {
         return None;
     }
     let since = target.failing_since?;

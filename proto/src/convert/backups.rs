@@ -35,7 +35,14 @@ impl TryFrom<v1::BackupPolicy> for BackupPolicy {
         check_keys("keep", keep.keys(), &RETENTION_RULES)?;
         reject_if(keep.values().any(|count| *count == 0), "keep", "the numbers must be at least 1")?;
         let schedule = schedule.map(convert_schedule).transpose()?;
-        Ok(BackupPolicy { repository, secrets, schedule, keep, programs: parse_copy_mode(&programs)? })
+        Ok(BackupPolicy {
+            repository,
+            secrets,
+            schedule,
+            keep,
+            programs: parse_copy_mode(&programs)?,
+            ..BackupPolicy::default()
+        })
     }
 }
 

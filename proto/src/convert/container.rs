@@ -85,7 +85,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             lifecycle: message.lifecycle.map(Lifecycle::try_from).transpose()?,
             csi_driver: message.csi_driver.map(TryInto::try_into).transpose()?,
             // Only controllers set these two fields, so a spec in a message does not have them.
-            socket_account: None,
+            socket_account: wharf_cluster::model::Principal::default(),
             joins_ingress: false,
             initial_files: message.initial_files,
             disposable_paths: convert_disposable_paths(message.disposable_paths)?,

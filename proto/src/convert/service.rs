@@ -80,7 +80,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             // `run` marks the service of a single container, as of `wharf run`, which stacks cannot declare.
             run: None,
             // The cluster records the author when it accepts the change.
-            author: None,
+            author: wharf_cluster::model::Author::default(),
             depends_on: convert_dependencies(message.depends_on)?,
             // Settings that a client of Docker's API has posted. They are stored so that it reads them back
             // unchanged.

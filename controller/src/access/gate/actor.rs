@@ -132,7 +132,7 @@ fn find_container(state: &State, id: TaskId, address: IpAddr) -> Result<Actor, S
         let task = state.task(id).filter(|task| !task.is_final())?;
         let container = &state.template_of(task)?.container;
         let rights = find_socket_rights(state, container)?;
-        let account = container.socket_account.as_deref().map(Arc::from);
+        let account = container.socket_account.find_account().map(Arc::from);
         Some(Actor { name: format!("container {}", state.task_name(task)).into(), account, rights, address })
     };
     let actor = find().ok_or_else(|| {

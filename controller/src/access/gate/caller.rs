@@ -123,8 +123,8 @@ impl Caller {
 
     fn from_delegated_call(call: &DelegatedCall) -> Result<Self, Status> {
         let (role, id) = match &call.delegate.account {
-            Some(account) => (Role::User, account.as_str()),
-            None => (Role::Admin, call.delegate.admin.as_str()),
+            wharf_cluster::model::Principal::Account(account) => (Role::User, &**account),
+            wharf_cluster::model::Principal::Admin => (Role::Admin, call.delegate.admin.as_str()),
         };
         let identity = Identity::new(call.cluster.as_str(), role, id)
             .map_err(|error| Status::internal(format!("cannot act for {}: {error}", call.delegate.name)))?;

@@ -14,13 +14,13 @@ use crate::{
     features::plans::Change,
 };
 use wharf_cluster::{
-    access::Action,
+    access::{Action, record_undo_author},
     command::{Command, Rollback},
     handlers::check_command,
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
-        DataRisk, RiskKind, create_undo, find_undo_risk, limit_restored_routes, plan_acceptance,
-        plan_service_undo, plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
+        DataRisk, RiskKind, create_undo, find_undo_risk, plan_acceptance, plan_service_undo,
+        plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
     },
     state::{Rejection, State},
 };
@@ -141,9 +141,7 @@ fn create_command(
         {
             return Err(refuse_risk(&risk, request.to));
         }
-        if !call.rights().is_admin() {
-            limit_restored_routes(state, rollback);
-        }
+        record_undo_author(state, call.rights(), rollback);
     }
     Ok(command)
 }
@@ -182,9 +180,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
         (Subject::Service(name), None) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
     };
-    if !call.rights().is_admin() {
-        limit_restored_routes(&state, &mut rollback);
-    }
+    record_undo_author(&state, call.rights(), &mut rollback);
     let change = Change::Rollback(Box::new(rollback.clone()));
     let mut plan = plan_change(call, &state, change, request.show_values).await?;
     if let Some((service, number)) = find_failed_target(&state, &rollback) {

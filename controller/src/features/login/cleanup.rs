@@ -30,13 +30,14 @@ fn plan_removals(state: &State, now: Timestamp) -> Vec<Command> {
     let earlier = state.list_earlier_specs().map(|spec| &spec.template.container);
     let containers = templates.map(|version| &version.spec.container).chain(earlier);
     let socket_accounts: BTreeSet<&str> =
-        containers.filter_map(|container| container.socket_account.as_deref()).collect();
+        containers.filter_map(|container| container.socket_account.find_account()).collect();
     let old = state.access_records(AccessKind::Account).filter(|record| {
         let AccessValue::Account(account) = &record.value else { return false };
         let is_old = account.expires.is_some_and(|end| now.duration_since(end) > RETENTION);
-        let has_channel = || state.targets().any(|target| target.spec.owner.as_ref() == Some(&account.id));
+        let has_channel =
+            || state.targets().any(|target| target.spec.owner.find_account() == Some(&*account.id));
         let has_source =
-            || state.sources().any(|source| source.author.account.as_deref() == Some(&*account.id));
+            || state.sources().any(|source| source.author.account.find_account() == Some(&*account.id));
         let is_in_use = || socket_accounts.contains(&*account.id) || has_channel() || has_source();
         account.kind == AccountKind::Login && is_old && !is_in_use()
     });
@@ -53,7 +54,7 @@ mod tests {
         *,
     };
     use crate::base::test_commands::{apply_shop, execute};
-    use wharf_cluster::model::ServiceSpec;
+    use wharf_cluster::model::{Principal, ServiceSpec};
 
     #[test]
     fn old_logins_are_removed_unless_a_container_has_their_rights() {
@@ -65,7 +66,7 @@ mod tests {
             panic!()
         };
         let mut service = ServiceSpec::default();
-        service.template.container.socket_account = Some(account.id.to_string());
+        service.template.container.socket_account = Principal::Account(account.id.clone());
         execute(&mut state, apply_shop([("web", service)]));
         assert_eq!(plan_removals(&state, Timestamp(100).plus(RETENTION)), []);
         let expected = Command::RemoveAccess { kind: AccessKind::Account, name: unused };

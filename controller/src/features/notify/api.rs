@@ -21,7 +21,7 @@ use wharf_cluster::{
     handlers::derive_events,
     ids::Millis,
     level::Level,
-    model::{NotifyChange, NotifyTarget, SentMessage, Silence, StackPattern, TargetSpec},
+    model::{NotifyChange, NotifyTarget, Principal, SentMessage, Silence, StackPattern, TargetSpec},
     state::State,
 };
 use wharf_notify::{DeliveryState, create_test_message};
@@ -69,12 +69,15 @@ impl NotifyService {
 
 /// Returns the owner of a caller's notification channels. Admins' channels belong to the cluster, so that
 /// notifications continue when an admin leaves.
-fn find_owner(call: &Call) -> Option<Arc<str>> {
-    if call.rights().is_admin() { None } else { call.actor.account.clone() }
+fn find_owner(call: &Call) -> Principal {
+    // The command refuses this owner to a caller who is no admin.
+    let account = if call.rights().is_admin() { None } else { call.actor.account.clone() };
+    account.map_or(Principal::Admin, Principal::Account)
 }
 
 fn may_manage(call: &Call, target: &NotifyTarget) -> bool {
-    call.rights().is_admin() || (target.spec.owner.is_some() && target.spec.owner == call.actor.account)
+    call.rights().is_admin()
+        || (target.spec.owner != Principal::Admin && target.spec.owner == find_owner(call))
 }
 
 /// Checks a name. A URL in place of the name is rejected first, because the error of `check_name` would quote
@@ -197,11 +200,11 @@ fn convert_target(state: &State, target: &NotifyTarget) -> v1::Target {
         let name = state.account(id).map(|(name, _)| name).or_else(|| state.find_removed_name(id));
         name.map_or(id, |name| &**name).to_owned()
     };
-    let has_rights = Rights::of_owner(state, spec.owner.as_deref()).check_anywhere(Action::Deploy).is_ok();
+    let has_rights = Rights::of_owner(state, &spec.owner).check_anywhere(Action::Deploy).is_ok();
     v1::Target {
         name: spec.name.to_string(),
         service: spec.service.clone(),
-        owner: spec.owner.as_deref().map(describe_owner).unwrap_or_default(),
+        owner: spec.owner.find_account().map(describe_owner).unwrap_or_default(),
         added_by: spec.added_by.clone(),
         stacks: spec.stacks.iter().map(ToString::to_string).collect(),
         critical_only: spec.is_critical_only,

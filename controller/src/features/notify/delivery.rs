@@ -37,7 +37,7 @@ use wharf_notify::{
     Delivered, DeliveryState, Endpoint, Failure, FailureKind, HttpClient, Request, Response, RetryDelays,
     Transport, add_dropped_note, create_replacement_message, create_test_message, send_mail,
 };
-use wharf_tls::{add_system_roots, configure_anonymous_client, http::HttpError, parse_authorities};
+use wharf_tls::{MachineRoots, http::HttpError, parse_authorities};
 
 /// Pause between two messages, which is Slack's limit.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -207,7 +207,7 @@ pub(super) async fn send(
     let key = core.vault.key_for_stored_data(&state).map_err(|status| Failure::new(status.message()))?;
     let url = key.decrypt(&format_secret_binding(&spec.name), spec.url.bytes()).map_err(Failure::new)?;
     let endpoint = parse_url(&String::from_utf8_lossy(&url), spec.interval).map_err(Failure::new)?;
-    let rights = Rights::of_owner(&state, spec.owner.as_deref());
+    let rights = Rights::of_owner(&state, &spec.owner);
     let cluster = state.cluster().map(|info| info.id.clone()).unwrap_or_default();
     // An old state must not be kept during a slow request.
     drop(state);
@@ -286,9 +286,7 @@ fn describe_request_error(error: reqwest::Error) -> Failure {
 }
 
 fn configure_tls(ca_pem: &str) -> Result<ClientConfig, HttpError> {
-    let mut roots = parse_authorities(ca_pem)?;
-    add_system_roots(&mut roots);
-    Ok(configure_anonymous_client(roots)?)
+    Ok(MachineRoots::new(parse_authorities(ca_pem)?).configure_client()?)
 }
 
 /// Connects to a mail server. If the check of the destination has `pinned` addresses, only these are used,

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    access::Rights,
+    access::{Rights, list_service_privileges},
     command::Command,
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
     intent::{SOCKET_WARNING, has_unlimited_socket},
-    model::{PortMode, RestartCondition, ServiceName, StackSpec, TaskState},
+    model::{PortMode, RestartCondition, ServiceName, ServiceSpec, StackSpec, TaskState},
     preview::{PreemptedTask, describe_taken_ports},
     releases::list_rolled_back_builds,
     state::State,
@@ -20,7 +20,23 @@ use wharf_proto::{remarks::NoteKind, v1::PlannedNote};
 /// Number of the next runs with which users see how a schedule is read.
 const SHOWN_RUNS: usize = 3;
 
-/// Returns notes about a new Docker socket, a new schedule, and a new restart after exit code 0.
+/// Returns which further images run as steps of a service that has privileges, if any do.
+fn describe_steps(spec: &ServiceSpec) -> Option<String> {
+    let container = &spec.template.container;
+    let images = Vec::from_iter(container.list_images().filter(|image| *image != container.image));
+    let privileges = Vec::from_iter(list_service_privileges(spec).iter().map(ToString::to_string));
+    (!images.is_empty() && !privileges.is_empty()).then(|| {
+        let text = format!(
+            "its steps of pre_start run {}, and it uses {}",
+            images.join(", "),
+            privileges.join(", ")
+        );
+        wharf_units::text::escape_value(&text)
+    })
+}
+
+/// Returns notes about new steps with privileges, a new Docker socket, a new schedule, and a new restart
+/// after exit code 0.
 pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timestamp) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -28,6 +44,11 @@ pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timest
         let known = state.service_named(&name).map(|service| &*service.spec);
         if has_unlimited_socket(wanted) && !known.is_some_and(has_unlimited_socket) {
             notes.push(PlannedNote::warning(NoteKind::Access, &name, SOCKET_WARNING));
+        }
+        if let Some(text) =
+            describe_steps(wanted).filter(|text| known.and_then(describe_steps).as_ref() != Some(text))
+        {
+            notes.push(PlannedNote::note(NoteKind::Access, &name, text));
         }
         if let Some(schedule) = wanted.active_schedule()
             && known.is_none_or(|known| known.active_schedule() != Some(schedule))

@@ -13,12 +13,12 @@ use super::unmentioned::{find_omission, keep_inactive_services};
 use crate::{
     access::{Requester, refuse},
     features::{
-        projects::{StagedProject, check_stack_files},
+        projects::{StagedProject, check_stack_files, list_inactive_services},
         volume_jobs::Delivery,
     },
 };
 use wharf_cluster::{
-    access::SocketUpdate,
+    access::{SocketUpdate, record_backup_authors},
     command::Command,
     image_updates::keep_followed_images,
     model::{RUN_STACK, ServiceName, StackSpec},
@@ -46,7 +46,7 @@ pub fn prepare_application(
     request: v1::ApplyStackRequest,
 ) -> Result<StackApplication, Status> {
     let v1::ApplyStackRequest { mut spec, changes, expected_version, .. } = request;
-    let inactive_services = list_inactive_services(spec.as_ref());
+    let inactive_services = list_inactive_services(requester, state, spec.as_ref());
     let project = StagedProject::take(requester, state, spec.as_mut())?;
     project.check_uploads()?;
     let RequestedStack { spec, .. } = SpecRequest { spec, changes, expected_version, inactive_services }
@@ -59,12 +59,6 @@ pub fn prepare_application(
     }
     let omission = find_omission(state, &spec, &project.last_apply);
     Ok(StackApplication { spec, omission, project })
-}
-
-/// Returns the services of a requested spec whose profiles are not active.
-pub(super) fn list_inactive_services(spec: Option<&v1::StackSpec>) -> Vec<String> {
-    let project = spec.and_then(|spec| spec.project.as_ref());
-    project.map(|project| project.inactive_services.clone()).unwrap_or_default()
 }
 
 impl StackApplication {
@@ -145,6 +139,8 @@ impl SpecRequest {
         // undo that update. `changes` are based on the stored spec, so an image in them is the user's choice.
         let followed_images = if has_full_spec { keep_followed_images(state, &mut spec) } else { Vec::new() };
         keep_base_images(state, &mut spec);
+        state.keep_step_images(&mut spec);
+        record_backup_authors(state, requester.rights, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);
         Ok(RequestedStack { spec, followed_images, inactive_notes })

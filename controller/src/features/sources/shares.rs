@@ -42,9 +42,9 @@ pub(super) struct Shares(Mutex<BTreeMap<Holder, Weak<Share>>>);
 impl Shares {
     /// Returns the share for work of a source that has these rights.
     pub(super) fn find(&self, source: &Source, rights: &Rights) -> Arc<Share> {
-        let holder = match &source.author.account {
+        let holder = match source.author.account.find_account() {
             _ if rights.is_admin() => Holder::Admins,
-            Some(account) => Holder::Account(account.clone()),
+            Some(account) => Holder::Account(account.to_owned()),
             // The author is an admin without an account, but the rights are confined to one branch's stack.
             None => Holder::PreviewsOf(source.name.clone()),
         };
@@ -71,7 +71,7 @@ mod tests {
         let shares = Shares::default();
         let of_user = Rights::ADMIN.confine_to("shop");
         let find = |name: &str, account: Option<&str>, rights: &Rights| {
-            let author = Delegate { account: account.map(str::to_owned), ..Delegate::default() };
+            let author = Delegate { account: account.map(Arc::<str>::from).into(), ..Delegate::default() };
             shares.find(&Source { name: name.into(), author, ..Source::default() }, rights)
         };
         let busy =

@@ -72,7 +72,8 @@ pub(crate) async fn move_volume(
     for node in homes.chain([to]) {
         client.running.hold(sessions.reserve_stream(node, &call.to_holder())?);
     }
-    VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client }.start().await?;
+    let mover = VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client };
+    mover.start().await.map_err(|error| call.to_requester().confine_error(&state, error))?;
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
 }
 
@@ -285,7 +286,7 @@ fn check_operation(
             let Some(known) = state.volume(&volume.name) else { continue };
             let checked =
                 state.check_copy_choice(known, volume.node, snapshot, request.accepts_older_data, now);
-            checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
+            checked.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         }
     }
     if matches!(what, What::RestoreBackup(_)) {
@@ -374,7 +375,7 @@ fn check_job(call: &Call, request: &VolumeJobRequest) -> Result<(), Status> {
         };
         let stack = Subject::Volume(name).find_owner(&state).or_else(guess_stack).unwrap_or(RUN_STACK);
         rights
-            .check(action, stack)
+            .check_owner(action, stack)
             .map_err(|refusal| refuse(Refusal::new(format!("volume {name}: {refusal}"))))?;
         if action == Action::Deploy
             && let Some(volume) = state.volume(name)

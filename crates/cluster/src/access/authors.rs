@@ -1,15 +1,14 @@
 //! Prevents privilege escalation through things that happen after a request, when there is no caller to
 //! check.
 //!
-//! A spec that a non-admin user writes stores that user's roles as its *author*. A spec of an admin has no
-//! author. The author's roles are checked later ("late"):
+//! A spec stores its writer as its *author*. The roles of a non-admin author are checked later ("late"):
 //!
 //! * when a task is placed, because only then a volume name such as `data-{{.Task.Slot}}` gets its value, and
 //!   the task whose namespaces are shared is known
 //! * when a backup runs a command that a label of the service names
 //!
 //! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of
-//! what they call needs a feature level. They only apply to specs with an author.
+//! what they call needs a feature level. They do not apply to the specs of admins.
 
 use super::{
     Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
@@ -17,18 +16,35 @@ use super::{
     routes::{has_limited_routes, is_route_label, limit_routes},
 };
 use crate::{
+    command::{Command, Rollback},
     level::Level,
     model::{
-        Author, Delegate, HolderRole, Service, ServiceSpec, Source, Task, TemplateVersion,
-        expand::has_placeholder,
+        Author, BackupPolicy, Delegate, HolderRole, Principal, Service, ServiceName, ServiceSpec, Source,
+        StackSpec, Task, TemplateVersion, VolumeSpec, expand::has_placeholder,
     },
     state::{Candidate, State},
 };
+use std::sync::Arc;
 use wharf_routes::labels::has_route_labels;
 
 impl Author {
+    /// Returns the author that a state stores for a writer with these rights.
+    #[must_use]
+    pub fn of_writer(state: &State, rights: &Rights) -> Self {
+        if rights.is_admin() && state.level() >= Level::STORED_AUTHORITY {
+            Author::Admin
+        } else if !rights.is_admin() && state.level() >= Level::AUTHORS {
+            Author::User(rights.grants().to_vec())
+        } else {
+            Author::Unrecorded
+        }
+    }
+
     pub(crate) fn to_rights(&self) -> Rights {
-        self.grants.iter().cloned().collect()
+        match self {
+            Author::Unrecorded | Author::Admin => Rights::ADMIN,
+            Author::User(grants) => grants.iter().cloned().collect(),
+        }
     }
 }
 
@@ -45,36 +61,93 @@ pub fn record_author(
         // Marks the spec, so that its HTTP routes need permits.
         limit_routes(spec);
     }
-    if !stores_authors(state) {
-        spec.author = None;
-    } else if !rights.is_admin() {
-        spec.author = Some(Author { grants: rights.grants().to_vec() });
-    } else if let Some(previous) = previous
+    spec.author = Author::of_writer(state, rights);
+    if let Some(previous) = previous
         && update == SocketUpdate::Partial
         && needs_same_rights(previous, spec)
     {
         // An admin who only scales a service or changes its image has not approved the rest of the spec.
-        spec.author.clone_from(&previous.author);
-    } else {
-        spec.author = None;
+        spec.author.share_with(&previous.author);
     }
+}
+
+/// Sets the authors of the backup policies of a stack, whose writer has these `rights`. A policy that stays
+/// the same, for the same directory, keeps its author.
+pub fn record_backup_authors(state: &State, rights: &Rights, spec: &mut StackSpec) {
+    if state.level() < Level::STORED_AUTHORITY {
+        return;
+    }
+    let declared = state.stack(&spec.name).map(|stack| &stack.volumes);
+    for (name, VolumeSpec { backup, options, .. }) in &mut spec.volumes {
+        let Some(policy) = backup else { continue };
+        let present = declared.and_then(|volumes| volumes.get(name)).filter(|old| old.options == *options);
+        let kept = present
+            .and_then(|old| old.backup.as_deref())
+            .filter(|old| **old == BackupPolicy { author: old.author.clone(), ..(**policy).clone() });
+        let author = kept.map_or_else(|| Author::of_writer(state, rights), |old| old.author.clone());
+        Arc::make_mut(policy).author = author;
+    }
+}
+
+/// Makes a non-admin user the author of all that an undo restores, as if this user had applied it. An admin's
+/// undo restores the earlier authors.
+pub fn record_undo_author(state: &State, rights: &Rights, rollback: &mut Rollback) {
+    if rights.is_admin() {
+        return;
+    }
+    let StackSpec { name: stack, services, .. } = &mut rollback.spec;
+    for (name, spec) in services {
+        if state.service_named(&ServiceName::new(stack, name)).is_none_or(|present| *present.spec != *spec) {
+            record_author(state, rights, /* previous */ None, spec, SocketUpdate::Whole);
+        }
+    }
+    record_backup_authors(state, rights, &mut rollback.spec);
+    if state.level() >= Level::STORED_AUTHORITY {
+        rollback.author = Author::of_writer(state, rights);
+    }
+}
+
+/// Checks that no container which a non-admin user creates or changes would have the rights of an admin. A
+/// call that forgets to record its author thus fails.
+///
+/// # Errors
+/// When such a spec does not name a user.
+pub fn check_authorship(state: &State, rights: &Rights, command: &Command) -> Result<(), Refusal> {
+    if rights.is_admin() || state.level() < Level::AUTHORS {
+        return Ok(());
+    }
+    let is_covered = |name: &ServiceName, spec: &ServiceSpec| {
+        let present = state.service_named(name).map(|service| &service.spec.template.container);
+        !spec.author.is_admin() || present == Some(&spec.template.container)
+    };
+    let has_authors = |stack: &StackSpec| {
+        stack.services.iter().all(|(name, spec)| is_covered(&ServiceName::new(&stack.name, name), spec))
+    };
+    let is_recorded = match command {
+        Command::ApplyStack { spec, .. } => has_authors(spec),
+        Command::RollBack { rollback } => has_authors(&rollback.spec),
+        Command::ApplyService { service, spec, .. } => is_covered(service, spec),
+        Command::Run { spec, .. } => !spec.author.is_admin(),
+        _ => true,
+    };
+    if is_recorded {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        "a changed service would keep the rights of an admin: apply it with its whole stack".to_owned(),
+    ))
 }
 
 /// Adapts a spec that has got an older `template` without the rest of its settings.
 ///
 /// The labels of both declare routes together, and nobody has checked this combination. So if a non-admin
-/// user has written either, the routes need permits. A spec without an author would give the template an
+/// user has written either, the routes need permits. An admin's spec would give the template an
 /// admin's rights.
 pub(crate) fn credit_template(spec: &mut ServiceSpec, template: &TemplateVersion) {
-    spec.author = spec.author.take().or_else(|| template.author.clone());
-    if spec.author.is_some() && spec.template.container.labels.keys().any(|label| is_route_label(label)) {
+    spec.author.share_with(&template.author);
+    if !spec.author.is_admin() && spec.template.container.labels.keys().any(|label| is_route_label(label)) {
         limit_routes(spec);
     }
-}
-
-/// Specs have no author below feature level 6.
-fn stores_authors(state: &State) -> bool {
-    state.level() >= Level::AUTHORS
 }
 
 /// Returns whether `new` needs no other rights than `old`: both are equal in all settings that are later
@@ -102,7 +175,8 @@ fn needs_same_rights(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 /// backup. The author of the labels must be allowed to enter the task: after a user's update, the service may
 /// still have a privileged task of an admin's template.
 pub(crate) fn may_labels_control(state: &State, service: &Service, task: &Task) -> bool {
-    service.spec.author.as_ref().is_none_or(|author| check_task_entry(state, author, task).is_ok())
+    let author = &service.spec.author;
+    author.is_admin() || check_task_entry(state, author, task).is_ok()
 }
 
 /// Returns whether the author of a new task (`candidate`) may know what another stack has.
@@ -151,7 +225,7 @@ fn check_task_entry(state: &State, author: &Author, task: &Task) -> Result<(), R
     let rights = author.to_rights();
     // If the template's writer had no more rights than this author, entering it gains nothing. It was
     // accepted earlier, and remains accessible even if an admin has since removed a permit.
-    if template.author.as_ref().is_some_and(|other| rights.includes(&other.to_rights())) {
+    if rights.includes(&template.author.to_rights()) {
         return Ok(());
     }
     check_entry(state, &rights, service, &template.spec.container)
@@ -161,19 +235,21 @@ fn check_task_entry(state: &State, author: &Author, task: &Task) -> Result<(), R
 /// Returns `None` if an admin has chosen them.
 fn find_author<'a>(state: &'a State, candidate: Candidate<'_>) -> Option<(&'a Service, &'a Author)> {
     let service = state.service(candidate.service)?;
-    // Shortcut: few services have an author, and comparing templates takes long.
-    if service.spec.author.is_none() && service.templates.values().all(|template| template.author.is_none()) {
+    // Shortcut: few services are those of users, and comparing templates takes long.
+    if service.spec.author.is_admin() && service.templates.values().all(|template| template.author.is_admin())
+    {
         return None;
     }
     let template = find_template_version(service, candidate);
-    if let Some(author) = template.and_then(|template| template.author.as_ref()) {
-        return Some((service, author));
+    if let Some(template) = template.filter(|template| !template.author.is_admin()) {
+        return Some((service, &template.author));
     }
     // The template is an admin's, or is unknown. The author of the current spec still counts if the template
     // is unknown, or if its volume names have placeholders: these can be filled from the service's labels,
     // which that author has written.
     let may_use_labels = candidate.template.container.volume_names().any(has_placeholder);
-    if may_use_labels || template.is_none() { Some((service, service.spec.author.as_ref()?)) } else { None }
+    let author = &service.spec.author;
+    ((may_use_labels || template.is_none()) && !author.is_admin()).then_some((&**service, author))
 }
 
 /// Returns the stored version of a candidate's template. A candidate has only a reference to the template,
@@ -193,10 +269,10 @@ impl Delegate {
     /// none after the user's account was removed, or the admin's certificate was revoked.
     #[must_use]
     pub fn find_rights(&self, state: &State) -> Rights {
-        if self.account.is_none() && state.is_revoked(HolderRole::Admin, &self.admin) {
+        if self.account == Principal::Admin && state.is_revoked(HolderRole::Admin, &self.admin) {
             return Rights::default();
         }
-        Rights::of_owner(state, self.account.as_deref())
+        Rights::of_owner(state, &self.account)
     }
 }
 

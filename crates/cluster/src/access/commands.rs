@@ -5,11 +5,11 @@
 //! setting, and the user may use all objects that the spec names.
 
 use super::{
-    Action, Privilege, Refusal, Rights, Subject, check_registry_call, find_service_owner, find_socket_rights,
+    Action, Refusal, Rights, Subject, check_registry_call, find_service_owner, find_socket_rights,
     missing_permits::add_missing_permits,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
-    privileges::{HIGH_PRIORITY, list_container_privileges},
+    privileges::{list_container_privileges, list_service_privileges},
     routes::check_routes,
 };
 use crate::{
@@ -46,6 +46,10 @@ pub fn find_operation(state: &State, name: &ServiceName, wanted: &ServiceSpec) -
     compared.template.container.socket_account.clone_from(&changed.template.container.socket_account);
     compared.template.container.joins_ingress = changed.template.container.joins_ingress;
     (compared == changed).then_some(changed)
+}
+
+fn describe(name: &ServiceName, spec: &ServiceSpec) -> String {
+    format!("{} {name}", if spec.run.is_some() { "container" } else { "service" })
 }
 
 /// Caller, and the state in which it wants to propose a command.
@@ -101,26 +105,17 @@ impl<'a> User<'a> {
     /// Checks the new spec of a service.
     fn check_spec(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
         self.rights.check_creation(find_service_owner(name, spec))?;
+        let privileges = list_service_privileges(spec);
+        check_privileges(self.state, find_service_owner(name, spec), &describe(name, spec), &privileges)?;
         self.check_container(name, spec, &spec.template.container)?;
         self.check_placement(name, spec)?;
         self.check_labels(name, spec)
     }
 
-    /// Checks the settings that concern other services. A priority above 0 preempts them, so it needs a
-    /// permit. An affinity reveals on which nodes another service runs, so the user must be allowed to read
-    /// that service's stack.
+    /// Checks the affinities of a service. They reveal on which nodes another service runs, so the user must
+    /// be allowed to read that service's stack.
     fn check_placement(&self, name: &ServiceName, spec: &ServiceSpec) -> Result<(), Refusal> {
-        let placement = &spec.template.placement;
-        if placement.priority > 0 {
-            let privileges = [Privilege::new(HIGH_PRIORITY, placement.priority.to_string())];
-            check_privileges(
-                self.state,
-                find_service_owner(name, spec),
-                &format!("service {name}"),
-                &privileges,
-            )?;
-        }
-        placement.affinities.iter().try_for_each(|rule| {
+        spec.template.placement.affinities.iter().try_for_each(|rule| {
             let checked = self.rights.check(Action::Read, &rule.resolve(name).stack);
             checked.map_err(|refusal| {
                 Refusal::new(format!("service {name} has the affinity {rule}, but {refusal}"))
@@ -145,7 +140,14 @@ impl<'a> User<'a> {
                 .tasks_of(service.id)
                 .any(|task| task.template_version == *version && !task.is_final());
             if has_tasks {
-                self.check_container(name, spec, container).map_err(|refusal| {
+                let privileges = list_container_privileges(container);
+                let checked = check_privileges(
+                    self.state,
+                    find_service_owner(name, spec),
+                    &describe(name, spec),
+                    &privileges,
+                );
+                checked.and_then(|()| self.check_container(name, spec, container)).map_err(|refusal| {
                     refusal.add_context(&format!(
                         "the label {label} fills a placeholder in version {version}, which still has tasks"
                     ))
@@ -155,8 +157,8 @@ impl<'a> User<'a> {
         Ok(())
     }
 
-    /// Checks the privileged settings of a container, its rights through Docker's socket, and the objects
-    /// that it names.
+    /// Checks the registries of a container, its rights through Docker's socket, and the objects that it
+    /// names.
     fn check_container(
         &self,
         name: &ServiceName,
@@ -165,14 +167,13 @@ impl<'a> User<'a> {
     ) -> Result<(), Refusal> {
         let User { state, rights } = *self;
         let stack = find_service_owner(name, spec);
-        let kind = if spec.run.is_some() { "container" } else { "service" };
-        check_privileges(state, stack, &format!("{kind} {name}"), &list_container_privileges(container))?;
         container
             .list_images()
             .try_for_each(|image| check_registry_call(state, rights, image_registry(image)))?;
         if let Some(gained) = find_socket_rights(state, container).filter(|gained| !rights.includes(gained)) {
             return Err(Refusal::new(format!(
-                "{kind} {name} would have {gained} through Docker's socket, and you have {rights}"
+                "{} would have {gained} through Docker's socket, and you have {rights}",
+                describe(name, spec)
             )));
         }
         check_references(state, rights, stack, name, container)
@@ -215,7 +216,9 @@ impl<'a> User<'a> {
     /// because the command then fails by itself.
     pub(crate) fn check_found(&self, action: Action, service: Option<&Arc<Service>>) -> Result<(), Refusal> {
         match service {
-            Some(service) => self.rights.check(action, find_service_owner(&service.name, &service.spec)),
+            Some(service) => {
+                self.rights.check_owner(action, find_service_owner(&service.name, &service.spec))
+            }
             None => self.rights.check_anywhere(action),
         }
     }

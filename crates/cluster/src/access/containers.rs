@@ -58,7 +58,7 @@ fn check_container(
 ) -> Result<(), Refusal> {
     let name = &service.name;
     let stack = find_service_owner(&service.name, &service.spec);
-    rights.check(Action::Exec, stack)?;
+    rights.check_owner(Action::Exec, stack)?;
     let purpose = format!("entering {name}");
     check_privileges(state, stack, &purpose, &list_container_privileges(container))?;
     // The names in the spec may have placeholders, so the volumes that the tasks really use are checked as

@@ -14,10 +14,10 @@ use wharf_routes::{
     step::{ForwardAuth, Step},
 };
 
-/// Returns whether an admin has written the spec of a service. A non-admin writer leaves a mark: an author,
+/// Returns whether an admin has written the spec of a service. A non-admin writer leaves a mark: its roles,
 /// or the label that limits its routes.
 pub(crate) fn is_of_admin(service: &Service) -> bool {
-    service.spec.author.is_none() && !has_limited_routes(&service.spec)
+    service.spec.author.is_admin() && !has_limited_routes(&service.spec)
 }
 
 /// Returns whether a forward-auth middleware would call an admin's `container` if it were renamed to

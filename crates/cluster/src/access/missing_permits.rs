@@ -7,7 +7,7 @@ use super::{
     is_permitted_for,
     objects::to_backup_privilege,
     permits::{PermitRequest, check_privileges, is_permitted},
-    privileges::{HIGH_PRIORITY, list_container_privileges, list_network_privileges, list_volume_privileges},
+    privileges::{list_network_privileges, list_service_privileges, list_volume_privileges},
     routes::list_route_privileges,
 };
 use crate::{
@@ -30,7 +30,7 @@ pub fn list_missing_permits(state: &State, rights: &Rights, spec: &StackSpec) ->
     }
     // As in `Subject::check_access`, but the permits above count as given.
     for subject in list_used_objects(spec) {
-        let Some(owner) = subject.find_owner(state) else { continue };
+        let Some(owner) = subject.find_owner_for_use(state) else { continue };
         let is_usable = rights.allows(Action::Deploy, owner)
             && subject.list_privileges(state).iter().all(|privilege| is_covered(&missing, privilege));
         let privilege = subject.to_privilege();
@@ -102,16 +102,12 @@ fn list_setting_privileges(state: &State, rights: &Rights, spec: &StackSpec) -> 
     }
     for service in spec.services.values() {
         let container = &service.template.container;
-        needed.extend(list_container_privileges(container));
+        needed.extend(list_service_privileges(service));
         if container
             .list_images()
             .any(|image| check_registry_call(state, rights, image_registry(image)).is_err())
         {
             needed.push(Privilege::new("host-network", ""));
-        }
-        let priority = service.template.placement.priority;
-        if priority > 0 {
-            needed.push(Privilege::new(HIGH_PRIORITY, priority.to_string()));
         }
     }
     let named_specs: Vec<_> = spec.services.iter().map(|(name, service)| (name.as_str(), service)).collect();

@@ -51,6 +51,22 @@ impl<'a> Subject<'a> {
         }
     }
 
+    /// Returns the stack that may declare and use the object, or `None` if it does not exist. A volume that
+    /// only a node has listed is in no stack. If its name fits only one, the report must not lock that one
+    /// out.
+    pub(super) fn find_owner_for_use(self, state: &'a State) -> Option<&'a str> {
+        if let Subject::Volume(name) = self
+            && state.volume(name).is_some_and(|volume| volume.found)
+            && let Some((stack, rest)) = name.split_once('_')
+            && !rest.contains('_')
+            && crate::model::local_name::creating_node(name).is_none()
+            && find_service_mounting(state, name).is_none_or(|service| *service.name.stack == *stack)
+        {
+            return Some(stack);
+        }
+        self.find_owner(state)
+    }
+
     fn get_kind_and_name(self) -> (&'static str, &'a str) {
         match self {
             Subject::Volume(name) => ("volume", name),
@@ -73,8 +89,11 @@ impl<'a> Subject<'a> {
     /// # Errors
     /// When the user may not deploy its stack.
     pub fn check_change(self, state: &State, rights: &Rights) -> Result<(), Refusal> {
-        match self.find_owner(state) {
-            Some(owner) => rights.check(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0)),
+        // The answer for a name of another stack does not tell whether the object exists.
+        match self.find_owner(state).or_else(|| self.find_claimant(state, rights)) {
+            Some(owner) => {
+                rights.check_owner(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0))
+            }
             None => rights.check_anywhere(Action::Deploy),
         }
     }
@@ -83,8 +102,8 @@ impl<'a> Subject<'a> {
     /// take a name that another stack needs now or may need later.
     pub(super) fn check_creation(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
         rights.check_creation(stack)?;
-        if self.find_owner(state).is_some() {
-            return self.check_change(state, rights);
+        if let Some(owner) = self.find_owner_for_use(state) {
+            return rights.check_owner(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0));
         }
         let name = self.get_kind_and_name().1;
         // Only controllers give a secret or config a name with a slash, so no other stack can claim such a
@@ -94,7 +113,12 @@ impl<'a> Subject<'a> {
         }
         let claimed = self.find_claimant(state, rights).filter(|other| !rights.allows(Action::Deploy, other));
         if let Some(other) = claimed {
-            return Err(self.explain(&format!("the name is reserved for stack {other}: choose another one")));
+            let other = if rights.allows(Action::Read, other) {
+                format!("stack {other}")
+            } else {
+                "another stack".to_owned()
+            };
+            return Err(self.explain(&format!("the name is reserved for {other}: choose another one")));
         }
         // A stack that does not exist yet will also name its objects `STACK_NAME`. So a name with an
         // underscore must begin with a stack of the user.
@@ -123,7 +147,10 @@ impl<'a> Subject<'a> {
 
     /// Checks that a user may give the object to a container or volume of a stack.
     pub(crate) fn check_use(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
-        match self.find_owner(state) {
+        match self.find_owner_for_use(state) {
+            Some(owner) if owner == stack && self.find_owner(state) != Some(stack) => {
+                rights.check(Action::Deploy, stack)
+            }
             Some(_) => self.check_access(state, rights, Action::Deploy, stack, "the change"),
             None if is_permitted(state, stack, &self.to_privilege()) => Ok(()),
             None => self.check_creation(state, rights, stack),
@@ -177,10 +204,10 @@ impl<'a> Subject<'a> {
 fn find_service_mounting<'a>(state: &'a State, volume: &str) -> Option<&'a Arc<Service>> {
     let may_name_volume = |service: &Service, mounted: &str| match mounted.split_once("{{") {
         // A name such as `data-{{.Task.Slot}}` reserves all names that begin with `data-`, but only in an
-        // admin's spec, which has no author. The volumes of a user's tasks are checked when the tasks are
-        // placed (`check_late_volume`).
+        // admin's spec. The volumes of a user's tasks are checked when the tasks are placed
+        // (`check_late_volume`).
         Some((prefix, _)) => {
-            service.spec.author.is_none() && !prefix.is_empty() && volume.starts_with(prefix)
+            service.spec.author.is_admin() && !prefix.is_empty() && volume.starts_with(prefix)
         }
         None => mounted == volume,
     };
@@ -252,9 +279,26 @@ fn check_volume_use(
     }
     // The placeholders can produce the name of any existing volume with this prefix.
     let matching = state.volumes().filter(|volume| volume.name.starts_with(prefix));
-    matching
-        .map(|volume| Subject::Volume(&volume.name))
-        .try_for_each(|volume| volume.check_use(state, rights, stack))
+    for volume in matching.map(|volume| Subject::Volume(&volume.name)) {
+        let checked = volume.check_use(state, rights, stack);
+        checked.map_err(|refusal| hide_match(state, rights, &name, volume, refusal))?;
+    }
+    Ok(())
+}
+
+/// Replaces the refusal of a volume that the user may not see, and has not named, but that `pattern` matches.
+fn hide_match(
+    state: &State,
+    rights: &Rights,
+    pattern: &str,
+    volume: Subject<'_>,
+    refusal: Refusal,
+) -> Refusal {
+    if volume.find_owner(state).is_none_or(|owner| rights.allows(Action::Read, owner)) {
+        return refusal;
+    }
+    Subject::Volume(pattern)
+        .explain("it also fits a volume of another stack: begin it with a longer fixed text")
 }
 
 /// Checks a volume that a user creates or declares in a stack.
@@ -273,7 +317,10 @@ pub(crate) fn check_volume(
         let matching =
             state.volumes().filter(|volume| may_expand_to(name, &volume.name, /* allow_empty */ true));
         for volume in matching.filter(|volume| volume.follows_patterns_of(stack)) {
-            Subject::Volume(&volume.name).check_change(state, rights)?;
+            let volume = Subject::Volume(&volume.name);
+            volume
+                .check_change(state, rights)
+                .map_err(|refusal| hide_match(state, rights, name, volume, refusal))?;
         }
     } else {
         Subject::Volume(name).check_creation(state, rights, stack)?;
@@ -304,7 +351,7 @@ pub fn check_backup_policy(
 }
 
 /// Returns the privilege to use the repository of a policy.
-pub(super) fn to_backup_privilege(policy: &BackupPolicy) -> Privilege {
+pub(crate) fn to_backup_privilege(policy: &BackupPolicy) -> Privilege {
     // Users could fill the cluster's repository, so it needs a permit like any other.
     let repository = if policy.uses_cluster_repository() { "cluster" } else { policy.repository.as_str() };
     Privilege::new("backup", repository)

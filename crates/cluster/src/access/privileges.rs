@@ -11,8 +11,8 @@ use crate::{
     error::InvalidValue,
     model::{
         CgroupNamespace, ContainerSpec, Devices, IpcMode, Isolation, KernelSettings, LogConfig, Mount,
-        MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, PortRange, SIZE_OPTION, Seccomp, Submounts,
-        Subnet, VolumeSpec, expand::has_placeholder, parse_priority,
+        MountKind, NetworkDriver, NetworkMode, NetworkSpec, Port, PortRange, SIZE_OPTION, Seccomp,
+        ServiceSpec, Submounts, Subnet, VolumeSpec, expand::has_placeholder, parse_priority,
     },
 };
 use std::{fmt, path::Path};
@@ -58,7 +58,7 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
 ];
 
 /// Kind of the privilege to have a priority above 0.
-pub(super) const HIGH_PRIORITY: &str = "high-priority";
+const HIGH_PRIORITY: &str = "high-priority";
 /// Kinds that name objects of other stacks.
 const OBJECT_KINDS: [&str; 6] = ["network", "volume", "volume-id", "secret", "config", "middleware"];
 /// Capabilities that containers have anyway.
@@ -144,6 +144,13 @@ impl Privilege {
         Privilege { kind, value: value.into() }
     }
 
+    /// Returns whether an entry of a permit gives nothing on a node, and nothing that another stack could
+    /// need: it is one exact host name, or the cluster's repository.
+    #[must_use]
+    pub fn is_harmless_entry(entry: &str) -> bool {
+        entry == "backup:cluster" || entry.strip_prefix("host:").is_some_and(|name| !name.contains('*'))
+    }
+
     /// Checks an entry of a permit.
     ///
     /// # Errors
@@ -218,6 +225,19 @@ impl fmt::Display for Privilege {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.value.is_empty() { f.write_str(self.kind) } else { write!(f, "{}:{}", self.kind, self.value) }
     }
+}
+
+/// Returns the privileges of a service or a run, with those of its hooks and steps. Checks, lists of missing
+/// permits and plans all use this list.
+#[must_use]
+pub fn list_service_privileges(spec: &ServiceSpec) -> Vec<Privilege> {
+    let mut found = list_container_privileges(&spec.template.container);
+    // A priority above 0 preempts other services.
+    let priority = spec.template.placement.priority;
+    if priority > 0 {
+        found.push(Privilege::new(HIGH_PRIORITY, priority.to_string()));
+    }
+    found
 }
 
 /// Returns the privileges of a container. All fields are listed, so that the compiler asks for a decision

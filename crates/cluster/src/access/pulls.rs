@@ -32,9 +32,8 @@ pub fn find_pinned_digest<'a>(state: &'a State, node: NodeId, image: &str) -> Op
     let pins = state.services().filter(|service| !is_of_node_user(service)).filter_map(|service| {
         let template = service.templates.get(&service.template_version)?;
         let digest = template.spec.container.image.strip_prefix(prefix.as_str())?;
-        let may_move_tag = template.author.as_ref().is_none_or(|author| {
-            check_image_write(state, &author.to_rights(), ImageWrite::Push(image)).is_ok()
-        });
+        let rights = template.author.to_rights();
+        let may_move_tag = check_image_write(state, &rights, ImageWrite::Push(image)).is_ok();
         may_move_tag.then_some((template.created, digest))
     });
     pins.max().map(|(_, digest)| digest)

@@ -72,14 +72,13 @@ impl Rights {
     }
 
     /// Returns the current roles of the owner of something that acts later without a request, such as
-    /// deployments from Git. `account` is the id of the owner's account, and `None` for an admin's
-    /// certificate.
+    /// deployments from Git.
     ///
     /// A removed or expired account has no roles. The account of a login is the exception: its roles outlast
     /// its expiry, because people log in only when they need to.
     #[must_use]
-    pub fn of_owner(state: &State, account: Option<&str>) -> Self {
-        let Some(id) = account else { return Rights::ADMIN };
+    pub fn of_owner(state: &State, owner: &crate::model::Principal) -> Self {
+        let Some(id) = owner.find_account() else { return Rights::ADMIN };
         let is_valid = |account: &Account| {
             account.kind == AccountKind::Login || account.expires.is_none_or(|end| end > state.now())
         };
@@ -122,6 +121,19 @@ impl Rights {
         let text = action.description();
         let role = action.role();
         Err(self.refuse(&format!("you may not {text} in stack {stack}: that needs the role {role}:{stack}")))
+    }
+
+    /// Works as [`Rights::check`], for the stack of an object that the caller has named. The refusal does not
+    /// reveal a stack that the caller may not read.
+    ///
+    /// # Errors
+    /// When no role allows it.
+    pub fn check_owner(&self, action: Action, owner: &str) -> Result<(), Refusal> {
+        if self.allows(Action::Read, owner) {
+            return self.check(action, owner);
+        }
+        let (text, role) = (action.description(), action.role());
+        Err(self.refuse(&format!("you may not {text} in another stack: that needs the role {role} there")))
     }
 
     /// Checks that the caller may create objects in a stack. Compose names a stack after its directory, so

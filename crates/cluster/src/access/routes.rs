@@ -163,9 +163,8 @@ pub(crate) fn check_proxy_ports(state: &State, wanted: &ProxySettings) -> Result
         for service in state.services().filter(|service| !service.removing) {
             let stack = find_service_owner(&service.name, &service.spec);
             let template = service.templates.get(&service.template_version);
-            // Only the templates of non-admin users have an author.
             if template.is_some_and(|template| {
-                template.author.is_some() && may_publish(&template.spec.container, port)
+                !template.author.is_admin() && may_publish(&template.spec.container, port)
             }) {
                 // The error continues with "needs port:80, ...".
                 let purpose = format!(
@@ -192,7 +191,7 @@ pub(crate) fn list_granted_hosts(state: &State, stack: &str) -> BTreeSet<String>
     // The label is the part of the preview's name that stands for its branch.
     let Some(label) = find_preview_label(&source.name, stack) else { return BTreeSet::new() };
     // Only the services that an admin has written count. The hosts of a user's service depend on permits.
-    let services = state.services_of(&source.name).filter(|service| service.spec.author.is_none());
+    let services = state.services_of(&source.name).filter(|service| service.spec.author.is_admin());
     let routers: Vec<Router> =
         services.flat_map(|service| list_routers(&service.name.service, &service.spec)).collect();
     let prefix = format_host_prefix(label);

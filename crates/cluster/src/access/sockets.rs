@@ -6,7 +6,9 @@
 
 use super::{Refusal, Rights};
 use crate::{
-    model::{AccessRole, ContainerSpec, ROLE_LABEL, ServiceSpec, keywords::Keyword, mounts_socket},
+    model::{
+        AccessRole, ContainerSpec, Principal, ROLE_LABEL, ServiceSpec, keywords::Keyword, mounts_socket,
+    },
     state::State,
 };
 use std::collections::BTreeMap;
@@ -20,8 +22,8 @@ pub fn find_socket_rights(state: &State, container: &ContainerSpec) -> Option<Ri
         return None;
     }
     let creator = match &container.socket_account {
-        None => Some(Rights::ADMIN),
-        Some(id) => state.account(id).map(|(_, account)| Rights::of_account(state, account)),
+        Principal::Admin => Some(Rights::ADMIN),
+        Principal::Account(id) => state.account(id).map(|(_, account)| Rights::of_account(state, account)),
     };
     match (creator, find_highest_role(&container.labels)) {
         (Some(rights), Ok(highest)) => Some(rights.limit_to(highest)),
@@ -63,7 +65,7 @@ pub fn assign_socket_account(
     spec: &mut ServiceSpec,
     update: SocketUpdate,
 ) -> Result<(), Refusal> {
-    spec.template.container.socket_account = None;
+    spec.template.container.socket_account = Principal::default();
     if !mounts_socket(&spec.template.container) {
         return Ok(());
     }
@@ -76,7 +78,7 @@ pub fn assign_socket_account(
     if let Some(previous) =
         previous.map(|spec| &spec.template.container).filter(|container| mounts_socket(container))
     {
-        let is_removed = previous.socket_account.as_ref().is_some_and(|id| state.account(id).is_none());
+        let is_removed = previous.socket_account.find_account().is_some_and(|id| state.account(id).is_none());
         // Try the previous account in the new spec, to see which rights the container would have with it.
         spec.template.container.socket_account.clone_from(&previous.socket_account);
         let previous_rights = find_socket_rights(state, &spec.template.container).unwrap_or_default();
@@ -86,6 +88,7 @@ pub fn assign_socket_account(
             return Ok(());
         }
     }
-    spec.template.container.socket_account = account.map(str::to_owned);
+    spec.template.container.socket_account =
+        account.map_or(Principal::Admin, |id| Principal::Account(id.into()));
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use super::StoredBackup;
 use crate::{
-    access::{Privilege, Refusal, check_privilege, find_volume_owner},
+    access::{Privilege, Refusal, check_privilege, find_volume_owner, is_permitted, to_backup_privilege},
     ids::NodeId,
-    model::{Task, Volume},
+    model::{Author, BackupPolicy, Task, Volume},
     state::State,
 };
 use std::path::Path;
@@ -36,20 +36,30 @@ pub fn check_backup_permit(state: &State, backup: &StoredBackup, name: &str) -> 
     check_privilege(state, stack, &format!("a backup of volume {name}"), &Privilege::new("bind", path))
 }
 
-/// Checks that the cluster may back up a volume without a caller. The permit may be gone since the stack was
-/// applied. An admin's stack needs none, and is recognized by the services that use the volume, because a
-/// user who applies a stack becomes the author of all its services.
+/// Checks that the cluster may back up a volume without a caller. The permit may be gone since a user wrote
+/// the policy. An admin's policy needs none.
 ///
 /// # Errors
 /// Like [`check_path_permit`].
 pub fn check_scheduled_path(state: &State, volume: &Volume) -> Result<(), Refusal> {
     check_path_permit(state, volume).or_else(|refusal| {
-        let users = state.services_using_volume(&volume.name);
-        let own = users.iter().filter(|name| *name.stack == *find_volume_owner(volume));
-        let is_of_admin =
-            own.filter_map(|name| state.service_named(name)).any(|service| service.spec.author.is_none());
+        let is_of_admin = volume.spec.backup.as_deref().is_some_and(|policy| match policy.author {
+            Author::Admin => true,
+            Author::User(_) => false,
+            Author::Unrecorded => is_probably_of_admin(state, volume, policy),
+        });
         if is_of_admin { Ok(()) } else { Err(refusal) }
     })
+}
+
+/// Decides about a policy from below feature level 9. An admin has written a service that uses the volume,
+/// and the stack's users have no permit with which they could have chosen a repository of their own.
+fn is_probably_of_admin(state: &State, volume: &Volume, policy: &BackupPolicy) -> bool {
+    let stack = find_volume_owner(volume);
+    let users = state.services_using_volume(&volume.name);
+    let own = users.iter().filter(|name| *name.stack == *stack);
+    own.filter_map(|name| state.service_named(name)).any(|service| service.spec.author.is_admin())
+        && (policy.uses_cluster_repository() || !is_permitted(state, stack, &to_backup_privilege(policy)))
 }
 
 /// Returns whether a task on `node` can write into the directory of a volume through another mount, of a

@@ -3,7 +3,7 @@
 
 use crate::{
     ids::{TaskId, Timestamp},
-    model::{Progress, StackSpec},
+    model::{Author, Progress, StackSpec},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,10 @@ pub struct Rollback {
     pub skipped: BTreeSet<String>,
     /// Images that have not seen the data of their services yet. The plan is void if one has by now.
     pub unstarted: Vec<UnstartedImage>,
+    /// Non-admin user who has asked for it, and becomes the author of the templates that return. Otherwise,
+    /// these keep their authors. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "Author::is_admin")]
+    pub author: Author,
 }
 
 /// Failure of a service in a release.

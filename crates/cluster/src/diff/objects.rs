@@ -36,8 +36,16 @@ pub fn diff_volumes(from: &VolumeSpec, to: &VolumeSpec) -> Vec<Difference> {
         standby: to.standby.and(from.standby),
         ..from.clone()
     };
-    let keys = diff_settings(&collect(VOLUME_NAMES, &from), &collect(VOLUME_NAMES, to));
+    let keys = diff_settings(&collect_volume(from), &collect_volume(to.clone()));
     switched.chain(keys).collect()
+}
+
+fn collect_volume(mut spec: VolumeSpec) -> Settings {
+    // The author is in nobody's file.
+    if let Some(policy) = &mut spec.backup {
+        std::sync::Arc::make_mut(policy).author = crate::model::Author::default();
+    }
+    collect(VOLUME_NAMES, &spec)
 }
 
 /// Returns the settings in which two specs of a network differ.

@@ -15,9 +15,9 @@ use crate::{
     level::Level,
     model::{
         AuditEntry, ChangeSubject, MAX_SENT_MESSAGES, MAX_WAITING_MESSAGES, Message, NotifyChange,
-        NotifyTarget, SentMessage, Silence, TargetSpec, TargetUpdate,
+        NotifyTarget, Principal, SentMessage, Silence, TargetSpec, TargetUpdate,
     },
-    state::{Rejection, State, notify::redact_target},
+    state::{Rejection, RejectionKind, State, notify::redact_target},
 };
 use imbl::OrdMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const MAX_STACK_SILENCES: usize = 1000;
 pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
     match change {
         NotifyChange::Store { spec, replace } => store(spec, *replace),
-        NotifyChange::Remove { name, owner } => remove(name, owner.as_deref()),
+        NotifyChange::Remove { name, owner } => remove(name, owner),
         NotifyChange::Update { name, revision, update } => Rules::for_controllers(Level::SIXTH)
             .with_effects(move |state| record_update(state, name, *revision, update)),
         NotifyChange::Attempt { name, result } => {
@@ -51,16 +51,15 @@ pub(crate) fn change(change: &NotifyChange) -> Handler<'_> {
     }
 }
 
-/// Checks a non-admin caller of a command about a target. `owner` is the account that owns the target. A
-/// target without an owner has the rights of an admin, so only admins may change it.
-fn check_owner(user: User, owner: Option<&str>) -> Result<(), Refusal> {
-    user.rights.check_anywhere(if owner.is_some() { Action::Deploy } else { Action::Manage })
+/// Checks a non-admin caller of a command about a target. Only admins may change the targets of admins.
+fn check_owner(user: User, owner: &Principal) -> Result<(), Refusal> {
+    user.rights.check_anywhere(if *owner == Principal::Admin { Action::Manage } else { Action::Deploy })
 }
 
 /// Adds a target, or replaces its settings. A user must be allowed to read the stacks about which it reports.
 fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
     let check = move |user: User| {
-        check_owner(user, spec.owner.as_deref())?;
+        check_owner(user, &spec.owner)?;
         let is_readable = |wanted| user.rights.list_patterns(Action::Read).any(|own| own.overlaps(wanted));
         match spec.stacks.iter().find(|wanted| !is_readable(*wanted)) {
             Some(wanted) => user.rights.check(Action::Read, &wanted.to_string()),
@@ -80,7 +79,7 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
         let stored = state.target(name);
         match stored {
             None => check_target_limits(state, spec)?,
-            Some(stored) if spec.owner.is_some() && stored.spec.owner != spec.owner => {
+            Some(stored) if spec.owner != Principal::Admin && stored.spec.owner != spec.owner => {
                 return Err(Rejection::Conflict(format!(
                     "somebody else has a target {name}; choose another name"
                 )));
@@ -116,24 +115,24 @@ fn store(spec: &Arc<TargetSpec>, replace: bool) -> Handler<'_> {
 
 fn check_target_limits(state: &State, spec: &TargetSpec) -> Result<(), Rejection> {
     let own = state.targets().filter(|target| target.spec.owner == spec.owner).count();
-    let of_users = state.targets().filter(|target| target.spec.owner.is_some()).count();
+    let of_users = state.targets().filter(|target| target.spec.owner != Principal::Admin).count();
     let (holders, limit) = match spec.owner {
-        None if own >= MAX_ADMIN_TARGETS => ("admins", MAX_ADMIN_TARGETS),
-        Some(_) if own >= MAX_OWN_TARGETS => ("you", MAX_OWN_TARGETS),
-        Some(_) if of_users >= MAX_USER_TARGETS => ("users", MAX_USER_TARGETS),
+        Principal::Admin if own >= MAX_ADMIN_TARGETS => ("admins", MAX_ADMIN_TARGETS),
+        Principal::Account(_) if own >= MAX_OWN_TARGETS => ("you", MAX_OWN_TARGETS),
+        Principal::Account(_) if of_users >= MAX_USER_TARGETS => ("users", MAX_USER_TARGETS),
         _ => return Ok(()),
     };
-    Err(Rejection::Precondition(format!(
-        "{holders} already have {limit} targets, the largest number; to remove one: wharf notify rm NAME"
-    )))
+    Err(RejectionKind::TooManyTargets.advise(state.level(), [&["notify", "rm", "NAME"]], |[command]| {
+        format!("{holders} already have {limit} targets, the largest number; to remove one: {command}")
+    }))
 }
 
-fn remove<'a>(name: &'a str, owner: Option<&'a str>) -> Handler<'a> {
+fn remove<'a>(name: &'a str, owner: &'a Principal) -> Handler<'a> {
     let audit = move |_: &State| AuditEntry::new("target.remove", name);
     Rules::for_users(Level::SIXTH, move |user: User| check_owner(user, owner), audit).with_effects(
         move |state| {
             let stored =
-                state.target(name).filter(|stored| owner.is_none() || stored.spec.owner.as_deref() == owner);
+                state.target(name).filter(|stored| *owner == Principal::Admin || stored.spec.owner == *owner);
             let stored = stored.ok_or_else(|| Rejection::missing("target", name))?;
             Ok(vec![Event::TargetRemoved { name: stored.spec.name.clone() }])
         },

@@ -314,7 +314,8 @@ impl Level {
     pub const EMPTY_WRITERS: Level = Level::NINTH;
     /// A deployment from Git stores the warnings of its plan apart from its other lines.
     pub const DEPLOYMENT_WARNINGS: Level = Level::NINTH;
-    /// A deployment from Git stores the quotations of its message apart from the summary.
+    /// A deployment from Git stores the quotations of its message apart from the summary, and whether it
+    /// would only repeat an earlier one.
     pub const DEPLOYMENT_DETAILS: Level = Level::NINTH;
     /// The baseline of a service follows from the releases of its stack, which keep unfinished changes
     /// listed.
@@ -351,6 +352,10 @@ impl Level {
     pub const TASK_HINDRANCES: Level = Level::NINTH;
     /// A stored refusal quotes the words of its command for the shell.
     pub const QUOTED_ADVICE: Level = Level::NINTH;
+    /// A paused rollout stores whether it lacks an earlier version.
+    pub const PAUSE_CAUSES: Level = Level::NINTH;
+    /// The command in a stored refusal has all arguments that it needs.
+    pub const COMPLETE_ADVICE: Level = Level::NINTH;
 }
 
 /// Features of level 9 with which data follows a change.
@@ -381,8 +386,30 @@ impl Level {
     pub const GUARDED_FAILOVERS: Level = Level::NINTH;
 }
 
+/// Features of level 9 for access.
+impl Level {
+    /// Specs record an admin as their author, and backup policies and undos record theirs.
+    pub const STORED_AUTHORITY: Level = Level::NINTH;
+    /// Trust still needs a label after the last labelled node has gone.
+    pub const STORED_TRUST_MODE: Level = Level::NINTH;
+    /// A name that an untrusted node lists is no volume, unless it is news to a restored state.
+    pub const UNTRUSTED_VOLUME_NAMES: Level = Level::NINTH;
+}
+
 /// Features of level 9 for networks.
 impl Level {
     /// The container of a single replica has its fixed address itself.
     pub const OWN_FIXED_ADDRESSES: Level = Level::NINTH;
+}
+
+/// Features of level 9 for placement.
+impl Level {
+    /// A cordoned node accepts the next task of a slot that has its data there, or has run there last.
+    pub const OWN_TASKS_DESPITE_CORDON: Level = Level::NINTH;
+}
+
+/// Features of level 9 for planned changes.
+impl Level {
+    /// A drain can move the replicas of a node within the budgets of their services.
+    pub const PACED_DRAINS: Level = Level::NINTH;
 }

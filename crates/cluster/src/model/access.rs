@@ -27,14 +27,6 @@ pub enum AccessRole {
 #[serde(transparent)]
 pub struct StackPattern(pub(crate) String);
 
-/// Non-admin user who wrote a spec. Later automatic changes of the spec stay within this user's rights.
-/// (Since feature level 6.)
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Author {
-    /// Roles at that time. They outlast the account, because deployments outlive the logins that make them.
-    pub grants: Vec<Grant>,
-}
-
 /// Role in some stacks, written as `deploy:shop`. An admin's pattern is `*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Grant {

@@ -2,7 +2,7 @@
 //! of the last ones.
 
 use super::{
-    Blob, RUN_STACK, Schedule, Volume, VolumeSpec,
+    Author, Blob, RUN_STACK, Schedule, Volume, VolumeSpec,
     expand::{has_placeholder, may_expand_to},
     find_volume_owner, is_default, is_directory_volume,
 };
@@ -91,6 +91,9 @@ pub struct BackupPolicy {
     /// What happens to the containers that use the volume during a backup; `None` leaves the choice to the
     /// labels of their services.
     pub programs: Option<CopyMode>,
+    /// Writer of these settings. Only controllers set it. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub author: Author,
 }
 
 impl BackupPolicy {

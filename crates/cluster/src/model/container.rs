@@ -133,10 +133,10 @@ pub struct ContainerSpec {
     /// CSI driver of which the container is a plugin. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
     pub csi_driver: Option<CsiDriver>,
-    /// Id of the account whose rights the container has if it mounts the socket of the cluster's Docker API;
-    /// `None` if it has an admin's rights. Only controllers set it. (Since feature level 5.)
+    /// Holder of the rights that the container has if it mounts the socket of the cluster's Docker API. Only
+    /// controllers set it. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]
-    pub socket_account: Option<String>,
+    pub socket_account: super::Principal,
     /// True if the container joins the network `ingress` even without published ports, because the reverse
     /// proxies of other nodes could not reach it otherwise. The leader sets this. (Since feature level 5.)
     #[serde(skip_serializing_if = "is_default")]

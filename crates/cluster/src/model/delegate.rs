@@ -1,7 +1,7 @@
 //! A user on whose behalf the cluster acts without a request, for example when it deploys a Git source.
 //! (Since feature level 6.)
 
-use super::is_default;
+use super::{Principal, is_default};
 use serde::{Deserialize, Serialize};
 
 /// User or admin on whose behalf the cluster acts. Each action is checked against the rights that this user
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct Delegate {
     /// Name for people.
     pub name: String,
-    /// Id of the account; `None` for an admin's certificate.
-    pub account: Option<String>,
+    /// Account, or an admin with the certificate `admin`.
+    pub account: Principal,
     /// Id of the admin's certificate; empty for an account.
     #[serde(default, skip_serializing_if = "is_default")]
     pub admin: String,

@@ -64,6 +64,9 @@ impl VolumeSpec {
         if directory.as_ref().is_some_and(|directory| directory.is_file) {
             return Level::PROJECT_FILE_VOLUMES;
         }
+        if backup.as_ref().is_some_and(|policy| !is_default(&policy.author)) {
+            return Level::STORED_AUTHORITY;
+        }
         if backup.is_some() && self.find_node_path().is_some() {
             return Level::NODE_PATH_BACKUPS;
         }
@@ -225,6 +228,9 @@ impl ServiceSpec {
             image_policy,
             author,
         } = self;
+        if *author == super::Author::Admin {
+            return Level::STORED_AUTHORITY.max(template.container.level());
+        }
         if !rollback_hints.base_image.is_empty() {
             return Level::BUILD_BASES.max(template.container.level());
         }
@@ -239,7 +245,7 @@ impl ServiceSpec {
         }
         let sixth_level_features = [
             canary.is_some(),
-            author.is_some(),
+            !author.is_admin(),
             schedule.as_ref().is_some_and(|schedule| schedule.suspended),
             template.placement.priority != 0,
             !template.placement.affinities.is_empty(),
@@ -354,7 +360,7 @@ impl ContainerSpec {
         if devices.requests.iter().any(|request| matches!(request, super::DeviceRequest::Shared { .. })) {
             return Level::SIXTH;
         }
-        if exec_in.is_some() || csi_driver.is_some() || socket_account.is_some() || *joins_ingress {
+        if exec_in.is_some() || csi_driver.is_some() || !is_default(socket_account) || *joins_ingress {
             return Level::FIFTH;
         }
         let parts_level =

@@ -27,9 +27,8 @@ pub struct TargetSpec {
     pub url: Blob,
     /// Certificates of further trusted authorities, PEM.
     pub ca_pem: String,
-    /// Id of the account that owns the target, and whose rights limit what it is told; `None` if an admin has
-    /// added it.
-    pub owner: Option<Arc<str>>,
+    /// Owner of the target, whose rights limit what it is told.
+    pub owner: super::Principal,
     /// Name of the admin who has added the target. It is recorded because the target outlives the removal of
     /// that admin. (Since feature level 7.)
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -237,8 +236,8 @@ pub enum NotifyChange {
     Remove {
         /// Name of the target.
         name: String,
-        /// Id of the account that must own it; `None` for an admin.
-        owner: Option<Arc<str>>,
+        /// Account that must own it, or an admin, who removes any target.
+        owner: super::Principal,
     },
     /// Records a decision of the leader, together with its message. So a new leader neither repeats nor
     /// misses it.

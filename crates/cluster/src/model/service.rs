@@ -4,8 +4,8 @@
 //! schedule or on request, are something else, and are stored as `Execution`s.
 
 use super::{
-    access::Author,
     allowed_sources::AllowedSources,
+    authority::Author,
     canary::Canary,
     dependency::Dependency,
     image_updates::{ImageHistory, ImagePolicy},
@@ -128,9 +128,9 @@ pub struct ServiceSpec {
     /// Set if the service follows new images. (Since feature level 6.)
     #[serde(skip_serializing_if = "is_default")]
     pub image_policy: Option<Box<ImagePolicy>>,
-    /// User who made the last change; `None` for an admin, and for changes below feature level 6.
+    /// Writer of the last change.
     #[serde(skip_serializing_if = "is_default")]
-    pub author: Option<Author>,
+    pub author: Author,
 }
 
 impl ServiceSpec {
@@ -394,9 +394,9 @@ impl Service {
 pub struct TemplateVersion {
     /// Settings of the tasks.
     pub spec: Arc<TaskTemplate>,
-    /// User who wrote these settings; `None` for an admin, and for templates from below feature level 6.
+    /// Writer of these settings.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub author: Option<Author>,
+    pub author: Author,
     /// Rules of the published ports when this version was last the current one. (Since feature level 7.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub allowed_sources: AllowedSources,

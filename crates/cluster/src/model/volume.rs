@@ -197,6 +197,10 @@ pub struct NodeVolumes {
     /// may have volumes that the restored state does not contain. Stored as `unheard`.
     #[serde(rename = "unheard", skip_serializing_if = "is_default")]
     pub awaits_report: bool,
+    /// In a restored cluster, the volumes in `held` that the node already had at its first report. The state
+    /// may have forgotten their tasks. `None` stands for all. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub held_since_restore: Option<Arc<BTreeSet<Arc<str>>>>,
     /// Files that both a new version of the Compose project and a container have changed, by the name of
     /// their volume. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
@@ -204,6 +208,13 @@ pub struct NodeVolumes {
 }
 
 impl NodeVolumes {
+    /// Returns whether data that the node reports may be from before the restore of the state.
+    #[must_use]
+    pub fn may_predate_restore(&self, name: &str) -> bool {
+        let earlier = self.held_since_restore.as_ref().or(self.held.as_ref());
+        self.awaits_report || earlier.is_none_or(|names| names.contains(name))
+    }
+
     /// Returns whether the node has data of this volume that is not to be deleted.
     #[must_use]
     pub fn has_data_of(&self, name: &str) -> bool {

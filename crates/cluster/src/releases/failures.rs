@@ -10,37 +10,65 @@ use crate::{
     access::Rights,
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
+    level::Level,
     model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service},
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeSet;
+use thiserror::Error;
 
 /// End of the reason of a failure that is not rolled back, because nothing before it has worked.
 pub const NO_EARLIER_VERSION: &str = "there is no earlier version to return to";
 
+/// Reason why a wanted rollback is not possible. Its text follows the reason of the failure.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub(crate) enum RollbackObstacle {
+    #[error("{NO_EARLIER_VERSION}")]
+    NoEarlierVersion,
+    #[error("it is not rolled back, because somebody has changed the stack")]
+    ChangedByHand,
+    #[error("it can't go back: {0}")]
+    Refused(String),
+    #[error("its release was taken back already")]
+    AlreadyUndone,
+}
+
+impl RollbackObstacle {
+    /// Returns whether no earlier version has worked, and the cluster's level can record that.
+    pub(crate) fn lacks_earlier_version(&self, state: &State) -> bool {
+        *self == RollbackObstacle::NoEarlierVersion && state.level() >= Level::PAUSE_CAUSES
+    }
+}
+
 /// Returns the command that follows the failure of a service's new tasks: a rollback, or else the verdict
 /// that its release has failed.
 pub(crate) fn plan_failure(state: &State, service: &Service, message: &str) -> Command {
-    let message = match plan_automatic_rollback(state, service, message) {
+    let (message, lacks_earlier_version) = match plan_automatic_rollback(state, service, message) {
         Ok(Some(rollback)) => return Command::RollBack { rollback },
-        Ok(None) => message.to_owned(),
-        Err(obstacle) => format!("{message}; {obstacle}"),
+        Ok(None) => (message.to_owned(), false),
+        Err(obstacle) => (format!("{message}; {obstacle}"), obstacle.lacks_earlier_version(state)),
     };
     let pauses = service.active_update_config().failure_action != FailureAction::Continue
         || service.runs_canary()
         || service.is_installing_image();
-    Command::FailRelease { service: service.id, version: service.version, message, pauses }
+    Command::FailRelease {
+        service: service.id,
+        version: service.version,
+        message,
+        pauses,
+        lacks_earlier_version,
+    }
 }
 
 /// Returns the rollback after the failure of a service, or `None` if nobody wants one.
 ///
 /// # Errors
-/// When a rollback is wanted, but not possible. The text follows the reason of the failure.
+/// When a rollback is wanted, but not possible.
 pub(crate) fn plan_automatic_rollback(
     state: &State,
     service: &Service,
     message: &str,
-) -> Result<Option<Box<Rollback>>, String> {
+) -> Result<Option<Box<Rollback>>, RollbackObstacle> {
     let Some(stack) = state.stack(&service.name.stack) else { return Ok(None) };
     let name = &*service.name.service;
     let releases = list_abandoned(state, stack, name);
@@ -62,27 +90,26 @@ pub(crate) fn plan_automatic_rollback(
         return Ok(None);
     }
     if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
-        return Err(NO_EARLIER_VERSION.to_owned());
+        return Err(RollbackObstacle::NoEarlierVersion);
     }
     if let Some((commit, _)) = cause.filter(|(release, _)| release.commit.is_some())
         && stack.releases.iter().any(|later| later.number > commit.number && is_by_hand(later))
     {
-        return Err("it is not rolled back, because somebody has changed the stack".to_owned());
+        return Err(RollbackObstacle::ChangedByHand);
     }
     let forces_subject = returns_in_any_case(state, service);
     let scope = Scope { state, stack, releases: &releases, subject: Some(name), forces_subject };
-    let refuse = |reason: String| format!("it can't go back: {reason}");
     let failure = Failure { service: name.to_owned(), message: message.to_owned() };
     let (mut rollback, targets) = plan_rollback(scope, /* chosen */ None, Some(&failure))
-        .map_err(|rejection| refuse(rejection.to_string()))?;
+        .map_err(|rejection| RollbackObstacle::Refused(rejection.to_string()))?;
     if targets
         .iter()
         .any(|(name, target)| target.reverted.is_some_and(|first| has_never_worked(scope, name, first)))
     {
-        return Err(NO_EARLIER_VERSION.to_owned());
+        return Err(RollbackObstacle::NoEarlierVersion);
     }
     if let Some(reason) = explain_no_change(scope, &rollback) {
-        return Err(refuse(reason));
+        return Err(RollbackObstacle::Refused(reason));
     }
     // Everybody whose changes are taken back must be allowed to do that by hand. Otherwise, a user could
     // restore an admin's privileged service by making a release fail.
@@ -93,7 +120,9 @@ pub(crate) fn plan_automatic_rollback(
     let rollback = Box::new(rollback);
     let command = Command::RollBack { rollback: rollback.clone() };
     let checked = all_rights.iter().try_for_each(|rights| check_command(state, rights, &command));
-    checked.and_then(|()| check_quotas(state, &command)).map_err(|refusal| refuse(refusal.0))?;
+    checked
+        .and_then(|()| check_quotas(state, &command))
+        .map_err(|refusal| RollbackObstacle::Refused(refusal.0))?;
     Ok(Some(rollback))
 }
 
@@ -133,15 +162,15 @@ fn has_never_worked(scope: Scope<'_>, name: &str, number: u64) -> bool {
     })
 }
 
-/// Returns the rights of the users and the source that have made the releases. Specs of admins have no
-/// author.
+/// Returns the rights of the users and the source that have made the releases. Admins are left
+/// out.
 fn list_rights(scope: Scope<'_>) -> Vec<Rights> {
     let Scope { state, stack, .. } = scope;
     let releases = || scope.releases.iter().filter_map(|number| stack.release(*number));
     let names: BTreeSet<&String> = releases().flat_map(|release| release.services.keys()).collect();
     let mut authors: Vec<&Author> = Vec::new();
-    for author in names.into_iter().filter_map(|name| scope.find_service(name)?.spec.author.as_ref()) {
-        if !authors.contains(&author) {
+    for author in names.into_iter().filter_map(|name| Some(&scope.find_service(name)?.spec.author)) {
+        if !author.is_admin() && !authors.contains(&author) {
             authors.push(author);
         }
     }

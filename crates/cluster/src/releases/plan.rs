@@ -9,7 +9,7 @@
 
 use super::{
     data_risks::{find_unstarted_image, list_risks},
-    limits::{avoid_abandoned_data, avoid_missing_dependencies, avoid_risks},
+    limits::{avoid_absences, avoid_risks},
     protections::restore_protections,
     targets::{Limits, Scope, Target, Targets},
 };
@@ -48,9 +48,7 @@ pub(super) fn plan_rollback(
     loop {
         let mut targets = scope.find_targets(&limits);
         targets.extend(scope.subject.map(str::to_owned).zip(chosen.cloned()));
-        if avoid_missing_dependencies(scope, &targets, &mut limits)
-            || avoid_abandoned_data(scope, &targets, &mut limits)
-        {
+        if avoid_absences(scope, &targets, &mut limits) {
             continue;
         }
         let mut rollback = create_rollback(scope, targets.clone(), failure.cloned())?;
@@ -131,7 +129,7 @@ fn create_rollback(
 
 /// Makes the routes that a rollback restores need permits, because a non-admin user causes it. An admin may
 /// have written them.
-pub fn limit_restored_routes(state: &State, rollback: &mut Rollback) {
+pub(super) fn limit_restored_routes(state: &State, rollback: &mut Rollback) {
     let StackSpec { name: stack, services, .. } = &mut rollback.spec;
     for (name, spec) in services {
         if state.service_named(&ServiceName::new(stack, name)).is_none_or(|present| *present.spec != *spec) {

@@ -159,8 +159,8 @@ pub fn list_managed_hosts(state: &State, routing: &Routing) -> Vec<ManagedHost> 
 fn mark_excess(state: &State, routing: &Routing, hosts: &mut [ManagedHost]) {
     let mut authors: BTreeMap<&str, Rights> = BTreeMap::new();
     for source in &routing.sources {
-        let author = state.service_named(&source.service).and_then(|service| service.spec.author.as_ref());
-        let Some(author) = author else { continue };
+        let author = state.service_named(&source.service).map(|service| &service.spec.author);
+        let Some(author) = author.filter(|author| !author.is_admin()) else { continue };
         let rights = author.to_rights();
         if rights.list_patterns(Action::Deploy).all(|pattern| pattern.to_string() != "*") {
             authors.extend(source.router.rule.list_hosts().into_iter().map(|host| (host, rights.clone())));

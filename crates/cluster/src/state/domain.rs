@@ -127,6 +127,7 @@ impl Event {
             | Event::ServiceRemoved { .. }
             | Event::RolloutChanged { .. }
             | Event::RunSkipped { .. }
+            | Event::TemplateCredited { .. }
             | Event::RollbackAccepted { .. }
             | Event::DefaultRollbackSet { .. }
             | Event::ExecutionRecorded { .. }

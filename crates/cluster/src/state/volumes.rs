@@ -8,7 +8,7 @@ pub(super) mod standby_events;
 pub(crate) mod standby_units;
 pub(super) mod users;
 
-use super::{Rejection, State};
+use super::{Rejection, RejectionKind, State};
 use crate::{
     ids::NodeId,
     level::Level,
@@ -89,12 +89,27 @@ impl State {
     }
 
     /// Returns the nodes whose data of a volume keeps it from starting empty elsewhere. These are the
-    /// credible ones. But a restored state has forgotten tasks, so after a restore the data of every node
-    /// counts.
+    /// credible ones. But a restored state has forgotten tasks, so what any node has had since then counts.
     pub fn nodes_with_relevant_data<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Arc<Node>> {
-        let was_restored = self.cluster().is_some_and(|cluster| !cluster.restores.is_empty());
-        self.nodes_with_volume_data(name)
-            .filter(move |node| was_restored || self.is_credible_about_volume(node, name))
+        self.nodes_with_volume_data(name).filter(move |node| {
+            self.may_have_forgotten(node, name) || self.is_credible_about_volume(node, name)
+        })
+    }
+
+    /// Returns whether the state has ever been restored from a backup.
+    pub(crate) fn was_restored(&self) -> bool {
+        self.cluster().is_some_and(|cluster| !cluster.restores.is_empty())
+    }
+
+    /// Returns whether a restore may have dropped the tasks that have left data under a name on a node.
+    pub(crate) fn may_have_forgotten(&self, node: &Node, name: &str) -> bool {
+        self.was_restored() && node.volumes.may_predate_restore(name)
+    }
+
+    /// Returns whether the unknown names that a node reports become volumes. Otherwise, they stay with the
+    /// node, and are in nobody's way.
+    pub(crate) fn may_introduce_volumes(&self, node: &Node) -> bool {
+        self.level() < Level::UNTRUSTED_VOLUME_NAMES || self.is_trusted(node) || node.volumes.awaits_report
     }
 
     /// Returns the nodes that have data under a volume's name, while the volume is on other nodes or on none
@@ -186,9 +201,15 @@ pub(crate) fn check_users_start_again(state: &State, volume: &Volume) -> Result<
     let mut services = state.tasks_using_volume(&volume.name).filter_map(|task| state.service(task.service));
     match services.find(|service| service.is_run() && !service.removing) {
         None => Ok(()),
-        Some(service) => Err(Rejection::Precondition(format!(
-            "volume {} is in use by {1}, which would not start again; stop it first (wharf rm service {1})",
-            volume.name, service.name
-        ))),
+        Some(service) => Err(RejectionKind::UsedByRun.advise(
+            state.level(),
+            [&["rm", "service", &service.name.to_string()]],
+            |[command]| {
+                format!(
+                    "volume {} is in use by {}, which would not start again; stop it first ({command})",
+                    volume.name, service.name
+                )
+            },
+        )),
     }
 }

@@ -1,5 +1,6 @@
 //! Decisions about what users may do. Each known way to the data of another stack has a case.
 
+mod authority;
 mod authors;
 mod connections;
 mod permits;

@@ -15,8 +15,8 @@ use wharf_cluster::{
     handlers::check_command,
     ids::Millis,
     model::{
-        Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, RestartCondition, ServiceSpec,
-        Source, SourceSpec, StackSpec, StandbyPolicy, VolumeSpec,
+        Delegate, FileSpec, Grant, Mount, MountKind, NetworkSpec, NetworkUse, Principal, RestartCondition,
+        ServiceSpec, Source, SourceSpec, StackSpec, StandbyPolicy, VolumeSpec,
     },
     routing::Routing,
     sources::{
@@ -300,8 +300,11 @@ fn the_data_of_a_preview_goes_a_week_after_its_branch() {
 fn the_data_of_a_preview_stays_until_a_user_with_its_role_agrees() {
     let mut world = start(None);
     deploy_with_volume(&mut world);
-    let stranger =
-        Delegate { name: "bob".to_owned(), account: Some("other".to_owned()), ..Delegate::default() };
+    let stranger = Delegate {
+        name: "bob".to_owned(),
+        account: Principal::Account("other".into()),
+        ..Delegate::default()
+    };
     change_source(&mut world, |source| {
         source.author = stranger.clone();
         source.spec.previews = String::new();
@@ -334,7 +337,7 @@ fn one_user_cannot_take_all_sources() {
     let mut world = World::at_newest_level(0);
     let rights = Rights::from_iter(["deploy:*".parse::<Grant>().unwrap()]);
     let add = |name: &str, account: &str| {
-        let author = Delegate { account: Some(account.to_owned()), ..Delegate::default() };
+        let author = Delegate { account: Principal::Account(account.into()), ..Delegate::default() };
         Command::from(SourceChange::Set {
             source: Box::new(Source { name: name.into(), author, ..Source::default() }),
         })

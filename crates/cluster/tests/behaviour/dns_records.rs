@@ -220,12 +220,12 @@ fn a_stack_has_a_limited_number_of_names_including_its_former_ones() {
 #[test]
 fn more_stacks_give_a_user_no_more_names() {
     let mut world = create_world(1);
-    let author = Author { grants: vec!["deploy:team-*".parse().unwrap()] };
+    let author = Author::User(vec!["deploy:team-*".parse().unwrap()]);
     for stack in 0..=MAX_USER_NAMES / MAX_STACK_NAMES {
         let hosts = Vec::from_iter((0..MAX_STACK_NAMES).map(|number| format!("s{stack}n{number}.shop.test")));
         let create =
             create_stack_of_user(&format!("team-{stack}"), &format!("wharf.route={}", hosts.join(",")));
-        world.request(change_services(create, |spec| spec.author = Some(author.clone()))).unwrap();
+        world.request(change_services(create, |spec| spec.author = author.clone())).unwrap();
     }
     permit(&mut world, "team-*", &["host:*.shop.test"]);
     route_as_user(&mut world, "wiki", &["wiki".to_owned()]);

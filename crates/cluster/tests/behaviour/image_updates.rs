@@ -337,7 +337,7 @@ fn an_update_needs_the_permits_of_the_author_and_a_running_task() {
     permit(&mut world, "shop", &["privileged"]);
     assert_eq!(check(&mut world, &["web:1@b"]), "web:1@b");
     let service = world.service(WEB);
-    assert!(service.templates[&service.template_version].author.is_some());
+    assert!(!service.templates[&service.template_version].author.is_admin());
 
     let late = create_update(&world.state, service, "web:1@c").unwrap();
     world.request(Command::ScaleServices { replicas: vec![(WEB.parse().unwrap(), 0)] }).unwrap();

@@ -56,9 +56,9 @@ fn a_service_gets_the_roles_of_its_user_with_its_next_change() {
     };
     apply(&mut world, "web:1");
     world.propose(Command::RaiseLevel { to: Level::SIXTH }).unwrap();
-    assert!(world.service("shop/web").spec.author.is_none());
+    assert!(world.service("shop/web").spec.author.is_admin());
     apply(&mut world, "web:2");
-    assert!(world.service("shop/web").spec.author.is_some());
+    assert!(!world.service("shop/web").spec.author.is_admin());
 }
 
 #[test]

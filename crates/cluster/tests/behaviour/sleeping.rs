@@ -209,8 +209,7 @@ fn a_required_neighbour_wakes_unless_a_user_asks_from_another_stack() {
     rig.run(IDLE);
     assert_eq!((rig.activity(WEB), rig.awake_reason(DB)), (Running, "shop/web must be near it"));
     rig.requested = None;
-    let of_user =
-        ServiceSpec { author: Some(Author { grants: Vec::new() }), ..near(replicated("web:1", 1), DB) };
+    let of_user = ServiceSpec { author: Author::User(Vec::new()), ..near(replicated("web:1", 1), DB) };
     rig.run(IDLE);
     rig.apply("other", vec![("web", of_user)]);
     rig.run(2);
@@ -408,7 +407,7 @@ fn plans_of_a_loss_and_of_a_drain_count_sleeping_services() {
     assert!(moves[0].to.as_ref().is_err_and(|reason| reason.0.contains("not enough memory")), "{moves:?}");
 
     // Its pending task shows users that it could not wake.
-    rig.world.request(Command::SetAvailability { node: home, availability: Availability::Cordoned }).unwrap();
+    rig.world.request(Command::SetAvailability { node: home, availability: Availability::Drained }).unwrap();
     rig.run(IDLE);
     assert_eq!((rig.activity(DB), rig.awake_reason(DB)), (Waking, "no node would accept its next task"));
     rig.world.request(Command::SetAvailability { node: home, availability: Availability::Active }).unwrap();

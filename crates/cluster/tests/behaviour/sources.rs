@@ -340,8 +340,11 @@ fn changes_by_hand_are_shown_and_kept() {
 fn a_rollback_stays_within_the_rights_of_the_author() {
     let mut world = start(SourceSpec::default());
     deploy(&mut world, '1', &[("web", watch("web:1", 1))]);
-    let author =
-        Delegate { name: "bob".to_owned(), account: Some("removed".to_owned()), ..Delegate::default() };
+    let author = Delegate {
+        name: "bob".to_owned(),
+        account: wharf_cluster::model::Principal::Account("removed".into()),
+        ..Delegate::default()
+    };
     let source = Box::new(Source { author, ..Source::clone(world.state.source("shop").unwrap()) });
     let command = Command::from(SourceChange::Set { source });
     let rights = |role: &str| Rights::from_iter([role.parse::<Grant>().unwrap()]);
@@ -538,8 +541,12 @@ fn the_details_of_a_refusal_stay_apart_from_its_summary_in_both_stored_forms() {
         let mut world = start(SourceSpec::default());
         look(&mut world, &[("heads/main", '1')]);
         let has_parts = details.is_some();
-        let refuse =
-            |prepared: Preparation| DeploymentStep::Refuse { commit: prepared.commit, message, details };
+        let refuse = |prepared: Preparation| DeploymentStep::Refuse {
+            commit: prepared.commit,
+            message,
+            details,
+            is_repetition: false,
+        };
         take_step(&mut world, "shop", refuse).unwrap();
         let refused = read_last(&world);
         assert_eq!(DeploymentMessage::of(&refused), expected);

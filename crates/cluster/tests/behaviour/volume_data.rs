@@ -218,7 +218,7 @@ fn one_command_moves_running_tasks_to_the_other_data_of_a_node() {
 
     let volume = world.state.volume(VOLUME).unwrap();
     let check = |is_forced| world.state.check_copy_choice(volume, second, "", is_forced, world.now);
-    assert!(check(false).unwrap_err().0.contains("add --force") && check(true).is_ok());
+    assert!(check(false).unwrap_err().to_string().contains("add --force") && check(true).is_ok());
     world.request(choose(second)).unwrap();
     world.run_for(60_000);
     assert_eq!(find_running_node(&world), Some(second));
@@ -454,6 +454,23 @@ fn after_a_restore_the_data_of_an_untrusted_node_makes_the_service_wait() {
     world.run_until_idle();
     let reason = world.unplaced_reason("shop/db");
     assert!(reason.contains("which is not trusted"), "{reason}");
+}
+
+#[test]
+fn what_an_untrusted_node_lists_long_after_a_restore_holds_no_volume_back() {
+    let mut world = World::at_newest_level(2);
+    let (honest, liar) = (world.node(0), world.node(1));
+    let [id, ca_cert, ca_key] = ["home", "certificate", "key"].map(str::to_owned);
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
+    crate::trust::distrust(&mut world, liar);
+    world.restore_backup(world.state.clone());
+    report(&mut world, honest, &[]);
+    report(&mut world, liar, &["blog_data"]);
+    report(&mut world, liar, &["blog_data", VOLUME]);
+    for (name, counts) in [("blog_data", true), (VOLUME, false)] {
+        assert_eq!(world.state.volume(name).is_some(), counts);
+        assert_eq!(world.state.nodes_with_relevant_data(name).next().is_some(), counts);
+    }
 }
 
 #[test]

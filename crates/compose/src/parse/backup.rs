@@ -60,7 +60,7 @@ pub(super) fn parse_backup(
     if let Err(reason) = Repository::parse(&repository) {
         location.error(report, reason);
     }
-    Some(BackupPolicy { repository, secrets, schedule, keep, programs })
+    Some(BackupPolicy { repository, secrets, schedule, keep, programs, ..BackupPolicy::default() })
 }
 
 /// Parses `keep`: the number of backups that each retention rule keeps.

@@ -168,7 +168,15 @@ fn a_warning_that_gets_critical_is_reported_again() {
 fn a_user_is_told_only_what_the_current_roles_show() {
     let mut leader = Leader::new();
     leader.set_user("ann", "deploy:shop");
-    leader.store(TargetSpec { owner: Some("ann".into()), ..create_spec("ann") }, false).unwrap();
+    leader
+        .store(
+            TargetSpec {
+                owner: wharf_cluster::model::Principal::Account("ann".into()),
+                ..create_spec("ann")
+            },
+            false,
+        )
+        .unwrap();
     let of_blog = Problem { cause: "node-lost:a1".to_owned(), ..create_problem("no-node:blog/web") };
     leader.problems =
         ["node-lost:a1", "job-failed:shop/job", "target-failing:ops"].map(create_problem).into();
@@ -318,7 +326,15 @@ fn an_image_that_is_not_installed_is_reported_once() {
 fn details_go_only_to_owners_who_may_read_them_and_messages_link_to_the_console() {
     let mut leader = Leader::new();
     leader.set_user("ann", "deploy:shop");
-    leader.store(TargetSpec { owner: Some("ann".into()), ..create_spec("ann") }, false).unwrap();
+    leader
+        .store(
+            TargetSpec {
+                owner: wharf_cluster::model::Principal::Account("ann".into()),
+                ..create_spec("ann")
+            },
+            false,
+        )
+        .unwrap();
     let settings =
         ProxySettings { console_host: "wharf.test".to_owned(), ..leader.state.proxy_settings().clone() };
     leader.execute(Command::StoreProxyRecord { record: ProxyRecord::Settings(Arc::new(settings)) }).unwrap();

@@ -108,7 +108,7 @@ impl Leader {
             self.now = self.now.plus_millis(1000);
             let state = self.state.clone();
             for target in state.targets() {
-                let rights = Rights::of_owner(&state, target.spec.owner.as_deref());
+                let rights = Rights::of_owner(&state, &target.spec.owner);
                 let problems = self.problems.as_slice();
                 let is_informed = self.is_informed;
                 let has_ended = |id: &str| is_informed && problems.iter().all(|problem| problem.id != id);

@@ -6,12 +6,12 @@ use wharf_cluster::{
     access::Rights,
     command::Command,
     handlers::check_command,
-    model::{MAX_WAITING_MESSAGES, NotifyChange, Silence, TargetSpec, TargetUpdate},
+    model::{MAX_WAITING_MESSAGES, NotifyChange, Principal, Silence, TargetSpec, TargetUpdate},
 };
 use wharf_notify::{add_dropped_note, create_test_message};
 
 fn create_own_spec(name: &str, owner: &str) -> TargetSpec {
-    TargetSpec { owner: Some(owner.into()), ..create_spec(name) }
+    TargetSpec { owner: Principal::Account(owner.into()), ..create_spec(name) }
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn users_change_only_their_own_targets_within_a_limit() {
     leader.store(create_own_spec("t1", "ann"), true).unwrap();
     let remove = |name: &str, owner: Option<&str>| NotifyChange::Remove {
         name: name.to_owned(),
-        owner: owner.map(Arc::from),
+        owner: owner.map(Arc::<str>::from).into(),
     };
     for name in ["ops", "t1"] {
         assert!(leader.store(create_own_spec(name, "bob"), true).is_err());

@@ -52,10 +52,13 @@ pub(super) async fn assign_deployer(
     call.prepare_spec(state, Some(origin), spec, &BTreeMap::new(), SocketUpdate::Partial)?;
     if call.rights().is_admin() {
         let template = service.templates.get(&service.template_version);
-        spec.author = template.and_then(|template| template.author.clone());
+        spec.author = wharf_cluster::model::Author::of_writer(state, call.rights());
+        if let Some(template) = template {
+            spec.author.share_with(&template.author);
+        }
         // The writer of the service's labels may have chosen the values of these placeholders.
-        if spec.author.is_none() && service.spec.template.container.volume_names().any(has_placeholder) {
-            spec.author.clone_from(&service.spec.author);
+        if service.spec.template.container.volume_names().any(has_placeholder) {
+            spec.author.share_with(&service.spec.author);
         }
     }
     Ok(())

@@ -258,11 +258,12 @@ fn a_node_gets_only_the_images_of_its_tasks_and_tags_only_from_those_who_may_mov
     let state = &mut cluster.state;
     execute(state, Command::SetNodeStates { nodes: vec![(node, NodeState::Ready, String::new())] });
     let create_spec = |image: &str, author: Option<Author>| {
+        let author = author.unwrap_or_default();
         let mut spec = ServiceSpec { author, ..ServiceSpec::default() };
         spec.template.container.image = image.to_owned();
         spec
     };
-    let user = Author { grants: vec!["deploy:shop".parse().unwrap()] };
+    let user = Author::User(vec!["deploy:shop".parse().unwrap()]);
     execute(
         state,
         apply_shop([

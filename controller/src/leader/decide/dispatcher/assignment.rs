@@ -401,9 +401,8 @@ fn require_sources(state: &State, service: &Service, task: &Task, mounts: &mut [
 
 /// Returns whether an admin has written the template of a task, or its stack has a permit for `privilege`.
 fn is_permitted(state: &State, service: &Service, task: &Task, privilege: &Privilege) -> bool {
-    // Only non-admin users are recorded as authors.
     let is_of_admin =
-        service.templates.get(&task.template_version).is_some_and(|found| found.author.is_none());
+        service.templates.get(&task.template_version).is_some_and(|found| found.author.is_admin());
     let stack = find_service_owner(&service.name, &service.spec);
     is_of_admin || check_privilege(state, stack, "the task", privilege).is_ok()
 }

@@ -150,6 +150,7 @@ impl DispatcherState {
             | Event::ReleaseEnded { .. }
             | Event::ReleaseAccepted { .. }
             | Event::RunSkipped { .. }
+            | Event::TemplateCredited { .. }
             | Event::RollbackAccepted { .. }
             | Event::DefaultRollbackSet { .. }
             | Event::ExecutionRecorded { .. }

@@ -93,10 +93,10 @@ fn describe_present(state: &State, service: &Service) -> ServiceChange {
     // A user's template can be in an admin's spec. Restored without its author, it would have an admin's
     // rights.
     let template = service.templates.get(&service.template_version);
-    if let (None, Some(author)) =
-        (&service.spec.author, template.and_then(|template| template.author.as_ref()))
+    if let Some(template) =
+        template.filter(|template| before.author.is_admin() && !template.author.is_admin())
     {
-        Arc::make_mut(&mut before).author = Some(author.clone());
+        Arc::make_mut(&mut before).author = template.author.clone();
     }
     ServiceChange {
         before: Some(before),

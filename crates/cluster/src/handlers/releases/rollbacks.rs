@@ -93,10 +93,14 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
     let mut events = vec![Event::StackUpdated { stack: name.clone(), volumes: spec.volumes.clone() }];
     events.extend(derive_contents(state, &spec, |service, wanted| replace_spec(service, wanted.clone()))?);
     let mut skips = Vec::new();
+    let mut credits = Vec::new();
     for event in &mut events {
         let (id, short_name) = match event {
             Event::ServiceUpdated { id, rollout: Some(kind), .. } => {
                 *kind = NewRollout::Rollback;
+                if !rollback.author.is_admin() {
+                    credits.push(Event::TemplateCredited { id: *id, author: rollback.author.clone() });
+                }
                 (*id, state.service(*id).map(|service| service.name.service.clone()))
             }
             Event::ServiceCreated { id, name, .. } => (*id, Some(name.service.clone())),
@@ -114,6 +118,7 @@ pub(crate) fn derive_rollback(state: &State, rollback: &Rollback) -> EventsResul
         events.extend(explanations);
     }
     events.extend(skips);
+    events.extend(credits);
     events.extend(projects::apply_stack(state, &spec)?);
 
     let answer = if undoes_commit(stack, rollback) { Acceptance::Given } else { Acceptance::Awaited };
@@ -222,7 +227,7 @@ fn explain_rollouts(
             Some(reason) => format!("{}; it stays, because {reason}", failure.message),
             None => failure.message.clone(),
         };
-        explanations.extend(derive_pause(state, staying, &message));
+        explanations.extend(derive_pause(state, staying, &message, /* lacks_earlier_version */ false));
     }
     explanations
 }

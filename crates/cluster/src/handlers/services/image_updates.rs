@@ -176,10 +176,12 @@ fn find_unchanged(state: &State, id: ServiceId, version: u64) -> Result<&Service
 fn replace_image(service: &Service, image: &str) -> ServiceSpec {
     let mut spec = (*service.spec).clone();
     image.clone_into(&mut spec.template.container.image);
-    // After a rollback, the spec can be an admin's, and so have no author, while its template is a user's.
+    // After a rollback, the spec can be an admin's, while its template is a user's.
     // The new template gets the spec's author, so that user is carried over. Otherwise it would count as an
     // admin's.
     let template = service.templates.get(&service.template_version);
-    spec.author = spec.author.or_else(|| template?.author.clone());
+    if let Some(template) = template {
+        spec.author.share_with(&template.author);
+    }
     spec
 }

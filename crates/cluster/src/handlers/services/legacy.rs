@@ -101,7 +101,7 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
     // the older template with the present labels. So if a non-admin user (an author) has written either, the
     // routes are marked as needing permits.
     let has_routes = spec.template.container.labels.keys().any(|label| is_route_label(label));
-    if has_routes && (template.author.is_some() || spec.author.is_some()) {
+    if has_routes && !(template.author.is_admin() && spec.author.is_admin()) {
         limit_routes(&mut spec);
     }
     // Relative paths that the older template mounts may have become volumes since, which it then has to
@@ -117,9 +117,8 @@ fn restore_template(state: &State, service: &Service, to: u64, cause: Cause<'_>)
         if template_version == service.template_version {
             return Ok(Vec::new());
         }
-        // The new template will get the author of the spec. No author would mean an admin's rights, so the
-        // author of the older template is the fallback.
-        spec.author = spec.author.take().or_else(|| template.author.clone());
+        // The new template will get the author of the spec, and must not gain an admin's rights by that.
+        spec.author.share_with(&template.author);
     }
     let mut events = networks::derive_rollback(state, service, &spec)?;
     let rollout = Some(NewRollout::Rollback);
@@ -177,6 +176,7 @@ fn derive_automatic_rollback(
         canary_versions: crate::state::services::canaries::list_other_versions(service, rollout, to),
         cause: if state.level() >= Level::ROLLBACK_CAUSES { cause } else { None },
         is_accepted: false,
+        lacks_earlier_version: None,
     };
     events.push(Event::RolloutChanged { id: service.id, rollout });
     Ok(events)
@@ -273,9 +273,12 @@ fn list_skipped_runs(after: &State, events: &[Event]) -> Vec<Event> {
 }
 
 /// Checks that the author of a failed update could have rolled back by hand. Otherwise, a user could restore
-/// an admin's privileged template by making an update fail. Specs of admins have no author, and always pass.
+/// an admin's privileged template by making an update fail. Specs of admins always pass.
 pub(crate) fn check_automatic_rollback(state: &State, service: &Service, to: u64) -> Result<(), Refusal> {
-    let Some(author) = &service.spec.author else { return Ok(()) };
+    let author = &service.spec.author;
+    if author.is_admin() {
+        return Ok(());
+    }
     let to = choose_rollback_version(state, service, to);
     let command = Command::UndoRollout { service: service.name.clone(), to: Some(to) };
     check_command(state, &author.to_rights(), &command)

@@ -12,7 +12,7 @@ use crate::{
     level::Level,
     model::{CopyRole, Node, NodeState, Volume, VolumeCopy},
     planted_bugs::{self, Bug},
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,6 +25,8 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
             node: id,
             copies: copies.to_vec(),
         };
+        let is_believed =
+            state.was_restored() || state.node(id).is_some_and(|node| state.may_introduce_volumes(node));
         let mut events = Vec::new();
         for (name, reported) in copies {
             if pending.to_delete.contains_key(name) && !pending.keeps_snapshots.contains(name) {
@@ -36,7 +38,7 @@ pub(crate) fn report(id: NodeId, copies: &BTreeMap<Arc<str>, Vec<VolumeCopy>>) -
                     events.push(record(name, reported));
                 }
                 // The volume is younger than a recovered state, and must not start empty.
-                None if reported.iter().any(is_spare) => {
+                None if is_believed && reported.iter().any(is_spare) => {
                     events.extend([
                         Event::VolumeFound { name: name.clone(), node: id },
                         record(name, reported),
@@ -79,10 +81,17 @@ pub(crate) fn switch(name: &str, id: NodeId) -> Handler<'_> {
         // A node that does not answer cannot be told to stop its tasks, and they may need no lease.
         let mut homes = others().filter_map(|other| state.node(other));
         if let Some(silent) = homes.find(|home| home.status.state != NodeState::Ready) {
-            return Err(Rejection::Precondition(format!(
-                "volume {name} is on {0}, whose tasks may still write to it; if that node is lost: wharf node rm {0}",
-                silent.name
-            )));
+            return Err(RejectionKind::SwitchedFromLostNode.advise(
+                state.level(),
+                [&["node", "rm", &silent.name]],
+                |[command]| {
+                    format!(
+                        "volume {name} is on {}, whose tasks may still write to it; if that node is lost: \
+                         {command}",
+                        silent.name
+                    )
+                },
+            ));
         }
         let mut events =
             Vec::from_iter(others().map(|node| Event::VolumeUnplaced { name: volume.name.clone(), node }));
@@ -115,13 +124,18 @@ pub(crate) fn check_successor(state: &State, volume: &Volume, successor: &Node) 
     let name = &volume.name;
     match state.find_spare_copy(volume).filter(|_| !successor.volumes.has_data_of(name)) {
         None => Ok(()),
-        Some(copy) => Err(Rejection::Precondition(format!(
-            "volume {name} would start empty on {}, although there is a copy on {}; copy the data first, or \
-             leave out --volumes, and then run: {command}",
-            successor.name,
-            copy.describe(state.now()),
-            command = copy.format_command(name)
-        ))),
+        Some(copy) => Err(RejectionKind::EmptySuccessor.advise(
+            state.level(),
+            [copy.list_arguments(name).as_slice()],
+            |[command]| {
+                format!(
+                    "volume {name} would start empty on {}, although there is a copy on {}; copy the data \
+                     first, or leave out --volumes, and then run: {command}",
+                    successor.name,
+                    copy.describe(state.now())
+                )
+            },
+        )),
     }
 }
 

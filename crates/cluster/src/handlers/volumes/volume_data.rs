@@ -28,7 +28,7 @@ use crate::{
         VolumeSpec,
     },
     state::{
-        Rejection, State,
+        Rejection, RejectionKind, State,
         volumes::{check_not_moved_or_held, check_users_start_again},
     },
 };
@@ -57,8 +57,8 @@ pub(super) fn derive_report(state: &State, id: NodeId, held: Option<&[String]>) 
     events
 }
 
-/// Returns the events for the volumes that `node` has data of. An unknown volume gets a record, as `found`. A
-/// known volume is assigned to the node in three cases:
+/// Returns the events for the volumes that `node` has data of. An unknown volume gets a record, as `found`,
+/// if the node is believed. A known volume is assigned to the node in three cases:
 ///
 /// * All nodes of the volume have left the cluster, and no other node has data or a later copy of it.
 /// * The volume is being removed, so this node has to delete its data too.
@@ -70,7 +70,9 @@ fn handle_held_volumes(state: &State, node: &Node, held: &BTreeSet<Arc<str>>) ->
     let mut events = Vec::new();
     for name in held.iter().filter(|name| !node.volumes.to_delete.contains_key(*name)) {
         let Some(volume) = state.volume(name) else {
-            events.push(Event::VolumeFound { name: name.clone(), node: id });
+            if state.may_introduce_volumes(node) || state.may_have_forgotten(node, name) {
+                events.push(Event::VolumeFound { name: name.clone(), node: id });
+            }
             continue;
         };
         if volume.data.has_vanished_on(id) {
@@ -159,23 +161,39 @@ pub(crate) fn remove(name: &str, id: NodeId) -> Handler<'_> {
         let volume = find_volume(state, name)?;
         let node = find_node(state, id)?;
         if volume.data.is_on(id) {
-            return Err(Rejection::Precondition(format!(
-                "volume {name} is on {}; to delete its data everywhere: wharf volume rm {name}; to move it: wharf volume move \
-                 {name} --to NODE",
-                node.name
-            )));
+            return Err(RejectionKind::LiveCopy.advise(
+                state.level(),
+                [&["volume", "rm", name], &["volume", "move", name, "--to", "NODE"]],
+                |[remove_command, move_command]| {
+                    format!(
+                        "volume {name} is on {}; to delete its data everywhere: {remove_command}; to move \
+                         it: {move_command}",
+                        node.name
+                    )
+                },
+            ));
         }
         if !volume.data.has_home() && state.nodes_with_copies(volume).all(|copy| copy.id == id) {
-            return Err(Rejection::Precondition(format!(
-                "no other node has data of volume {name}; to delete its only copy: wharf volume rm {name}"
-            )));
+            return Err(RejectionKind::OnlyCopy.advise(
+                state.level(),
+                [&["volume", "rm", name]],
+                |[command]| {
+                    format!("no other node has data of volume {name}; to delete its only copy: {command}")
+                },
+            ));
         }
         if !volume.spec.driver.is_empty() {
-            return Err(Rejection::Precondition(format!(
-                "volume {name} belongs to the plugin {}, which may keep the same data for all nodes; to delete its data \
-                 everywhere: wharf volume rm {name}",
-                volume.spec.driver
-            )));
+            return Err(RejectionKind::CopyOfPlugin.advise(
+                state.level(),
+                [&["volume", "rm", name]],
+                |[command]| {
+                    format!(
+                        "volume {name} belongs to the plugin {}, which may keep the same data for all nodes; \
+                         to delete its data everywhere: {command}",
+                        volume.spec.driver
+                    )
+                },
+            ));
         }
         if !node.volumes.has_data_of(name) {
             return Err(Rejection::not_found(format!("node {} has no data of volume {name}", node.name)));
@@ -279,12 +297,22 @@ fn reassign(state: &State, volume: &Volume, node: &Node) -> EventsResult {
     if let Some(task) = tasks_elsewhere().find(|task| !can_stop(task)) {
         let user = state.task_name(task);
         let place = task.node.map_or_else(String::new, |node| state.node_name(node));
-        let advice = match task.slot {
-            _ if !switches_data => format!("to move the data: wharf volume move {name} --to {}", node.name),
-            Slot::Node(_) => "its service is global, so remove the volume from that service first".to_owned(),
-            Slot::Replica(_) => format!("that node does not answer; if it is lost: wharf node rm {place}"),
-        };
-        return Err(Rejection::Precondition(format!("task {user} uses volume {name} on {place}; {advice}")));
+        let usage = format!("task {user} uses volume {name} on {place}");
+        return Err(match task.slot {
+            _ if !switches_data => RejectionKind::UsedElsewhere.advise(
+                state.level(),
+                [&["volume", "move", name, "--to", &node.name]],
+                |[command]| format!("{usage}; to move the data: {command}"),
+            ),
+            Slot::Node(_) => Rejection::Precondition(format!(
+                "{usage}; its service is global, so remove the volume from that service first"
+            )),
+            Slot::Replica(_) => {
+                RejectionKind::UsedOnLostNode.advise(state.level(), [&["node", "rm", &place]], |[command]| {
+                    format!("{usage}; that node does not answer; if it is lost: {command}")
+                })
+            }
+        });
     }
     if tasks_elsewhere().any(|task| !is_stranded(task)) {
         check_users_start_again(state, volume)?;
@@ -315,16 +343,26 @@ pub(crate) fn accept(name: &str, id: NodeId) -> Handler<'_> {
         if !volume.data.is_on(id) {
             standbys::check_no_waiting_copy(state, volume)?;
             if let Some(other) = volume.data.list_homes().find_map(|other| state.node(other)) {
-                return Err(Rejection::Precondition(format!(
-                    "volume {name} is on {0}; if that node is lost: wharf node rm {0}; otherwise leave out --node",
-                    other.name
-                )));
+                return Err(RejectionKind::RestoredElsewhere.advise(
+                    state.level(),
+                    [&["node", "rm", &other.name]],
+                    |[command]| {
+                        format!(
+                            "volume {name} is on {}; if that node is lost: {command}; otherwise leave out \
+                             --node",
+                            other.name
+                        )
+                    },
+                ));
             }
             if node.volumes.to_delete.contains_key(name) {
                 return Err(still_deleting_error(name, node));
             }
             events.extend(
-                volume.data.list_homes().map(|old| Event::VolumeUnplaced { name: volume.name.clone(), node: old }),
+                volume
+                    .data
+                    .list_homes()
+                    .map(|old| Event::VolumeUnplaced { name: volume.name.clone(), node: old }),
             );
             events.push(Event::VolumePlaced { name: volume.name.clone(), node: id });
         }

@@ -66,6 +66,11 @@ impl Domain for Services {
             Event::DefaultRollbackSet { id, is_default } => change(&mut state.services, id, |service| {
                 Arc::make_mut(&mut service.spec).rollback_hints.is_default = *is_default;
             }),
+            Event::TemplateCredited { id, author } => change(&mut state.services, id, |service| {
+                if let Some(template) = service.templates.get_mut(&service.template_version) {
+                    template.author = author.clone();
+                }
+            }),
             Event::RunSkipped { id } => {
                 let now = state.now;
                 change(&mut state.services, id, |service| service.change.skipped_since = Some(now));
@@ -255,8 +260,7 @@ fn update_stack(state: &mut State, name: &Arc<str>, volumes: &BTreeMap<String, V
     }
 }
 
-/// Returns the author of the template that a service gets with `spec`. An author is the non-admin user who
-/// has written a spec; an admin's spec has none.
+/// Returns the author of the template that a service gets with `spec`.
 ///
 /// A rollback restores the author of the old template, which can differ from the author of the spec. A later
 /// change that keeps the spec's author and the container, such as scaling or a restart, keeps the template's
@@ -266,13 +270,15 @@ fn find_template_author(
     spec: &ServiceSpec,
     version: u64,
     rollout: Option<NewRollout>,
-) -> Option<Author> {
-    let of_version = |version| service.templates.get(&version).and_then(|template| template.author.clone());
+) -> Author {
+    let of_version =
+        |version| service.templates.get(&version).map_or(&spec.author, |template| &template.author).clone();
+    let has_same_author =
+        spec.author == service.spec.author || (spec.author.is_admin() && service.spec.author.is_admin());
     // The rollback of a commit can lead to a template that the service does not have.
     if matches!(rollout, Some(NewRollout::Rollback)) && service.templates.contains_key(&version) {
         of_version(version)
-    } else if spec.author == service.spec.author && spec.template.container == service.spec.template.container
-    {
+    } else if has_same_author && spec.template.container == service.spec.template.container {
         of_version(service.template_version)
     } else {
         spec.author.clone()
@@ -404,11 +410,12 @@ fn update_service(
             canary_versions: Vec::new(),
             cause,
             is_accepted: false,
+            lacks_earlier_version: None,
         });
     }
     let template = service.templates.entry(template_version).or_insert_with(|| TemplateVersion {
         spec: Arc::new(spec.template.clone()),
-        author: None,
+        author: author.clone(),
         allowed_sources: AllowedSources::default(),
         route_labels: BTreeMap::new(),
         created: now,

@@ -331,7 +331,14 @@ pub(in crate::state) fn set_reported_volumes(
     for name in held.into_iter().flat_map(|held| held.iter()) {
         state.volume_holders.insert((name.clone(), id));
     }
+    let is_recorded = state.level() >= Level::UNTRUSTED_VOLUME_NAMES && state.was_restored();
     if let Some(node) = get_mut(&mut state.nodes, &id) {
+        if is_recorded {
+            let volumes = &node.volumes;
+            let earlier =
+                held.map(|held| held.iter().filter(|name| volumes.may_predate_restore(name)).cloned());
+            node.volumes.held_since_restore = earlier.map(|names| Arc::new(names.collect()));
+        }
         node.volumes.held = held.cloned();
         node.volumes.awaits_report = false;
     }

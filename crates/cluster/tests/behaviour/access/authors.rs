@@ -7,7 +7,7 @@ use crate::world::{
 };
 use std::sync::Arc;
 use wharf_cluster::{
-    access::{SocketUpdate, record_author},
+    access::{SocketUpdate, record_author, record_backup_authors, record_undo_author},
     backup::{CommandTime, find_commands},
     command::Command,
     handlers::check_command,
@@ -28,11 +28,15 @@ pub(super) fn request(world: &mut World, roles: &str, mut command: Command) -> S
         for spec in stack.services.values_mut() {
             record_author(&world.state, &rights, None, spec, SocketUpdate::Whole);
         }
+        record_backup_authors(&world.state, &rights, stack);
     }
-    let command = match world.prepare(command) {
+    let mut command = match world.prepare(command) {
         Ok(command) => command,
         Err(rejection) => return rejection.to_string(),
     };
+    if let Command::RollBack { rollback } = &mut command {
+        record_undo_author(&world.state, &rights, rollback);
+    }
     if let Err(refusal) = check_command(&world.state, &rights, &command) {
         return refusal.0;
     }
@@ -40,7 +44,7 @@ pub(super) fn request(world: &mut World, roles: &str, mut command: Command) -> S
 }
 
 #[track_caller]
-fn deploy(world: &mut World, roles: &str, stack: StackSpec) {
+pub(super) fn deploy(world: &mut World, roles: &str, stack: StackSpec) {
     assert_eq!(request(world, roles, apply(stack)), "");
     world.run_for(60_000);
 }
@@ -263,7 +267,7 @@ fn a_user_is_not_the_author_of_what_an_admin_adds() {
     let keeps_author = |mut spec: ServiceSpec| {
         let previous = Some(&*world.service("shop/web").spec);
         record_author(&world.state, &parse_rights("admin"), previous, &mut spec, SocketUpdate::Partial);
-        spec.author.is_some()
+        !spec.author.is_admin()
     };
     assert!(keeps_author(create_service(|container| container.image = "web:2".to_owned())));
     let networks = [("blog_default".to_owned(), Default::default())].into();

@@ -69,9 +69,15 @@ fn an_owner_has_the_current_roles_of_its_account() {
     let mut world = World::at_newest_level(0);
     add_user(&mut world, "ann", "deploy:shop", &[]);
     add_user(&mut world, "ann", "view:shop", &[]);
-    assert_eq!(Rights::of_owner(&world.state, Some("ann")), parse_rights("view:shop"));
+    assert_eq!(
+        Rights::of_owner(&world.state, &wharf_cluster::model::Principal::Account("ann".into())),
+        parse_rights("view:shop")
+    );
     world.request(Command::RemoveAccess { kind: AccessKind::Account, name: "ann".to_owned() }).unwrap();
-    assert_eq!(Rights::of_owner(&world.state, Some("ann")), Rights::default());
+    assert_eq!(
+        Rights::of_owner(&world.state, &wharf_cluster::model::Principal::Account("ann".into())),
+        Rights::default()
+    );
 }
 
 #[test]

@@ -1,0 +1,212 @@
+//! Each object that acts later knows who has asked for it, and a user learns nothing about other stacks.
+
+use super::{
+    apply,
+    authors::{USER, deploy, request},
+    create_service, create_stack, create_volume, parse_rights, permit, refuse,
+};
+use crate::world::{World, spec::volume_mount};
+use std::sync::Arc;
+use wharf_cluster::{
+    access::{ImageWrite, Privilege, check_authorship, check_image_write, hide_foreign_names},
+    backup::check_scheduled_path,
+    command::Command,
+    level::Level,
+    model::{Author, BackupPolicy, FileSpec, Hook, Schedule, ServiceName, StackSpec, VolumeSpec},
+};
+
+fn create_web(image: &str) -> StackSpec {
+    create_stack("shop", create_service(|container| image.clone_into(&mut container.image)))
+}
+
+/// Returns the authors of the spec and of the current template.
+fn list_authors(world: &World) -> [Author; 2] {
+    let service = world.service("shop/web");
+    [service.spec.author.clone(), service.templates[&service.template_version].author.clone()]
+}
+
+fn create_user() -> Author {
+    Author::User(parse_rights(USER).grants().to_vec())
+}
+
+#[test]
+fn an_admin_is_a_stored_author_and_the_upgrade_changes_no_service() {
+    let mut world = World::with_nodes(1);
+    world.propose(Command::RaiseLevel { to: Level::EIGHTH }).unwrap();
+    deploy(&mut world, "admin", create_web("web:1"));
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    deploy(&mut world, "admin", create_web("web:1"));
+    assert_eq!(world.service("shop/web").version, 1);
+    assert_eq!(list_authors(&world), [Author::Unrecorded, Author::Unrecorded]);
+    deploy(&mut world, "admin", create_web("web:2"));
+    world.recreate_replica();
+    assert_eq!(list_authors(&world), [Author::Admin, Author::Admin]);
+}
+
+#[test]
+fn a_users_spec_without_an_author_is_refused() {
+    let world = World::at_newest_level(1);
+    for author in [Author::Unrecorded, Author::Admin, create_user()] {
+        let mut stack = create_web("web:1");
+        stack.services.get_mut("web").unwrap().author = author.clone();
+        let checked = check_authorship(&world.state, &parse_rights(USER), &apply(stack));
+        assert_eq!(checked.is_ok(), author == create_user());
+    }
+}
+
+#[test]
+fn a_users_undo_restores_no_authority_of_an_admin() {
+    for (roles, expected) in [(USER, create_user()), ("admin", Author::Admin)] {
+        let mut world = World::at_newest_level(1);
+        deploy(&mut world, "admin", create_web("web:1"));
+        deploy(&mut world, USER, create_web("web:2"));
+        let undo = Command::UndoRollout { service: ServiceName::new("shop", "web"), to: None };
+        assert_eq!(request(&mut world, roles, undo), "");
+        world.run_for(60_000);
+        assert_eq!(world.running_images("shop/web"), ["web:1"]);
+        assert_eq!(list_authors(&world), [expected.clone(), expected], "{roles}");
+    }
+}
+
+fn create_backed_up(cron: &str) -> StackSpec {
+    let policy = BackupPolicy {
+        repository: "/backups".to_owned(),
+        secrets: [("password".to_owned(), "password".to_owned())].into(),
+        schedule: Some(Schedule { cron: cron.to_owned(), ..Schedule::default() }),
+        ..BackupPolicy::default()
+    };
+    let directory = create_volume(&[("type", "none"), ("o", "bind"), ("device", "/srv/db")]);
+    StackSpec {
+        volumes: [("shop_db".to_owned(), VolumeSpec { backup: Some(Arc::new(policy)), ..directory })].into(),
+        secrets: [("password".to_owned(), FileSpec { external: true, ..FileSpec::default() })].into(),
+        ..create_stack("shop", create_service(|container| container.mounts = vec![volume_mount("shop_db")]))
+    }
+}
+
+#[test]
+fn a_users_schedule_for_a_directory_of_a_node_ends_with_the_permit() {
+    for (cron, goes_on) in [("@hourly", false), ("@daily", true)] {
+        let mut world = crate::volume_backups::create_world();
+        deploy(&mut world, "admin", create_backed_up("@daily"));
+        permit(&mut world, "shop", &["bind:/srv/db", "backup:/backups", "secret:password"]);
+        deploy(&mut world, USER, create_backed_up(cron));
+        let may_run = |world: &World| {
+            check_scheduled_path(&world.state, world.state.volume("shop_db").unwrap()).is_ok()
+        };
+        assert!(may_run(&world) && world.service("shop/web").spec.author.is_admin());
+        permit(&mut world, "shop", &["backup:/backups"]);
+        assert_eq!(may_run(&world), goes_on, "{cron}");
+
+        // A policy from before the upgrade may be a user's, if users may use its repository.
+        let mut volume = (**world.state.volume("shop_db").unwrap()).clone();
+        volume.spec = create_backed_up(cron).volumes["shop_db"].clone();
+        assert!(check_scheduled_path(&world.state, &volume).is_err());
+    }
+}
+
+fn create_with_step(image: &str, privileged: bool) -> StackSpec {
+    let step = Hook { image: Some(image.to_owned()), privileged, ..Hook::default() };
+    create_stack("shop", create_service(|container| container.hooks.pre_start = vec![step]))
+}
+
+#[test]
+fn a_user_moves_no_tag_that_a_privileged_step_follows() {
+    for (image, privileged, may_push) in [
+        ("r.test/shop/migrate:1", true, false),
+        ("r.test/shop/migrate:1@sha256:a", true, true),
+        ("r.test/shop/migrate:1", false, true),
+    ] {
+        let mut world = World::at_newest_level(1);
+        let (host, cache) = ("r.test".to_owned(), Some(true));
+        world
+            .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
+            .unwrap();
+        deploy(&mut world, "admin", create_with_step(image, privileged));
+        let check = |write| check_image_write(&world.state, &parse_rights(USER), write).is_ok();
+        assert_eq!(check(ImageWrite::Repository("shop/migrate")), may_push, "{image} {privileged}");
+        assert_eq!(check(ImageWrite::Push("r.test/shop/migrate:1")), may_push);
+        assert!(check(ImageWrite::Repository("shop/web")));
+    }
+}
+
+#[test]
+fn a_client_that_pins_no_steps_keeps_their_digests() {
+    let mut world = World::at_newest_level(1);
+    deploy(&mut world, "admin", create_with_step("migrate:1@sha256:a", true));
+    for (sent, expected) in [
+        ("migrate:1", "migrate:1@sha256:a"),
+        ("migrate:1@sha256:b", "migrate:1@sha256:b"),
+        ("migrate:2", "migrate:2"),
+    ] {
+        let mut spec = create_with_step(sent, true);
+        world.state.keep_step_images(&mut spec);
+        assert_eq!(spec, create_with_step(expected, true));
+    }
+}
+
+#[test]
+fn only_exact_hosts_and_the_clusters_repository_are_harmless() {
+    assert!(["host:shop.test", "backup:cluster"].into_iter().all(Privilege::is_harmless_entry));
+    for entry in ["privileged", "host:*", "host:*.test", "host-network", "backup:cluster2", "bind-ro:/etc"] {
+        assert!(!Privilege::is_harmless_entry(entry), "{entry}");
+    }
+}
+
+fn create_with_volume(stack: &str, volume: &str) -> StackSpec {
+    StackSpec {
+        volumes: [(volume.to_owned(), VolumeSpec::default())].into(),
+        ..create_stack(stack, create_service(|container| container.mounts = vec![volume_mount(volume)]))
+    }
+}
+
+#[test]
+fn a_name_that_a_node_lists_blocks_no_first_apply() {
+    for (is_trusted, name, is_allowed) in [
+        (false, "shop_data", true),
+        (false, "shop_db_data", true),
+        (true, "shop_data", true),
+        (true, "shop_eu_data", false),
+    ] {
+        let mut world = World::at_newest_level(2);
+        let node = world.node(1);
+        if !is_trusted {
+            crate::trust::distrust(&mut world, node);
+        }
+        world.propose(Command::ReportVolumes { node, held: Some(vec![name.to_owned()]) }).unwrap();
+        assert_eq!(world.state.volume(name).is_some(), is_trusted);
+        // The last name may be that of data which a stack `shop_eu` has left.
+        let refusal = request(&mut world, USER, apply(create_with_volume("shop", name)));
+        assert_eq!(refusal.is_empty(), is_allowed, "{name}: {refusal}");
+        world.run_for(60_000);
+        assert_eq!(is_allowed, world.state.stack("shop").is_some() && world.running("shop/web").len() == 1);
+    }
+}
+
+#[test]
+fn refusals_name_no_objects_of_other_stacks() {
+    let mut world = World::at_newest_level(1);
+    deploy(&mut world, "admin", create_with_volume("shop", "shop_data"));
+    let mut hidden = create_with_volume("bank", "ledger");
+    hidden.volumes.insert("shop_private".to_owned(), VolumeSpec::default());
+    let mounts = &mut hidden.services.get_mut("web").unwrap().template.container.mounts;
+    mounts.push(wharf_cluster::model::Mount { target: "/shop".to_owned(), ..volume_mount("shop_data") });
+    deploy(&mut world, "admin", hidden);
+
+    let remove = |name: &str| Command::RemoveVolume { name: name.to_owned(), force: false };
+    let rejection = world.request(remove("shop_data")).unwrap_err().to_string();
+    let hide = |roles: &str| hide_foreign_names(&world.state, &parse_rights(roles), &rejection);
+    assert_eq!(hide(USER), "volume shop_data is in use by <of another stack>, shop/web");
+    assert_eq!(hide("deploy:shop view:bank"), rejection);
+
+    assert!(refuse(&world, &remove("bank_missing")).contains("another stack"));
+    assert_eq!(refuse(&world, &remove("shop_missing")), "");
+
+    let pattern = create_service(|container| container.mounts = vec![volume_mount("shop_{{.Task.Slot}}")]);
+    for command in
+        [remove("ledger"), apply(create_with_volume("shop", "ledger")), apply(create_stack("shop", pattern))]
+    {
+        let refusal = refuse(&world, &command);
+        assert!(refusal.contains("another stack"), "{refusal}");
+        assert!(!refusal.contains("bank") && !refusal.contains("private"), "{refusal}");
+    }
+}
