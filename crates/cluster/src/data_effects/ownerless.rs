@@ -2,12 +2,16 @@
 //!
 //! The volume of an image's path keeps its name when its service is renamed. In a new cluster, or after a
 //! restore, only that name is left. It does not tell which image has written the data, so a person decides.
+//! That holds too if nodes have data under both names, or under the usual one and with the suffix of a task.
 
 use super::{
     DataEffect, EffectKind,
     uses::{Comparison, list_services},
 };
-use crate::model::{DataId, ImageVolumeScope, Service, ServiceName, Volume, format_slot_volume_name};
+use crate::{
+    ids::TaskId,
+    model::{DataId, ImageVolumeScope, Service, ServiceName, Volume, format_slot_volume_name},
+};
 use std::collections::BTreeSet;
 
 /// Returns the images whose paths decide about such data.
@@ -28,19 +32,28 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         return effects;
     }
     for service in newcomers {
-        for path in list_empty_paths(comparison, service) {
+        for path in list_open_paths(comparison, service) {
             // Without a service, the name is `STACK__PATH-1`.
             let nameless = format_slot_volume_name(stack, "", &path, "1");
             let (start, end) = nameless.split_at(stack.len() + 1);
+            let usual = format_slot_volume_name(stack, &service.name.service, &path, "1");
+            let replacement = before.volume(&usual).map(|volume| DataId::Volume(volume.name.clone()));
             for volume in &volumes {
-                let earlier = volume.name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
-                // A stack that runs has done without the data of a service that it has lost long ago.
-                let is_meant = earlier.is_some_and(|earlier| {
-                    before.stack(stack).is_none()
-                        || before.service_named(&ServiceName::new(stack, earlier)).is_some()
-                });
+                let earlier =
+                    strip_task(&volume.name).strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+                let is_meant =
+                    earlier.map(|earlier| ServiceName::new(stack, earlier)).is_some_and(|earlier| {
+                        let is_of_other =
+                            earlier != service.name && comparison.after.service_named(&earlier).is_some();
+                        // A stack that runs has done without the data of a service that it has lost long ago.
+                        !is_of_other
+                            && (before.stack(stack).is_none() || before.service_named(&earlier).is_some())
+                    });
                 if is_meant {
-                    let kind = EffectKind::OtherData { target: path.as_str().into(), replacement: None };
+                    let kind = EffectKind::OtherData {
+                        target: path.as_str().into(),
+                        replacement: replacement.clone(),
+                    };
                     let effect = DataEffect::new(&service.name, &DataId::Volume(volume.name.clone()), kind);
                     effects.push(DataEffect { is_shown_by_file: false, ..effect });
                 }
@@ -48,6 +61,12 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         }
     }
     effects
+}
+
+/// Returns a name without the id of a task, which a volume gets if its usual name is taken.
+fn strip_task(name: &str) -> &str {
+    let parts = name.rsplit_once('.').filter(|(_, task)| task.parse::<TaskId>().is_ok());
+    parts.map_or(name, |(usual, _)| usual)
 }
 
 /// Returns the found or restored volumes with the stack's prefix that no service gets.
@@ -58,7 +77,7 @@ fn list_volumes<'a>(comparison: &Comparison<'a>) -> Vec<&'a Volume> {
             && volume.image_mount.is_none()
             && !volume.removing
             && (volume.found || volume.data.has_home())
-            && after.parse_image_volume_name(&volume.name).is_none()
+            && after.parse_image_volume_name(&volume.name).is_none_or(|(_, _, slot)| slot.contains('.'))
             && after.services_using_volume(&volume.name).is_empty()
     };
     let prefix = format!("{}_", comparison.stack);
@@ -76,8 +95,9 @@ fn list_newcomers<'a>(comparison: &Comparison<'a>) -> Vec<&'a Service> {
     services
 }
 
-/// Returns the paths of its image and of its anonymous volumes for which a service has no volume.
-fn list_empty_paths(comparison: &Comparison<'_>, service: &Service) -> BTreeSet<String> {
+/// Returns the paths of its image and of its anonymous volumes for which a service has no volume, or only
+/// a found one. A user who has restored a volume has chosen it.
+fn list_open_paths(comparison: &Comparison<'_>, service: &Service) -> BTreeSet<String> {
     let container = &service.spec.template.container;
     let mut paths = service.list_anonymous_paths();
     for path in comparison.find_declared(&container.image).unwrap_or_default() {
@@ -88,7 +108,8 @@ fn list_empty_paths(comparison: &Comparison<'_>, service: &Service) -> BTreeSet<
     paths.retain(|path| {
         let usual = format_slot_volume_name(comparison.stack, &service.name.service, path, "1");
         let mut own = service.image_volumes.values().flatten();
-        comparison.before.volume(&usual).is_none() && !own.any(|(_, mount)| mount.path == *path)
+        comparison.before.volume(&usual).is_none_or(|volume| volume.found)
+            && !own.any(|(_, mount)| mount.path == *path)
     });
     paths
 }

@@ -10,6 +10,8 @@
 //! 3. the other replicas of its service, or the data that they have left
 //! 4. the node on which the slot had other paths, which the user may have moved there
 //!
+//! A path with placeholders is different for each slot, so only the second rule applies to it.
+//!
 //! The first rule exists from feature level 7 on, and the others from level 9. `State::find_split_path` finds
 //! services that already run apart from their data.
 
@@ -88,6 +90,35 @@ impl<'a> SharedPaths<'a> {
                 } else {
                     key
                 };
+                return Err(state.describe_directory(&SlotDirectory { key, ..(**home).clone() }, node));
+            }
+        }
+        self.check_placeholders(candidate, node)
+    }
+
+    /// Rejects `node` if the slot has left the data of a path with placeholders on other nodes.
+    fn check_placeholders(&self, candidate: Candidate<'_>, node: &Node) -> Result<(), Reason> {
+        let state = self.state;
+        if state.level() < Level::PATH_HOMES
+            || !candidate.template.container.data_directories().any(has_placeholder)
+        {
+            return Ok(());
+        }
+        let mut keys = state.data_directories(candidate);
+        keys.retain(|key| has_placeholder(&key.source) && state.directory(key).is_none());
+        for key in keys {
+            let mut cache = self.left.borrow_mut();
+            let homes = cache.entry(key.clone()).or_insert_with(|| {
+                let mut left = state.list_left_directories(&key, candidate);
+                left.retain(|found| found.key.slot == key.slot && found.key.source == key.source);
+                if left.is_empty() {
+                    left.extend(state.find_expanded_directory(&key).cloned());
+                }
+                left
+            });
+            if homes.iter().all(|home| home.node != node.id)
+                && let Some(home) = homes.iter().find(|home| is_allowed(state, candidate, home.node))
+            {
                 return Err(state.describe_directory(&SlotDirectory { key, ..(**home).clone() }, node));
             }
         }

@@ -7,7 +7,8 @@ use crate::{
     level::Level,
     model::{
         ContainerSpec, DataId, DesiredState, DirectoryEvidence, DirectoryKey, NodeState, Service,
-        ServiceName, Slot, SlotDirectory, Task, TaskState, expand::has_placeholder,
+        ServiceName, Slot, SlotDirectory, Task, TaskState,
+        expand::{has_placeholder, may_expand_to},
     },
 };
 use std::{
@@ -146,6 +147,18 @@ impl State {
             left.retain(|found| found.key.service == last.service);
         }
         left
+    }
+
+    /// Returns the directory that a slot has last had for a path with placeholders in an earlier cluster. Its
+    /// node has only known the value of that path.
+    pub(crate) fn find_expanded_directory(&self, key: &DirectoryKey) -> Option<&Arc<SlotDirectory>> {
+        let values = self
+            .directories_of(&key.service, key.slot)
+            .filter(|found| may_expand_to(&key.source, &found.key.source, /* allow_empty */ false));
+        let dated = values.filter_map(|found| {
+            Some((self.paths.get(&found.key.normalize_source())?.find_earlier_use(found.node)?, found))
+        });
+        dated.max_by_key(|(used, _)| *used).map(|(_, found)| found)
     }
 
     /// Returns the directories that a slot has used before it got other paths. The user has probably moved

@@ -326,6 +326,27 @@ fn a_slot_returns_to_the_node_that_has_last_had_its_path_in_an_earlier_cluster()
 }
 
 #[test]
+fn a_path_with_placeholders_leads_each_slot_to_its_node_in_a_new_cluster_and_after_a_rename() {
+    let mut world = World::at_newest_level(3);
+    let homes = [world.node(2), world.node(1)];
+    for (slot, node) in (1..).zip(homes) {
+        let key =
+            DirectoryKey { service: DB.parse().unwrap(), slot, source: format!("{PATH}-{slot}").into() };
+        let directories = vec![FoundDirectory { key, used: Timestamp(5) }];
+        world.propose(Command::ReportFoundDirectories { node, directories }).unwrap();
+    }
+    let mut spec = create_service("db:1", "/srv/db-{{.Task.Slot}}");
+    spec.mode = Mode::Replicated { replicas: 2 };
+    for name in ["db", "postgres"] {
+        world.apply("shop", vec![(name, spec.clone())]).unwrap();
+        world.run_for(60_000);
+        let mut tasks = world.running(&format!("shop/{name}"));
+        tasks.sort_by_key(|task| task.slot);
+        assert_eq!(Vec::from_iter(tasks.iter().filter_map(|task| task.node)), homes, "{name}");
+    }
+}
+
+#[test]
 fn only_the_first_report_of_a_trusted_node_brings_a_path() {
     let mut world = World::at_newest_level(2);
     let [known, untrusted] = [world.node(0), world.node(1)];

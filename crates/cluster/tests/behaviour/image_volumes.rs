@@ -487,6 +487,9 @@ fn a_slot_takes_the_found_volume_of_its_usual_name() {
 #[test]
 fn a_new_service_does_not_start_empty_beside_a_found_volume_of_an_earlier_name() {
     for (name, spec, is_loss) in [
+        ("shop_db_data-1 shop_old_data-1", replicated("db:1", 1), true),
+        ("shop_db_data-1 shop_db_data-1.7", replicated("db:1", 1), true),
+        ("shop_db_data-1 shop_db_data-2", replicated("db:1", 1), false),
         ("shop_old_data-1", replicated("db:1", 1), true),
         ("shop_old_data-1", with_anonymous_volume(1), true),
         ("shop_old_cache-1", replicated("db:1", 1), false),
@@ -494,7 +497,8 @@ fn a_new_service_does_not_start_empty_beside_a_found_volume_of_an_earlier_name()
     ] {
         let mut world = World::at_newest_level(1);
         let node = world.node(0);
-        world.propose(Command::ReportVolumes { node, held: Some(vec![name.to_owned()]) }).unwrap();
+        let held = Some(name.split(' ').map(str::to_owned).collect());
+        world.propose(Command::ReportVolumes { node, held }).unwrap();
         let declared = DeclaredVolumes::from([("db:1".to_owned(), vec!["/data".to_owned()])]);
         let services = [("db".to_owned(), spec)].into();
         let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
@@ -502,6 +506,17 @@ fn a_new_service_does_not_start_empty_beside_a_found_volume_of_an_earlier_name()
         let effects = predict_data_effects(&world.state, &command, "shop", &declared).unwrap();
         assert_eq!(effects.iter().any(|effect| !effect.is_shown_by_file), is_loss, "{name}: {effects:?}");
     }
+}
+
+#[test]
+fn a_rename_passes_no_volume_on_beside_a_found_one_of_the_new_name() {
+    let mut world = start(replicated("db:1", 1));
+    write(&mut world, &["/data"]);
+    let node = world.running(DB)[0].node.unwrap();
+    let held = Some(vec![VOLUME.to_owned(), "shop_postgres_data-1".to_owned()]);
+    world.propose(Command::ReportVolumes { node, held }).unwrap();
+    rename(&mut world, "postgres", replicated("db:1", 1));
+    assert_eq!(list_volumes_of(&world, "shop/postgres"), ["shop_postgres_data-1"]);
 }
 
 #[test]

@@ -104,7 +104,8 @@ fn find_renames<'a>(state: &'a State, spec: &StackSpec) -> BTreeMap<ServiceName,
 }
 
 /// Returns the volumes that go from `old` to the service `new`. If an earlier service with the new name has
-/// left a volume at the same path, that one wins: the user has returned to its name.
+/// left a volume at the same path, that one wins: the user has returned to its name. So does one that a node
+/// has found, because the state may be older than the rename.
 fn list_inherited(state: &State, old: &ServiceName, new: &ServiceName) -> Vec<SlotVolume> {
     let own: BTreeSet<(Slot, &str)> =
         state.list_image_mounts_of(new).map(|(_, mount)| (mount.slot, mount.path.as_str())).collect();
@@ -115,7 +116,12 @@ fn list_inherited(state: &State, old: &ServiceName, new: &ServiceName) -> Vec<Sl
         Event::ImageMountChanged { name, mount } => Some((name, mount?)),
         _ => None,
     });
-    of_image.chain(anonymous).filter(|(_, mount)| !own.contains(&(mount.slot, mount.path.as_str()))).collect()
+    let has_own = |mount: &ImageMount| {
+        let usual = format_slot_volume_name(&new.stack, &new.service, &mount.path, &mount.slot.to_string());
+        own.contains(&(mount.slot, mount.path.as_str()))
+            || state.volume(&usual).is_some_and(|volume| volume.found && volume.image_mount.is_none())
+    };
+    of_image.chain(anonymous).filter(|(_, mount)| !has_own(mount)).collect()
 }
 
 /// Returns the events that give the services which `spec` renames their volumes.
