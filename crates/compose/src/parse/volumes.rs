@@ -6,7 +6,7 @@ use wharf_cluster::model::{SIZE_OPTION, check_size_option};
 
 use super::field::Object;
 use super::{backup, csi, parse_named_entries, reject_with_external, standby, stored_files};
-use crate::model::Volume;
+use crate::model::{MountKind, Project, Volume};
 use crate::report::Report;
 use crate::session::Session;
 
@@ -25,6 +25,33 @@ pub(super) fn parse_volumes(
         volumes.insert(key.to_owned(), volume);
     }
     volumes
+}
+
+/// Warns about the settings of a relative path, such as `dir.data`, that have got another name. They then
+/// declare a volume that nothing mounts.
+pub(super) fn warn_about_renamed_directories(project: &Project, root: &Object<'_>, report: &mut Report) {
+    let Some(declared) = root.field("volumes").and_then(|field| field.as_object()) else { return };
+    let is_mounted = |key: &String| {
+        let mut mounts = project.services.values().flat_map(|service| &service.volumes);
+        mounts.any(
+            |mount| matches!(&mount.kind, MountKind::Volume { source: Some(source), .. } if source == key),
+        )
+    };
+    for (key, volume) in &project.volumes {
+        if (key.starts_with("dir.") || key == "project.dir")
+            && volume.name != format!("{}_{key}", project.name)
+            && !is_mounted(key)
+            && let Some(field) = declared.field(key)
+        {
+            let hint = "to use the data of another volume, mount that volume in place of the path; the copy of a \
+                        project's path has its files in \"subpath: content\"";
+            field.warn(
+                report,
+                "has no effect on a relative path, whose volume cannot get another name",
+                hint,
+            );
+        }
+    }
 }
 
 /// Parses the keys of the volume `key` into `volume`. `root` is the project, which declares the secrets.
