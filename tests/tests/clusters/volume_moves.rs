@@ -70,6 +70,7 @@ fn a_database_under_load_loses_no_confirmed_row_in_ten_moves() {
         });
         let notes = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && notes.contains("while its tasks run"), "{notes}");
+        assert!(notes.contains("getting the image"), "{notes}");
         assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, node);
     }
     wait_for_rows();

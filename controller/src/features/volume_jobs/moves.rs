@@ -157,6 +157,7 @@ impl VolumeMover {
         let from_name = self.find_node_name(from);
         let to_name = self.find_node_name(self.to);
         let state = self.core.published.state();
+        self.client.running.begin_step(&format!("measuring it on {from_name}, and preparing {to_name}"));
         let source =
             AgentJob::open(&self.sessions, &state, from, &from_name, &self.name, &self.client.running).await;
         let target =
@@ -191,6 +192,11 @@ impl VolumeMover {
         let templates = state.tasks_using_volume(&self.name).filter_map(|task| state.template_of(task));
         let images: BTreeSet<String> = templates.map(|template| template.container.image.clone()).collect();
         for name in images {
+            let node = self.find_node_name(self.to);
+            self.client.send_note(format!(
+                "getting the image {} on {node}",
+                wharf_proto::display::strip_digest(&name)
+            ));
             let pull = node_images_request::What::Pull(PullNodeImage { name });
             let request = What::Images(NodeImagesRequest { what: Some(pull), nodes: Vec::new() });
             // After an error, the task pulls the image itself, and reports why that fails.
