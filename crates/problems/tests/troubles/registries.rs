@@ -59,6 +59,6 @@ fn a_restart_of_the_registry_is_no_problem_and_its_loss_explains_only_pulls_from
     let listed = tracker.compile(Timestamp(31_000)).problems;
     let [registry, own, other] = &listed[..] else { panic!("{listed:?}") };
     assert!(own.cause == registry.id && own.remedies.starts_with(&registry.remedies), "{own:?}");
-    let offers_apply = |problem: &Problem| crate::list_commands(problem).contains(&"wharf apply -p shop");
+    let offers_apply = |problem: &Problem| crate::list_commands(problem).contains(&"wharf apply");
     assert!(other.cause.is_empty() && offers_apply(other) && !offers_apply(own), "{listed:?}");
 }
