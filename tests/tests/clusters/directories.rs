@@ -434,7 +434,15 @@ fn check_data_in_place(cluster: &Cluster, local: &Project<'_>) {
     checkout.apply(&[]);
     assert_eq!(run_in(cluster, "local/db.1", "cat /pg/base/table"), "tea rice");
 
+    // The volume follows the directory if that has moved.
+    let [earlier, moved] = [&local.directory, &checkout.directory].map(|project| project.join("pgdata"));
+    fs::rename(&earlier, &moved).unwrap();
+    assert_contains(&checkout.apply(&[]), &[&format!("is used in place, in {} of", moved.display())]);
+    cluster.run_line("restart local/db");
+    assert_eq!(run_when_ready(cluster, "local/db.1", "cat /pg/base/table"), "tea rice");
+
     cluster.run_line("down local --yes");
+    fs::rename(&moved, &earlier).unwrap();
     let plan = cluster.run_ok(&["plan", "-p", "renamed", "-f", &local.file()]);
     assert_contains(&plan, &["./pgdata is used in place"]);
     cluster.run_line("volume rm local_dir.pgdata --yes");

@@ -214,6 +214,35 @@ fn a_task_waits_for_a_disk_within_its_directory() {
 }
 
 #[test]
+fn a_task_waits_for_a_disk_at_the_directory_of_its_volume() {
+    let (mut cluster, image) = start_cluster(1);
+    cluster.apply(&format!(
+        "name: shop\nservices:\n  db: {{image: '{image}', {IDLE}, volumes: ['data:/data']}}\nvolumes: {{data: {{}}}}\n"
+    ));
+    run_in(&cluster, "shop/db.1", "echo old >/data/rows");
+    let mut disk = Disk::create(&cluster, "first");
+    disk.mount_point = cluster.agent_dirs(0).1.join("volumes/shop_data/_data").display().to_string();
+    // The times of files are compared in seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    fs::write(Path::new(&disk.directory).join("rows"), "order\n").expect("write a file");
+    disk.mount();
+    cluster.run_line("restart shop/db");
+    assert_eq!(run_in(&cluster, "shop/db.1", "cat /data/rows"), "order\n");
+
+    reboot(&mut cluster, |_| disk.unmount());
+    wait_for_missing(&cluster, 1);
+    cluster.wait_for_output("get tasks shop/db", &["nothing is mounted at"]);
+    cluster.expect_refusal("exec shop/db -- true", "nothing is mounted at");
+    disk.mount();
+    assert_eq!(run_in(&cluster, "shop/db.1", "cat /data/rows"), "order\n");
+
+    reboot(&mut cluster, |_| disk.unmount());
+    wait_for_missing(&cluster, 1);
+    cluster.run_line("volume use shop_data --node a1");
+    assert_eq!(run_in(&cluster, "shop/db.1", "cat /data/rows"), "old\n");
+}
+
+#[test]
 fn an_emptied_spool_shared_uploads_and_a_monitor_need_no_command() {
     let (cluster, image) = start_cluster(2);
     let (spool, uploads) = (cluster.path("spool"), cluster.path("uploads"));

@@ -2,9 +2,12 @@
 //! snapshot. The check needs no controller.
 //!
 //! * A volume of the agent is there if its directory is. The assignment says which ones the node has had.
+//!   If a user has mounted a disk there, that counts like a path of the user.
 //! * For a path of the user, `presence` decides by what the node remembers.
 
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +18,13 @@ use wharf_units::text::escape_value;
 
 use super::data_memory::identify_path;
 use super::mounted_volumes::keeps_files_of;
-use super::presence::{Loss, Memory, Precision, Visitor};
+use super::named_volumes::is_mounted;
+use super::presence::{Loss, Memory, Precision, Sighting, Visitor};
+use super::sightings::look_at;
 use crate::spec::volume_data_dir;
 use crate::tasks::data::{Storage, TaskData};
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::volumes::standby::find_unit;
 use crate::worker::Worker;
 use crate::worker::runner::Runner;
 
@@ -75,6 +81,28 @@ fn check_path(
     Ok(if loss.is_some() && bound.is_some_and(|bound| keeps_files_of(bound, path)) { None } else { loss })
 }
 
+/// Checks the disk that a user has mounted at the directory of the agent's volume `name`, or has linked there,
+/// if there is or was one. Other changes of that directory are the agent's own, such as restores. Blocks.
+fn check_own_disk(memory: &mut Memory, volumes: &Path, name: &str) -> io::Result<Option<Loss>> {
+    let directory = volume_data_dir(volumes, name);
+    let find_device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    // The table of mounts is long, but only it tells a disk from a subvolume.
+    let has_disk = || {
+        find_device(&directory) != find_device(volumes)
+            && (directory.is_symlink() || is_mounted(&directory).unwrap_or(false))
+    };
+    if find_unit(volumes, name).is_some() || (memory.sighting.is_none() && !has_disk()) {
+        return Ok(None);
+    }
+    let visitor = Visitor::Task { service: String::new(), active: std::collections::BTreeSet::new() };
+    let loss = check_path(memory, (directory.as_path(), None), &visitor, Precision::Exact)?;
+    Ok(loss.filter(|loss| matches!(loss, Loss::Unmounted(_) | Loss::Covered(_))))
+}
+
+fn find_acceptance(task: &TaskAssignment, data: &TaskData) -> Option<u64> {
+    task.accepted_data.as_ref()?.get(&data.target).copied()
+}
+
 impl Worker {
     /// Returns the directory of a volume's data, or `None` for a path.
     pub(super) fn locate_volume(&self, id: &DataId) -> Option<PathBuf> {
@@ -102,7 +130,7 @@ impl Worker {
         let (worker, path, bound) = (self.clone(), path.to_owned(), self.locate_volume(&data.id));
         let (service, is_standalone) = (task.service_id.clone(), task.lifecycle().is_some());
         let is_run = task.is_run();
-        let acceptance = task.accepted_data.as_ref().and_then(|all| all.get(&data.target).copied());
+        let acceptance = find_acceptance(task, data);
         let visit = move |memory: &mut Memory| {
             if let Some(number) = acceptance {
                 memory.accept(number);
@@ -152,25 +180,60 @@ impl Worker {
         };
         let directory = self.locate_volume(&data.id)?;
         let is_missing = (was_used || is_listed(&task.existing_volumes)) && !directory.exists();
-        is_missing.then(|| Obstacle::Missing(self.describe_missing(&data.id, "its directory is gone")))
+        if is_missing {
+            return Some(Obstacle::Missing(self.describe_missing(&data.id, "its directory is gone")));
+        }
+        let (volumes, volume) = (self.volumes_dir().to_owned(), name.to_owned());
+        let acceptance = find_acceptance(task, data);
+        let check = move |memory: &mut Memory| {
+            if let Some(number) = acceptance {
+                memory.accept(number);
+            }
+            check_own_disk(memory, &volumes, &volume)
+        };
+        // The preparation reports what is wrong with the directory itself.
+        let loss = self.data_memory.change(&data.id, check).await?.ok()??;
+        Some(Obstacle::Missing(self.describe_missing(&data.id, &describe_loss(&loss, &directory))))
     }
 
-    /// Fails if a backup or snapshot of a volume that mounts `path` would lack its data. Such a backup would
-    /// push out the good ones. Blocks.
-    pub(super) fn check_before_copy(&self, volume: &str, path: &Path) -> io::Result<()> {
+    /// Returns whether the directory that the node has last seen at `earlier` is now at `path` instead.
+    /// Blocks.
+    pub(super) fn has_moved(&self, earlier: &Path, path: &Path) -> io::Result<bool> {
+        let now = look_at(path, &Sighting::default())?.sighting;
+        let is_same =
+            self.data_memory.change_here(&identify_path(earlier), |memory| memory.has_moved_to(&now));
+        Ok(is_same && !earlier.try_exists()?)
+    }
+
+    /// Fails if a backup or snapshot of a volume would lack its data. Such a backup would push out the good
+    /// ones. `path` is the directory of the node that the volume mounts. Blocks.
+    pub(super) fn check_before_copy(&self, volume: &str, path: Option<&Path>) -> io::Result<()> {
         let id = DataId::Volume(volume.into());
-        let bound = self.locate_volume(&id);
-        let check = |memory: &mut Memory| {
-            check_path(memory, (path, bound.as_deref()), &Visitor::Copy, Precision::Rough)
+        let directory = volume_data_dir(self.volumes_dir(), volume);
+        let loss = if let Some(path) = path {
+            let check = |memory: &mut Memory| {
+                check_path(memory, (path, Some(directory.as_path())), &Visitor::Copy, Precision::Rough)
+            };
+            self.data_memory.change_here(&id, |memory| path.clone_into(&mut memory.path));
+            self.data_memory.change_here(&identify_path(path), check)?
+        } else {
+            // The mount may be a plugin's, so only a task finds out that a volume has a disk of its own.
+            let check = |memory: &mut Memory| {
+                if memory.sighting.is_some() {
+                    check_own_disk(memory, self.volumes_dir(), volume)
+                } else {
+                    Ok(None)
+                }
+            };
+            self.data_memory.change_here(&id, check)?
         };
-        self.data_memory.change_here(&id, |memory| path.clone_into(&mut memory.path));
-        match self.data_memory.change_here(&identify_path(path), check)? {
+        match loss {
             // Only a task that waits can get an acceptance.
             Some(loss) => Err(io::Error::other(format!(
                 "the data of {id} is missing on {}: {}; bring it back, or restart a service that mounts it, and \
                  then see the choices: wharf status",
                 self.components.node_config.name,
-                describe_loss(&loss, path)
+                describe_loss(&loss, path.unwrap_or(&directory))
             ))),
             None => Ok(()),
         }

@@ -117,11 +117,20 @@ impl Examination {
 
 impl Worker {
     /// Remembers the present state of a task's paths, unless their data is missing.
-    async fn remember_paths(self: Arc<Self>, task: Arc<TaskAssignment>, precision: Precision) {
+    async fn remember_paths(
+        self: Arc<Self>,
+        task: Arc<TaskAssignment>,
+        precision: Precision,
+        moment: Moment,
+    ) {
         for data in task.list_data() {
             if let Storage::NodePath(path) = &data.storage {
                 // The check before the next start reports what is wrong.
-                let _ = self.visit_path(&task, (&data, path), precision).await;
+                let found = self.visit_path(&task, (&data, path), precision).await;
+                if data.is_writable && matches!(found, Some(Ok(None))) {
+                    let expect = move |memory: &mut Memory| memory.expect_writes(moment != Moment::End);
+                    self.data_memory.change(&identify_path(path), expect).await;
+                }
             }
         }
     }
@@ -149,7 +158,7 @@ impl Runner {
         let worker = self.worker.clone();
         let has_news = self.data.reported != before;
         match moment {
-            Moment::Start => worker.remember_paths(task, Precision::Exact).await,
+            Moment::Start => worker.remember_paths(task, Precision::Exact, moment).await,
             // The runner must not wait for a file server that hangs.
             Moment::Running | Moment::End if has_container => {
                 let is_exact = has_news || moment == Moment::End;
@@ -158,7 +167,7 @@ impl Runner {
                     // The inventory lists a copy of a project's path once it is written.
                     worker.report_directories(&task).await;
                 }
-                drop(tokio::spawn(worker.remember_paths(task, precision)));
+                drop(tokio::spawn(worker.remember_paths(task, precision, moment)));
             }
             Moment::Running | Moment::End => {}
         }

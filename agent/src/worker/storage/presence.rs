@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | has files | present | present if they are a copy of the last ones |
 //! | is the same directory, without files | present: it was emptied | missing |
-//! | is another directory without files, or is gone | missing if it had files | missing |
+//! | is another directory without files, or is gone | missing if it may have had files | missing |
 //!
 //! A disk that a user has given up may come back. It then hides what was written since, which is missing too.
 
@@ -107,6 +107,9 @@ pub(super) struct Memory {
     pub(super) is_missed: bool,
     /// Set once the data was saved. The backups of a new beginning would push out the good ones.
     pub(super) is_saved: bool,
+    /// Set while a task can write to a directory that had no files at the last look. What it has written
+    /// since would vanish unseen.
+    pub(super) awaits_files: bool,
     /// Numbers of the latest acceptances. Each counts once, so a later loss is noticed again.
     pub(super) acceptances: Vec<u64>,
     /// Set once a write to the path has been seen.
@@ -142,8 +145,9 @@ pub(super) enum Precision {
     Rough,
 }
 
-/// Returns why the data of `seen` is no longer there, or `None` if it is.
-fn find_loss(seen: &Sighting, abandoned: Option<&Sighting>, look: &Look) -> Option<Loss> {
+/// Returns why the data that `memory` knows is no longer there, or `None` if it is.
+fn find_loss(memory: &Memory, look: &Look) -> Option<Loss> {
+    let (seen, abandoned) = (memory.sighting.as_ref()?, memory.abandoned.as_ref());
     let now = &look.sighting;
     // The user may have copied the data to the other disk. But files that were there all the time are other
     // ones, or older, or were last changed before the data came to its present disk.
@@ -159,7 +163,9 @@ fn find_loss(seen: &Sighting, abandoned: Option<&Sighting>, look: &Look) -> Opti
     }
     let was_cleared = seen.scratch.is_some() && now.scratch != seen.scratch;
     let was_emptied = now.identity == seen.identity && now.mount_point == seen.mount_point;
-    if now.has_files || !seen.has_files || was_cleared || was_emptied {
+    let may_be_written = memory.awaits_files && now.mount_point == seen.mount_point;
+    let was_empty = !seen.has_files && !may_be_written;
+    if now.has_files || was_empty || was_cleared || was_emptied {
         return None;
     }
     Some(if now.identity.is_some() { Loss::Replaced } else { Loss::Vanished })
@@ -182,9 +188,22 @@ impl Memory {
     /// Takes other files for the data, because a user wants that.
     pub(super) fn replace_data(&mut self, sighting: Option<Sighting>) {
         let previous = std::mem::replace(&mut self.sighting, sighting);
+        self.awaits_files = false;
         if std::mem::take(&mut self.is_missed) {
             self.abandoned = previous;
         }
+    }
+
+    /// Remembers whether a task can write after the last look, which has found the data.
+    pub(super) fn expect_writes(&mut self, can_write: bool) {
+        self.awaits_files = can_write && self.sighting.as_ref().is_some_and(|seen| !seen.has_files);
+    }
+
+    /// Returns whether another path has the very directory that was last seen at this one.
+    pub(super) fn has_moved_to(&self, other: &Sighting) -> bool {
+        self.sighting
+            .as_ref()
+            .is_some_and(|seen| seen.identity == other.identity && seen.mount_point == other.mount_point)
     }
 
     /// Remembers the start of a replica.
@@ -201,7 +220,7 @@ impl Memory {
         // A disk that goes while a task runs is a removable one.
         let is_running = matches!(visitor, Visitor::Task { .. }) && precision == Precision::Rough;
         let inner = if is_running { None } else { look.bare_mount_point.clone().map(Loss::Unmounted) };
-        let own = self.sighting.as_ref().and_then(|seen| find_loss(seen, self.abandoned.as_ref(), &look));
+        let own = find_loss(self, &look);
         let Some(loss) = own.or(inner) else {
             self.remember(look, visitor, precision);
             return None;
@@ -221,6 +240,7 @@ impl Memory {
                 }
                 // The user has removed the services, and then deleted their files to begin anew.
                 self.is_written = false;
+                self.awaits_files = false;
                 self.sighting = None;
                 self.services.clear();
                 self.remember(look, visitor, precision);
@@ -455,6 +475,17 @@ mod tests {
         assert_eq!(check(&mut memory, bare(), &task("1", &[])), Some(Loss::Unmounted("/srv/db".into())));
         assert_eq!(memory.check(bare(), &task("1", &[]), Precision::Rough), None);
         assert!(memory.sighting.unwrap().disks.is_empty());
+    }
+
+    #[test]
+    fn an_empty_directory_is_missed_only_if_it_vanishes_while_a_task_can_write() {
+        for (has_ended, expected) in [(false, Some(Loss::Vanished)), (true, None)] {
+            let mut memory = remember(look("/", 5, None));
+            memory.expect_writes(/* can_write */ true);
+            assert_eq!(check(&mut memory, look("/", 5, None), &task("1", &[])), None);
+            memory.expect_writes(!has_ended);
+            assert_eq!(check(&mut memory, look_at_nothing("/"), &task("1", &[])), expected);
+        }
     }
 
     #[test]

@@ -185,6 +185,17 @@ impl Job {
                 let is_same = move |_: &mut JobFiles| Ok(wanted.is_here());
                 ensure!(self.use_files(is_same).await?, "it does not have this directory");
             }
+            Step::CheckMovedDirectory(request) => {
+                let (worker, wanted) = (self.worker.clone(), request.directory.unwrap_or_default());
+                let earlier = request.earlier_path;
+                let has_moved = move |_: &mut JobFiles| {
+                    Ok(wanted.is_here() && worker.has_moved(earlier.as_ref(), wanted.path.as_ref())?)
+                };
+                ensure!(
+                    self.use_files(has_moved).await?,
+                    "it has not had this directory at the earlier path"
+                );
+            }
             Step::Copy(round) => {
                 reply = self.run_round(&round, JobFiles::copy_changes).await?;
                 let digest = reply.digest.clone();

@@ -118,6 +118,7 @@ impl<'a> Staging<'a> {
             volume: volume.clone(),
             node: String::new(),
             can_stay: self.can_stay(spec, offer),
+            earlier_path: String::new(),
         };
         let service = self.staged.format_service_name(&offer.service);
         self.staged.uploads.entry(source.clone()).or_insert((service, upload));

@@ -7,6 +7,8 @@
 //!    description in the request).
 //! 3. `declare_in_place` then declares a volume that mounts the path on that node.
 //!
+//! The same steps let the volume follow a directory that was moved on its node, with its project.
+//!
 //! The volume of such a directory is a bind mount, so it needs the same permit as any other path of a node.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
@@ -29,7 +31,7 @@ use wharf_cluster::{
     directories::{Arrangement, find_inner_path, format_volume_name, has_data},
     ids::NodeId,
     level::Level,
-    model::DirectoryMount,
+    model::{DirectoryMount, Volume},
     state::State,
 };
 use wharf_proto::{
@@ -59,6 +61,7 @@ pub(super) async fn locate(
     check_name("stack", &stack)?;
     call.rights().check_creation(&stack).map_err(refuse)?;
     check_text("directory.path", &directory.path)?;
+    check_text("earlier_path", &request.earlier_path)?;
     let state = call.published.state();
     let nodes = Vec::from_iter(state.nodes().filter(|node| node.description.boot_id == directory.boot_id));
     let is_only_node = nodes.len() == 1;
@@ -80,8 +83,9 @@ pub(super) async fn locate(
     let name = format_volume_name(&stack, ".");
     let mut checks = Vec::new();
     for node in &nodes {
-        checks
-            .push(timeout(CHECK_TIMEOUT, check_directory(&sessions, node, name.clone(), directory.clone())));
+        let check =
+            check_directory(&sessions, node, name.clone(), directory.clone(), request.earlier_path.clone());
+        checks.push(timeout(CHECK_TIMEOUT, check));
     }
     let answers = join_all(checks).await;
     let confirmed = nodes.iter().zip(answers).filter(|(_, answer)| matches!(answer, Ok(Ok(()))));
@@ -108,6 +112,11 @@ fn is_in_use(state: &State, path: &str) -> bool {
     })
 }
 
+/// Returns the node of a volume that is used in place.
+fn find_node(volume: &Volume) -> Option<NodeId> {
+    volume.data.list_homes().next().or(volume.find_origin())
+}
+
 /// Returns whether a missing source is probably a forgotten file, because it and its target are named like
 /// files. A directory in its place would be of no use.
 fn lacks_file(offer: &OfferedMount) -> bool {
@@ -130,24 +139,17 @@ impl<'a> Staging<'a> {
             && !self.is_mounted(&offer.source)
             && state.volume(&mount.volume).is_none()
             && state.nodes_with_relevant_data(&mount.volume).next().is_none();
-        let is_directory = matches!(offer.content(), Content::Files | Content::Missing)
-            && !self.is_file(offer)
-            && !lacks_file(offer);
-        if !is_new || !is_directory || !bind.is_writable || self.project.is_relocated {
-            return;
-        }
-        // A global service needs its paths on each node.
-        let has_global_user = self.project.mounts.iter().any(|other| {
-            find_inner_path(&offer.source, &other.source).is_some()
-                && spec.services.get(&other.service).is_some_and(is_global)
-        });
-        if !has_global_user && self.can_stay(spec, offer) {
+        let is_offered = bind.is_writable
+            && !self.project.is_relocated
+            && matches!(offer.content(), Content::Files | Content::Missing);
+        if is_new && is_offered && self.can_stay(spec, offer) {
             let directory = PlannedUpload {
                 source: offer.source.clone(),
                 path: bind.path.clone(),
                 volume: mount.volume.clone(),
                 node: String::new(),
                 can_stay: true,
+                earlier_path: String::new(),
             };
             self.staged.copied_directories.insert(offer.source.clone(), directory);
         }
@@ -193,12 +195,16 @@ impl<'a> Staging<'a> {
                      node; nothing was changed"
                 )));
             }
-            if let Some(volume) =
-                self.contents.state.volume(name).filter(|volume| volume.find_origin().is_some())
+            let state = self.contents.state;
+            let bind = binds.iter().find(|bind| bind.offer.source == directory.path);
+            // A volume keeps its path, wherever the project comes from now, unless `locate` has found that
+            // its node has the directory at the new one.
+            let has_moved = |node: NodeId| bind.is_some_and(|bind| bind.offer.node == state.node_name(node));
+            if let Some(volume) = state.volume(name).filter(|volume| volume.find_origin().is_some())
+                && !(state.level() >= Level::DATA_RECORDS && find_node(volume).is_some_and(has_moved))
             {
-                // It keeps its path, wherever the project comes from now.
                 declared.options.clone_from(&volume.spec.options);
-            } else if let Some(bind) = binds.iter().find(|bind| bind.offer.source == directory.path) {
+            } else if let Some(bind) = bind {
                 let options = [("type", "none"), ("o", "bind"), (DEVICE_OPTION, bind.path.as_str())];
                 declared.options =
                     BTreeMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
@@ -207,17 +213,10 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether the source of a mount can be used in place: no copy has its data yet, and the Compose
-    /// file asks for none.
+    /// Returns whether a stack gets the real directory of a source, if a node offers it (see `locate`). It
+    /// does unless it needs a copy: because one has the data already, or because one directory of one node
+    /// cannot be what the files ask for.
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
-        let state = self.contents.state;
-        let volume = state.volume(&format_volume_name(self.contents.stack, &offer.source));
-        volume.is_none_or(|volume| !has_data(state, volume)) && !self.asks_for_copy(spec, offer)
-    }
-
-    /// Returns whether the Compose file treats a source as a copy: it has volume settings that a directory in
-    /// place cannot have, or the source is only a part of another mount, which then decides for both.
-    fn asks_for_copy(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let stack = self.contents.stack;
         let has_settings = |other: &OfferedMount| {
@@ -229,11 +228,20 @@ impl<'a> Staging<'a> {
             // `directory` is set by the controller, not by the user.
             v1::VolumeSpec { directory: None, ..settings } != v1::VolumeSpec::default()
         };
-        let is_obstacle = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
-            Some(_) => has_settings(other),
+        // Existing data is uploaded to one node, so a copy of it would not serve more nodes either.
+        let needs_all_nodes = |other: &OfferedMount| {
+            offer.content() != Content::Data && spec.services.get(&other.service).is_some_and(is_global)
+        };
+        let needs_copy = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
+            Some(_) => has_settings(other) || needs_all_nodes(other),
+            // The source is a part of the other mount, which decides for both.
             None => find_inner_path(&other.source, &offer.source).is_some(),
         };
-        self.project.mounts.iter().any(is_obstacle)
+        let volume = state.volume(&format_volume_name(stack, &offer.source));
+        volume.is_none_or(|volume| !has_data(state, volume))
+            && !self.is_file(offer)
+            && !lacks_file(offer)
+            && !self.project.mounts.iter().any(needs_copy)
     }
 
     fn is_file(&self, offer: &OfferedMount) -> bool {
@@ -263,8 +271,7 @@ impl<'a> Staging<'a> {
             )));
         }
         let is_same_path = bind.path == path;
-        let node =
-            state.volume(name).and_then(|volume| volume.data.list_homes().next().or(volume.find_origin()));
+        let node = state.volume(name).and_then(|volume| find_node(volume));
         // A directory that the stack has had is never created again, because its data may only be elsewhere.
         let is_whole_volume = |other: &OfferedMount| {
             format_volume_name(self.contents.stack, &other.source) == *name
@@ -294,10 +301,21 @@ impl<'a> Staging<'a> {
         let explanation = "No files from another place reach it";
         let has_files = offer.content() == Content::Data
             || self.find_tree(offer).is_some_and(|tree| !tree.has_only_placeholders());
+        if !is_same_path && mount.subpath.is_empty() && state.level() >= Level::DATA_RECORDS {
+            let directory = PlannedUpload {
+                source: source.clone(),
+                path: bind.path.clone(),
+                volume: name.clone(),
+                node: String::new(),
+                can_stay: true,
+                earlier_path: path,
+            };
+            self.staged.moved_directories.insert(source.clone(), directory);
+        }
         if !is_same_path && has_files {
             let text = format!(
-                "{fact}. {explanation}. If you have moved that directory, its tasks fail after the next reboot. To \
-                 use these files instead of that directory, {remedy}"
+                "{fact}. {explanation}. If you have moved that directory, its tasks fail after the next reboot. \
+                 To use these files instead of that directory, {remedy}"
             );
             self.staged.warn(service, text);
         } else {

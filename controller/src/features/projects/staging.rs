@@ -81,6 +81,8 @@ pub struct StagedProject {
     pub(super) uploads: BTreeMap<String, (String, PlannedUpload)>,
     /// Other sources of new volumes that can be used in place, by source.
     pub(super) copied_directories: BTreeMap<String, PlannedUpload>,
+    /// Sources that are used in place at another path than theirs, by source.
+    pub(super) moved_directories: BTreeMap<String, PlannedUpload>,
     /// Paths that are used in place, and that the client has to create.
     pub(super) missing_directories: BTreeSet<String>,
     /// Read-only sources with data in a volume, whose offers lack a digest.
@@ -214,6 +216,7 @@ impl StagedProject {
         plan.notes.extend(self.notes.into_iter().filter(|note| changed.contains(&note.service)));
         plan.notes.extend(self.reminders);
         plan.copied_directories.extend(self.copied_directories.into_values());
+        plan.moved_directories.extend(self.moved_directories.into_values());
         plan.missing_directories.extend(self.missing_directories);
         plan.undigested_sources.extend(self.undigested_sources);
         for (service, upload) in self.uploads.into_values() {

@@ -101,10 +101,21 @@ pub(crate) async fn check_directory(
     node: &Node,
     name: String,
     directory: DirectoryIdentity,
+    earlier_path: String,
 ) -> Result<()> {
     let what = What::Volume(OpenVolume { name, ..OpenVolume::default() });
     let mut agent = AgentJob::open_job(sessions, node.id, &node.name, what).await?;
-    agent.run(Step::CheckDirectory(directory)).await.map(drop)
+    let step = if earlier_path.is_empty() {
+        Step::CheckDirectory(directory)
+    } else {
+        let directory = Some(directory);
+        Step::CheckMovedDirectory(wharf_proto::v1::LocateDirectoryRequest {
+            stack: String::new(),
+            directory,
+            earlier_path,
+        })
+    };
+    agent.run(step).await.map(drop)
 }
 
 /// Returns the updates of a request. A client may create only what a container without privileges could.

@@ -256,7 +256,11 @@ impl Client {
             && has_source(spec, &planned.path)
             && let Some(directory) = DirectoryIdentity::read(&planned.path)
         {
-            let request = &LocateDirectoryRequest { stack: spec.name.clone(), directory: Some(directory) };
+            let request = &LocateDirectoryRequest {
+                stack: spec.name.clone(),
+                directory: Some(directory),
+                earlier_path: planned.earlier_path.clone(),
+            };
             let response = self.call_service(|transport| async move {
                 ProjectApiClient::new(transport).locate_directory(request.clone()).await
             });

@@ -31,7 +31,7 @@ use crate::{
         AuditEntry, CsiRole, SIZE_OPTION, Service, ServiceName, StackSpec, Volume, VolumeSpec,
         expand::has_placeholder,
     },
-    state::{Rejection, State, volumes::redact_volume},
+    state::{Rejection, RejectionKind, State, volumes::redact_volume},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -255,7 +255,11 @@ pub(super) fn apply_stack(state: &State, spec: &StackSpec) -> EventsResult {
         let existing = state.volume(name);
         if wanted.external {
             if existing.is_none() {
-                return Err(Rejection::missing_external_volume(name));
+                return Err(RejectionKind::MissingExternalVolume.advise(
+                    state.level(),
+                    [&["volume", "create", name]],
+                    |[command]| format!("external volume {name} does not exist; to create it: {command}"),
+                ));
             }
             continue;
         }
@@ -286,38 +290,68 @@ fn check_settings_can_change(
     stack: &Arc<str>,
 ) -> Result<(), Rejection> {
     if existing.spec.driver != wanted.driver && !can_change_driver(state, existing, stack) {
-        return Err(Rejection::Precondition(format!(
-            "volume {name} exists with another driver: choose another name, or delete it with its data \
-             (wharf volume rm {name})"
-        )));
+        return Err(RejectionKind::OtherDriver.advise(
+            state.level(),
+            [&["volume", "rm", name]],
+            |[command]| {
+                format!(
+                    "volume {name} exists with another driver: choose another name, or delete it with its \
+                     data ({command})"
+                )
+            },
+        ));
     }
+    // A directory that is used in place may have moved on its node.
+    let is_in_place = state.level() >= Level::DATA_RECORDS
+        && existing.find_origin().is_some()
+        && existing.find_origin() == wanted.directory.as_ref().and_then(|directory| directory.node);
     // A found volume has no settings of its own yet, so it accepts any options.
-    if !existing.spec.can_get_options_of(wanted) && is_created(state, existing) && !existing.found {
+    if !existing.spec.can_get_options_of(wanted)
+        && is_created(state, existing)
+        && !existing.found
+        && !is_in_place
+    {
         // The volume of a project's path cannot be exchanged for one with another name.
         let differs_in_limit = existing.spec.is_directory() && wanted.is_directory();
         if differs_in_limit && wanted.directory.is_none() && state.level() >= Level::SIZE_LIMIT_ADVICE {
-            return Err(refuse_limit_change(name, wanted));
+            return Err(refuse_limit_change(state, name, wanted));
         }
-        return Err(Rejection::Precondition(format!(
-            "volume {name} exists with other driver_opts: choose another name, or delete it with its data \
-             (wharf volume rm {name})"
-        )));
+        return Err(RejectionKind::OtherOptions.advise(
+            state.level(),
+            [&["volume", "rm", name]],
+            |[command]| {
+                format!(
+                    "volume {name} exists with other driver_opts: choose another name, or delete it with its \
+                     data ({command})"
+                )
+            },
+        ));
     }
     Ok(())
 }
 
 /// Returns the refusal to add a size limit to a volume or to remove it. A file system counts only the files
 /// that were created under the limit.
-fn refuse_limit_change(name: &str, wanted: &VolumeSpec) -> Rejection {
-    let (change, option) = match wanted.options.get(SIZE_OPTION) {
-        Some(size) => ("get a", format!(" -o size={}", size.replace(' ', ""))),
-        None => ("lose its", String::new()),
-    };
-    Rejection::Precondition(format!(
-        "volume {name} exists, so it cannot {change} size limit; stop its services, copy it, and declare \
-         the copy instead: wharf volume backup {name} && wharf volume create {name}2 --node NODE{option} \
-         && wharf volume restore {name}2 --backup latest --of {name}"
-    ))
+fn refuse_limit_change(state: &State, name: &str, wanted: &VolumeSpec) -> Rejection {
+    let size = wanted.options.get(SIZE_OPTION).map(|size| format!("size={}", size.replace(' ', "")));
+    let change = if size.is_some() { "get a" } else { "lose its" };
+    let copy = format!("{name}2");
+    let mut creation = vec!["volume", "create", &copy, "--node", "NODE"];
+    creation.extend(size.iter().flat_map(|size| ["-o", size.as_str()]));
+    RejectionKind::ChangedSizeLimit.advise(
+        state.level(),
+        [
+            &["volume", "backup", name],
+            creation.as_slice(),
+            &["volume", "restore", &copy, "--backup", "latest", "--of", name],
+        ],
+        |[backup_command, create_command, restore_command]| {
+            format!(
+                "volume {name} exists, so it cannot {change} size limit; stop its services, copy it, and \
+                 declare the copy instead: {backup_command} && {create_command} && {restore_command}"
+            )
+        },
+    )
 }
 
 /// Returns whether a node, a plugin or a CSI driver has created a volume with its present settings. A plugin

@@ -50,6 +50,12 @@ pub(super) async fn plan_in_place(
             obstacles.insert(directory.source.clone(), obstacle);
         }
     }
+    for directory in &planned.plan.moved_directories {
+        let node = client.locate_directory(spec, directory).await?.node;
+        if !node.is_empty() {
+            nodes.insert(directory.source.clone(), node);
+        }
+    }
     // One plan for all directories names the services that cannot run here, so the next one is usually final.
     while !nodes.is_empty() {
         let in_place = client.plan_stack(&locate_offers(spec, &nodes), intent, show_values).await?;

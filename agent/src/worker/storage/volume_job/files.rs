@@ -139,9 +139,8 @@ impl JobFiles {
 
     /// Returns the directory from which a backup or snapshot is made. Fails if the data is not there.
     fn find_data_to_save(&self) -> io::Result<PathBuf> {
-        if let Some(node_path) = &self.node_path {
-            self.worker.check_before_copy(&self.name, Path::new(&node_path.path))?;
-        }
+        let path = self.node_path.as_ref().map(|node_path| Path::new(&node_path.path));
+        self.worker.check_before_copy(&self.name, path)?;
         self.find_data()
     }
 

@@ -79,10 +79,11 @@ pub(super) fn check_start(state: &State, target: &InteractionTarget) -> Result<(
         .map_err(|conflict| Status::failed_precondition(format!("Address already in use: {conflict}")))
 }
 
-/// Waits while the target is about to start. Does not wait for a task for which the scheduler finds no node.
+/// Waits while the target is about to start. Does not wait for a task for which the scheduler finds no node,
+/// or whose data is missing.
 pub(super) async fn wait_for_start(core: &Core, target_name: &str) {
     task_start::wait_while(core, |state| {
-        is_about_to_start(state, target_name) && explain_unplaced(state, target_name).is_none()
+        is_about_to_start(state, target_name) && explain_wait(state, target_name).is_none()
     })
     .await;
 }
@@ -125,10 +126,23 @@ fn explain_unplaced(state: &State, target_name: &str) -> Option<String> {
     wharf_cluster::sleep::explain_missing_node(state, service)
 }
 
-/// Returns the end of an error about a target that does not run: why it finds no node, or else the `command`
-/// that shows the cause.
+/// Returns why the target is not going to start by itself: it finds no node, or its data is missing.
+fn explain_wait(state: &State, target_name: &str) -> Option<String> {
+    explain_unplaced(state, target_name).or_else(|| {
+        let mut tasks = match ServiceOrTask::find(state, target_name).ok()? {
+            ServiceOrTask::Service(id) => Vec::from_iter(state.tasks_of(id)),
+            ServiceOrTask::Task(id) => Vec::from_iter(state.task(id)),
+        };
+        tasks.retain(|task| task.is_wanted());
+        let first = tasks.first()?;
+        tasks.iter().all(|task| state.waits_for_data(task)).then(|| first.status.message.to_string())
+    })
+}
+
+/// Returns the end of an error about a target that does not run: why it waits, or else the `command` that
+/// shows the cause.
 fn advise(state: &State, target_name: &str, command: &CommandLine) -> String {
-    explain_unplaced(state, target_name).unwrap_or_else(|| format!("to see why, run: {command}"))
+    explain_wait(state, target_name).unwrap_or_else(|| format!("to see why, run: {command}"))
 }
 
 /// Returns the task to use if the client has named the task `id`.
