@@ -66,6 +66,7 @@ impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         let message = error.to_string();
         match error {
+            WriteError::Rejected(Rejection::Advised(advice)) => WriteError::Rejected(advice.plain).into(),
             WriteError::Rejected(Rejection::NotFound(absence)) => {
                 let cause = absence.object.map(|object| Cause::missing(&object.0, &object.1));
                 cause.unwrap_or_default().attach(Status::not_found(message))

@@ -13,6 +13,7 @@ mod shared_paths;
 mod unwritten_copies;
 
 pub(crate) use crate::state::eligibility::check_port_addresses;
+pub use crate::state::eligibility::lacks_matching_node;
 pub use crate::state::{
     Candidate, DirectoryElsewhere, Reason, check_eligibility, check_placement_rules, find_eligible_slots,
     get_property,
@@ -24,7 +25,7 @@ pub(crate) use moves::{
     check_move, count_allowed_moves, find_service_obstacle, find_task_obstacle, is_moving, is_replicated,
     list_claimed_nodes, list_neighbour_nodes,
 };
-pub(crate) use node_subnets::{NodeSubnets, advise_network_creation};
+pub(crate) use node_subnets::NodeSubnets;
 pub(crate) use preemption::{Preemptor, add_if_feasible, is_protected};
 pub use shared_paths::SplitPath;
 

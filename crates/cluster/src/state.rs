@@ -49,6 +49,7 @@ mod nodes;
 pub(crate) mod notify;
 mod one_off;
 mod own_files;
+mod own_nodes;
 mod pre_start;
 mod priorities;
 pub(crate) mod projects;
@@ -60,6 +61,7 @@ pub(crate) mod redaction;
 mod registries;
 mod rejection;
 mod releases;
+mod remedies;
 mod replaced_writers;
 mod requests;
 pub(crate) mod route_labels;
@@ -93,6 +95,8 @@ pub use projects::reject_missing_files;
 pub use reconcile_queue::{ReconcileQueue, Scope};
 pub use recovery::RecoveryController;
 pub use rejection::{Absence, Rejection};
+pub use remedies::{Advice, RejectionKind};
+pub(crate) use remedies::{complete_advice, format_advice};
 pub use requests::{Outcome, Reply};
 pub use route_labels::{list_declaring_services, read_declarations, select_route_labels};
 pub use silent_cluster::{ACTIVATE_COMMAND, describe_shared_writer};
@@ -245,7 +249,8 @@ impl State {
             releases::record_author(self, &events, &entry.user);
         }
         if let Some(request) = envelope.request {
-            self.responses.record(request, self.now, outcome.clone(), self.level);
+            let stored = outcome.as_ref().copied().map_err(|rejection| rejection.plain().clone());
+            self.responses.record(request, self.now, stored, self.level);
         }
         (outcome, events)
     }

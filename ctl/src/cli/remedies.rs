@@ -47,19 +47,39 @@ fn list_word_lists(source: &str) -> Vec<Vec<String>> {
     lists
 }
 
+/// Returns the word lists of the rejections in a directory and below it.
+fn list_remedies_of_rejections(directory: &Path) -> Vec<Vec<String>> {
+    let mut lists = Vec::new();
+    for entry in fs::read_dir(directory).expect("it is a directory") {
+        let path = entry.expect("it can be listed").path();
+        if path.is_dir() {
+            lists.extend(list_remedies_of_rejections(&path));
+            continue;
+        }
+        let source = fs::read_to_string(path).expect("it is a source file");
+        // The remedies are between the name of the method and its closure.
+        let calls = [".advise(", ".advise_as("].into_iter().flat_map(|method| source.split(method).skip(1));
+        lists.extend(calls.flat_map(|call| list_word_lists(call.split("|[").next().unwrap_or_default())));
+    }
+    lists
+}
+
 #[test]
 fn each_remedy_for_the_client_parses() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/problems/src");
     let constants = [SET_REPOSITORY_COMMAND, ACTIVATE_COMMAND];
     let mut commands: Vec<Vec<String>> =
         constants.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
-    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()) {
         // That module has only the beginnings of commands.
         if path.is_file() && !path.ends_with("older_clients.rs") && !path.ends_with("tests.rs") {
             let source = fs::read_to_string(path).unwrap();
             commands.extend(list_word_lists(source.split("#[cfg(test)]\nmod tests {").next().unwrap()));
         }
     }
+    let of_rejections = list_remedies_of_rejections(&directory.join("../../cluster/src"));
+    assert!(of_rejections.len() >= 40, "only {} remedies of rejections were found", of_rejections.len());
+    commands.extend(of_rejections);
     commands.retain(|words| !OTHER_PROGRAMS.split(' ').any(|program| program == words[0]));
     let mut faults = Vec::new();
     for words in &commands {

@@ -188,10 +188,10 @@ pub(super) async fn use_volume(call: &Call, request: UseVolumeRequest) -> Result
     {
         let now = call.core.proposer.now();
         let checked = state.check_copy_choice(volume, node, /* snapshot */ "", request.force, now);
-        checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
+        checked.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         if !request.force {
             let checked = state.check_failover_needed(volume, node);
-            checked.map_err(|obstacle| Status::failed_precondition(obstacle.0))?;
+            checked.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         }
     }
     write(call, &request.request_id, command).await

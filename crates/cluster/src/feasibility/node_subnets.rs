@@ -15,7 +15,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{ContainerSpec, INGRESS_NETWORK, Mode, Network, NetworkDriver, Node, Subnet},
-    state::{NodeLoad, State},
+    state::{NodeLoad, State, format_advice},
 };
 use imbl::OrdMap;
 use std::{
@@ -99,7 +99,7 @@ impl<'a> NodeSubnets<'a> {
         let Some(network) = self.networks.get(name) else {
             return Err(Reason::Network(format!(
                 "network {name} does not exist (to create it: {command})",
-                command = advise_network_creation(self.state, name)
+                command = format_advice(self.state.level(), &CommandLine::wharf(["network", "create", name]))
             )));
         };
         if let Some(list) = network.conf_list().filter(|list| !node.description.has_conf_list(list)) {
@@ -246,11 +246,4 @@ fn count_service_parts(network: &Network) -> usize {
     let for_services = driver.service_subnet(network.subnet);
     let fixed = network.services.values().filter(|address| !for_services.contains(**address));
     fixed.map(|address| Subnet::new(*address, first.prefix())).collect::<BTreeSet<_>>().len()
-}
-
-/// Returns the command that creates a network, whose name may have spaces. The state stores refusals, so all
-/// controllers must write the same text.
-pub(crate) fn advise_network_creation(state: &State, name: &str) -> String {
-    let command = CommandLine::wharf(["network", "create", name]);
-    if state.level() >= Level::QUOTED_ADVICE { command.to_string() } else { command.words().join(" ") }
 }

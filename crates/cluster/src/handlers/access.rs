@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     level::Level,
     model::{AccessKind, AccessRecord, AccessValue, AccountKind, AuditEntry, Grant, HolderRole},
-    state::{Rejection, State, access::redact_access},
+    state::{Rejection, RejectionKind, State, access::redact_access},
 };
 use std::sync::Arc;
 
@@ -52,9 +52,11 @@ pub(crate) fn store<'a>(name: &'a str, value: &'a AccessValue, expected_version:
         if let Some(group) =
             list_groups(value).find(|group| state.access_record(AccessKind::Group, group).is_none())
         {
-            return Err(Rejection::Precondition(format!(
-                "there is no group {group}; to create it: wharf group add {group}"
-            )));
+            return Err(RejectionKind::MissingGroup.advise(
+                state.level(),
+                [&["group", "add", group]],
+                |[command]| format!("there is no group {group}; to create it: {command}"),
+            ));
         }
         if let AccessValue::Account(account) = value {
             if let Some((other, _)) = state.account(&account.id).filter(|(other, _)| ***other != *name) {

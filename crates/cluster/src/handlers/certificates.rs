@@ -15,7 +15,7 @@ use crate::{
     event::Event,
     level::Level,
     model::{AuditEntry, CertificateHolder, HolderRole, JoinRole, NewAuthority, Rotation},
-    state::{Rejection, State, redaction::redact_text},
+    state::{Rejection, RejectionKind, State, redaction::redact_text},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -112,10 +112,10 @@ pub(crate) fn finish_rotation(force: bool) -> Handler<'static> {
     };
     Rules::for_admins(Level::FIFTH, audit).with_effects(move |state| {
         if state.rotation().is_none() {
-            return Err(Rejection::Precondition(
-                "no rotation of the authority is running; to start one: wharf certificate rotate-authority"
-                    .to_owned(),
-            ));
+            let start = ["certificate", "rotate-authority"];
+            return Err(RejectionKind::NoRotation.advise(state.level(), [&start], |[command]| {
+                format!("no rotation of the authority is running; to start one: {command}")
+            }));
         }
         let identities = state.list_identities();
         let waiting: Vec<String> = identities

@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     level::Level,
     model::ConsoleSession,
-    state::{Rejection, State, redaction::redact_text},
+    state::{Rejection, RejectionKind, State, redaction::redact_text},
 };
 use std::{cmp::Reverse, sync::Arc};
 
@@ -30,9 +30,10 @@ pub(crate) fn open<'a>(session: &'a ConsoleSession, link: Option<&'a str>) -> Ha
     };
     Rules::for_controllers(Level::SIXTH).with_secrets(redact).with_effects(move |state| {
         if state.proxy_settings().console_host.is_empty() {
-            return Err(Rejection::Precondition(
-                "the console has no host name; an admin gives it one: wharf proxy set --console-host NAME"
-                    .to_owned(),
+            return Err(RejectionKind::NoConsoleHost.advise(
+                state.level(),
+                [&["proxy", "set", "--console-host", "NAME"]],
+                |[command]| format!("the console has no host name; an admin gives it one: {command}"),
             ));
         }
         let is_valid_link =

@@ -23,7 +23,7 @@ use crate::{
         AuditEntry, DesiredState, DirectoryEvidence, DirectoryKey, NodeState, ServiceName, Slot, Task,
         expand::{self, TaskContext},
     },
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -111,10 +111,16 @@ pub(crate) fn set_node(service: &ServiceName, slot: u32, node: Option<NodeId>) -
         };
         if let Some(task) = elsewhere.iter().find(|task| !is_down(task)) {
             let task_node = task.node.map_or_else(String::new, |node| state.node_name(node));
-            return Err(Rejection::Precondition(format!(
-                "{name} still uses its directories on {task_node}: stop it first (wharf scale {service}=0), copy the directories, \
-                 and run this command again"
-            )));
+            return Err(RejectionKind::DirectoriesInUse.advise(
+                state.level(),
+                [&["scale", &format!("{service}=0")]],
+                |[command]| {
+                    format!(
+                        "{name} still uses its directories on {task_node}: stop it first ({command}), copy \
+                         the directories, and run this command again"
+                    )
+                },
+            ));
         }
         // The remaining tasks are on nodes that are down. They are stopped, so that they do not continue with
         // the older data if their node comes back.

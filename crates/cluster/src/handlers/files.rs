@@ -17,7 +17,7 @@ use crate::{
     event::Event,
     level::Level,
     model::{AuditEntry, Blob, FileKind, FileSpec, Release, ServiceSpec, StackSpec, StoredFile},
-    state::{Rejection, State, redaction::redact_blob},
+    state::{Rejection, RejectionKind, State, redaction::redact_blob},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -150,9 +150,13 @@ pub(super) fn set_file_versions(state: &State, spec: &StackSpec) -> Result<Stack
                         // Configs are created with `wharf config-object`, because `wharf config` prints the
                         // Compose model.
                         let noun = if kind == FileKind::Secret { "secret" } else { "config-object" };
-                        return Err(Rejection::Precondition(format!(
-                            "external {kind} {name} does not exist; to create it: wharf {noun} create {name} FILE"
-                        )));
+                        return Err(RejectionKind::MissingExternalFile.advise(
+                            state.level(),
+                            [&[noun, "create", name, "FILE"]],
+                            |[command]| {
+                                format!("external {kind} {name} does not exist; to create it: {command}")
+                            },
+                        ));
                     }
                 },
                 None => {

@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     level::Level,
     model::{AuditEntry, DOCKER_HUB, Registry, RegistryLogin, RegistryRoles},
-    state::{Rejection, State, redaction::redact_blob},
+    state::{Rejection, RejectionKind, State, complete_advice, redaction::redact_blob},
 };
 use std::sync::Arc;
 
@@ -102,10 +102,16 @@ pub(crate) fn remove(host: &str) -> Handler<'_> {
     let audit = move |_: &State| AuditEntry::new("registry.remove", host);
     Rules::for_admins(Level::THIRD, audit).with_effects(move |state| match state.registry(host) {
         Some(known) if known.is_replicated() && is_own_registry(state, host) => {
-            Err(Rejection::Precondition(format!(
-                "nodes need these settings to find the replicas of registry {host}; to give it up, first run: \
-                 wharf registry set {host} --cache=false --default=false"
-            )))
+            Err(RejectionKind::ReplicatedRegistry.advise(
+                state.level(),
+                [&["registry", "set", host, "--cache=false", "--default=false"]],
+                |[command]| {
+                    format!(
+                        "nodes need these settings to find the replicas of registry {host}; to give it up, \
+                         first run: {command}"
+                    )
+                },
+            ))
         }
         Some(known) => Ok(vec![Event::RegistryRemoved { host: known.host.clone() }]),
         None => Err(Rejection::not_found(format!("there are no settings for registry {host}"))),
@@ -129,9 +135,13 @@ fn record(state: &State, registry: Registry) -> EventsResult {
         return Ok(Vec::new());
     }
     if known.is_none() && state.registries().count() >= MAX_REGISTRIES {
-        return Err(Rejection::Precondition(format!(
-            "there are already settings for {MAX_REGISTRIES} registries, the largest number; to remove one: wharf registry rm"
-        )));
+        let words = complete_advice(state.level(), &["registry", "rm", "HOST"]);
+        return Err(RejectionKind::TooManyRegistries.advise(state.level(), [words], |[command]| {
+            format!(
+                "there are already settings for {MAX_REGISTRIES} registries, the largest number; to remove \
+                 one: {command}"
+            )
+        }));
     }
     let registry = Registry { updated: state.now(), ..registry };
     Ok(vec![Event::RegistryRecorded { registry: Arc::new(registry) }])

@@ -41,7 +41,7 @@ use crate::{
         AuditEntry, Mode, ReleaseOrigin, Rollout, RolloutState, Schedule, Service, ServiceName, ServiceSpec,
         TaskTemplate,
     },
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use runs::check_not_a_run;
 use std::{
@@ -111,10 +111,14 @@ pub(super) fn replace_spec(service: &Service, mut wanted: ServiceSpec) -> Result
     if wanted.mode.is_global() != service.spec.mode.is_global()
         || (wanted.mode.is_job() != service.spec.mode.is_job() && !wanted.has_runs())
     {
-        return Err(Rejection::Precondition(format!(
-            "service {} cannot change its mode: remove it first (wharf rm service {})",
-            service.name, service.name
-        )));
+        // The name needs no quotes, so all levels have the same text.
+        return Err(RejectionKind::ModeChange.advise(
+            Level::FIRST,
+            [&["rm", "service", &service.name.to_string()]],
+            |[command]| {
+                format!("service {} cannot change its mode: remove it first ({command})", service.name)
+            },
+        ));
     }
     let (template_version, rollout) = if wanted.template == service.spec.template {
         (service.template_version, None)
@@ -224,9 +228,11 @@ pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
             return executions::start_now(state, service);
         }
         if !service.spec.parameters.is_empty() {
-            return Err(Rejection::Precondition(format!(
-                "job {name} has parameters; to run it: wharf job start {name} NAME=VALUE"
-            )));
+            return Err(RejectionKind::RestartWithParameters.advise(
+                state.level(),
+                [&["job", "start", &name.to_string(), "NAME=VALUE"]],
+                |[command]| format!("job {name} has parameters; to run it: {command}"),
+            ));
         }
         let mut events = update_stack_versions(state, [name.stack.clone()]);
         events.push(derive_restart(service, &service.spec));

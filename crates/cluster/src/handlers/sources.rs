@@ -25,8 +25,8 @@ use crate::{
         SourceStack,
     },
     state::{
-        Cleanup, Rejection, State, find_cleanup, list_unrecorded_previews, redaction::redact_blob,
-        sources::redact_source,
+        Cleanup, Rejection, RejectionKind, State, complete_advice, find_cleanup, list_unrecorded_previews,
+        redaction::redact_blob, sources::redact_source,
     },
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -244,10 +244,16 @@ fn set(wanted: &Source) -> Handler<'_> {
 fn check_can_set(state: &State, stored: Option<&Arc<Source>>, wanted: &Source) -> Result<(), Rejection> {
     let name = &*wanted.name;
     if stored.map_or(0, |stored| stored.version) != wanted.version {
-        return Err(Rejection::Conflict(match wanted.version {
-            0 => format!("there is already a source {name}; to change it: wharf source set {name}"),
-            _ => format!("source {name} has changed in the meantime; try again"),
-        }));
+        return Err(match wanted.version {
+            0 => RejectionKind::ExistingSource.advise_as(
+                state.level(),
+                [&["source", "set", name]],
+                |[command]| {
+                    Rejection::Conflict(format!("there is already a source {name}; to change it: {command}"))
+                },
+            ),
+            _ => Rejection::Conflict(format!("source {name} has changed in the meantime; try again")),
+        });
     }
     if let Some(other) = state.find_source_of(name)
         && stored.is_none()
@@ -255,9 +261,10 @@ fn check_can_set(state: &State, stored: Option<&Arc<Source>>, wanted: &Source) -
         return Err(Rejection::Conflict(format!("stack {name} is a preview of source {}", other.name)));
     }
     if stored.is_none() && state.sources().count() >= MAX_SOURCES {
-        return Err(Rejection::Precondition(format!(
-            "there are already {MAX_SOURCES} sources, the largest number; to remove one: wharf source rm"
-        )));
+        let words = complete_advice(state.level(), &["source", "rm", "NAME"]);
+        return Err(RejectionKind::TooManySources.advise(state.level(), [words], |[command]| {
+            format!("there are already {MAX_SOURCES} sources, the largest number; to remove one: {command}")
+        }));
     }
     Ok(())
 }
@@ -270,7 +277,7 @@ fn check_limit_per_user(state: &State, wanted: &Source) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::new(format!(
-        "you already have {MAX_OWN_SOURCES} sources, the largest number; to remove one: wharf source rm"
+        "you already have {MAX_OWN_SOURCES} sources, the largest number; to remove one: wharf source rm NAME"
     )))
 }
 

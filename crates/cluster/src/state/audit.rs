@@ -43,11 +43,11 @@ fn measure(entry: &AuditEntry) -> usize {
 impl AuditLog {
     /// Adds the entry of a command with its outcome.
     pub(super) fn push_outcome(&mut self, at: Timestamp, entry: &AuditEntry, outcome: &Outcome) {
-        let result = match outcome {
+        let result = match outcome.as_ref().map_err(Rejection::plain) {
             Ok(_) => AuditResult::Done,
             Err(Rejection::NotFound(_)) => AuditResult::NotFound,
             Err(Rejection::Conflict(_)) => AuditResult::Conflict,
-            Err(Rejection::Invalid(_) | Rejection::Precondition(_)) => AuditResult::Failed,
+            Err(_) => AuditResult::Failed,
         };
         self.push(at, AuditEntry { result, ..entry.clone() });
     }

@@ -1,11 +1,12 @@
 //! Reasons why a command is rejected. They are stored with the response to its request.
 
+use super::Advice;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use thiserror::Error;
 
 /// Reason why a command was rejected. The text is for the user who sent it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
+#[derive(Clone, Debug, Eq, Serialize, Deserialize, Error)]
 pub enum Rejection {
     /// The object of the command does not exist.
     #[error("{0}")]
@@ -19,6 +20,10 @@ pub enum Rejection {
     /// The command is not possible in the current state.
     #[error("{0}")]
     Precondition(String),
+    /// One of the others, with the commands that its text advises. Only its plain form is stored.
+    #[error("{0}")]
+    #[serde(skip)]
+    Advised(Box<Advice>),
 }
 
 impl Rejection {
@@ -31,12 +36,29 @@ impl Rejection {
         Rejection::NotFound(Absence { message: message.into(), object: None })
     }
 
-    /// Returns the rejection of a stack whose external volume does not exist.
+    /// Returns the rejection without the values of its remedies. Its text still names them.
     #[must_use]
-    pub fn missing_external_volume(name: &str) -> Self {
-        Rejection::Precondition(format!(
-            "external volume {name} does not exist; to create it: wharf volume create {name}"
-        ))
+    pub fn plain(&self) -> &Rejection {
+        self.advice().map_or(self, |advice| &advice.plain)
+    }
+
+    /// Returns the remedies and their cause.
+    #[must_use]
+    pub fn advice(&self) -> Option<&Advice> {
+        if let Rejection::Advised(advice) = self { Some(advice) } else { None }
+    }
+}
+
+/// A stored rejection equals the one that was returned first.
+impl PartialEq for Rejection {
+    fn eq(&self, other: &Self) -> bool {
+        match (self.plain(), other.plain()) {
+            (Rejection::NotFound(one), Rejection::NotFound(other)) => one == other,
+            (Rejection::Conflict(one), Rejection::Conflict(other))
+            | (Rejection::Invalid(one), Rejection::Invalid(other))
+            | (Rejection::Precondition(one), Rejection::Precondition(other)) => one == other,
+            _ => false,
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! original, which still runs if the restore is a drill. So it is *silent* until an admin *activates* it: it
 //! runs its services, but uses none of these.
 
-use super::{Rejection, State};
+use super::{Rejection, RejectionKind, State};
 use crate::model::Service;
 
 /// Command with which an admin activates a restored cluster.
@@ -34,10 +34,14 @@ impl State {
         if !self.is_silent() {
             return Ok(());
         }
-        Err(Rejection::Precondition(format!(
-            "this cluster was restored from a backup, so it does not {action} while its original may still run; \
-             if the original is gone, run: {ACTIVATE_COMMAND} (upgrade the client if it lacks that option)"
-        )))
+        let words = Vec::from_iter(ACTIVATE_COMMAND.split(' ').skip(1));
+        Err(RejectionKind::SilentCluster.advise(self.level(), [words.as_slice()], |[command]| {
+            format!(
+                "this cluster was restored from a backup, so it does not {action} while its original may \
+                 still run; if the original is gone, run: {command} (upgrade the client if it lacks that \
+                 option)"
+            )
+        }))
     }
 
     /// Returns whether a silent cluster has open runs of a job from its backup. The original completes them.

@@ -130,7 +130,7 @@ fn a_container_is_only_created_on_a_node_that_can_run_it() {
     assert!(world.state.service_named(&"run/web".parse().unwrap()).is_none());
     create(&mut world, "web", create_container(|_| {}), second);
     let taken = request(&mut world, "web", create_container(|_| {}), Some(second)).unwrap_err();
-    assert!(matches!(taken, Rejection::Conflict(_)), "{taken:?}");
+    assert!(matches!(taken.plain(), Rejection::Conflict(_)), "{taken:?}");
 }
 
 #[test]

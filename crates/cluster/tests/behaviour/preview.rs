@@ -154,7 +154,7 @@ fn a_preview_does_not_change_the_state_and_rejects_invalid_stacks() {
     assert!(preview(&world.state, &create_stack(&[("web", &replicated("web:2", 9))])).is_ok());
     // A replicated service cannot become global.
     let rejection = preview(&world.state, &create_stack(&[("web", &global("web:1"))]));
-    assert!(matches!(rejection, Err(Rejection::Precondition(_))));
+    assert!(matches!(rejection.unwrap_err().plain(), Rejection::Precondition(_)));
     assert_eq!(world.state, before);
 }
 

@@ -39,7 +39,7 @@ fn a_run_is_placed_on_the_requested_node_if_it_is_eligible() {
     assert_eq!((tasks.len(), tasks[0].node), (1, Some(node)));
     let conflict = start(&mut world, "once", run_spec("web:1"), None).unwrap_err();
     assert!(
-        matches!(&conflict, Rejection::Conflict(message) if message.contains("wharf rm service run/once")),
+        matches!(conflict.plain(), Rejection::Conflict(message) if message.contains("wharf rm service run/once")),
         "{conflict:?}"
     );
     // If the requested node is not eligible, the scheduler selects another node.
@@ -88,7 +88,7 @@ fn the_task_of_a_run_is_never_replaced() {
     // A run cannot be restarted.
     let service = "run/lost".parse().unwrap();
     let rejection = world.request(Command::RestartService { service }).unwrap_err();
-    assert!(matches!(rejection, Rejection::Precondition(_)), "{rejection:?}");
+    assert!(matches!(rejection.plain(), Rejection::Precondition(_)), "{rejection:?}");
 }
 
 #[test]

@@ -117,7 +117,13 @@ fn an_older_disk_waits_for_a_choice_while_its_new_standby_has_no_copy() {
     let (state, now) = (&world.state, world.now);
     let volume = state.volume(DATA).unwrap();
     assert_eq!(state.find_newer_copy(volume).map(|copy| copy.node.id), Some(former));
-    assert!(state.check_copy_choice(volume, writer, "", false, now).unwrap_err().0.contains("older data"));
+    assert!(
+        state
+            .check_copy_choice(volume, writer, "", false, now)
+            .unwrap_err()
+            .to_string()
+            .contains("older data")
+    );
     assert_eq!(state.check_copy_choice(volume, former, &snapshot, false, now), Ok(()));
     world.request(Command::UseVolume { name: DATA.to_owned(), node: writer }).unwrap();
     assert_eq!(find_required_round(&world), None);

@@ -125,7 +125,10 @@ fn the_volumes_of_a_task_fail_over_together_as_the_plan_says() {
 fn a_healthy_writer_is_left_by_a_move_instead_of_a_failover() {
     let (mut world, writer, standby) = start();
     let check = |world: &World, node: NodeId| {
-        world.state.check_failover_needed(world.state.volume(DATA).unwrap(), node).map_err(|error| error.0)
+        world
+            .state
+            .check_failover_needed(world.state.volume(DATA).unwrap(), node)
+            .map_err(|error| error.to_string())
     };
     assert!(check(&world, standby).unwrap_err().contains("wharf volume move shop_data --to"));
     assert_eq!(check(&world, writer), Ok(()));
@@ -300,7 +303,7 @@ fn create_former_copy(epoch: u64) -> VolumeCopy {
 
 pub(crate) fn check_choice(world: &World, node: NodeId, snapshot: &str) -> Result<(), String> {
     let volume = world.state.volume(DATA).unwrap();
-    world.state.check_copy_choice(volume, node, snapshot, false, world.now).map_err(|obstacle| obstacle.0)
+    world.state.check_copy_choice(volume, node, snapshot, false, world.now).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -11,12 +11,12 @@ use super::{
 use crate::{
     access::{Action, Subject, User, find_service_owner},
     event::Event,
-    feasibility::{NodeSubnets, advise_network_creation},
+    feasibility::NodeSubnets,
     handlers::rules::{Handler, Rules},
     ids::TaskId,
     level::Level,
     model::{AuditEntry, NetworkMode, Node, RUN_STACK, Service, Task, TaskState, TaskTemplate},
-    state::{Absence, Rejection, State},
+    state::{Absence, Rejection, RejectionKind, State, complete_advice},
 };
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -61,9 +61,12 @@ pub(crate) fn connect<'a>(
         let connectable = find_connectable_task(state, task)?;
         let ConnectableTask { name, node, service, template, .. } = &connectable;
         let Some(existing) = state.network(network) else {
-            let command = advise_network_creation(state, network);
-let message = format!("there is no network {network}; to create it: {command}");
-            return Err(Rejection::NotFound(Absence::new(message, "network", network)));
+            let words = ["network", "create", network, "--attachable"];
+            let words = complete_advice(state.level(), &words);
+            return Err(RejectionKind::UnknownNetwork.advise_as(state.level(), [words], |[command]| {
+                let message = format!("there is no network {network}; to create it: {command}");
+                Rejection::NotFound(Absence::new(message, "network", network))
+            }));
         };
         // A network that was created at a node's Docker socket accepts only containers that were created
         // there.

@@ -10,24 +10,25 @@
 //! `events`.
 
 use super::{
-    check_attachable, check_name, derive_network_removal, derive_undeclared_network, legacy_addresses,
+    address_pool::AddressPool, check_attachable, check_name, derive_network_removal,
+    derive_undeclared_network, legacy_addresses,
 };
 use crate::{
     event::Event,
-    feasibility::{NodeSubnets, advise_network_creation},
+    feasibility::NodeSubnets,
     handlers::rules::join_service_names,
     ids::ServiceId,
     level::Level,
     model::{
         EndpointMode, INGRESS_NETWORK, MAX_NETWORK_PREFIX, Network, NetworkDriver, NetworkMode, NetworkSpec,
-        NetworkUse, ServiceName, ServiceSpec, StackSpec, Subnet,
+        NetworkUse, RUN_STACK, ServiceName, ServiceSpec, StackSpec, Subnet,
         local_name::{creating_node, may_join},
     },
-    state::{Rejection, State, networks},
+    state::{Rejection, RejectionKind, State, complete_advice, networks},
 };
 use imbl::OrdMap;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
@@ -52,6 +53,8 @@ pub(crate) struct NetworkAllocator<'a> {
     pub(crate) events: Vec<Event>,
     /// Fixed addresses of the stack's services, by network. No other service gets them.
     fixed_addresses: BTreeSet<(String, Ipv4Addr)>,
+    /// Free addresses of the networks that services have joined since the last other event.
+    pools: BTreeMap<Arc<str>, AddressPool>,
 }
 
 impl<'a> NetworkAllocator<'a> {
@@ -61,10 +64,16 @@ impl<'a> NetworkAllocator<'a> {
             networks: state.networks_by_name().clone(),
             events: Vec::new(),
             fixed_addresses: BTreeSet::new(),
+            pools: BTreeMap::new(),
         }
     }
 
     fn add_event(&mut self, event: Event) {
+        self.pools.clear();
+        self.add_event_keeping_pools(event);
+    }
+
+    fn add_event_keeping_pools(&mut self, event: Event) {
         networks::apply_event(&mut self.networks, &event, self.state.now());
         self.events.push(event);
     }
@@ -97,10 +106,13 @@ impl<'a> NetworkAllocator<'a> {
             let existing = self.networks.get(name.as_str()).cloned();
             match existing {
                 None if wanted.external => {
-                    return Err(Rejection::Precondition(format!(
-                        "external network {name} does not exist; to create it: {command}",
-                        command = advise_network_creation(self.state, name)
-                    )));
+                    return Err(RejectionKind::MissingExternalNetwork.advise(
+                        self.state.level(),
+                        [&["network", "create", name]],
+                        |[command]| {
+                            format!("external network {name} does not exist; to create it: {command}")
+                        },
+                    ));
                 }
                 Some(_) if wanted.external => {}
                 None => self.create_network(name, Some(stack.clone()), wanted)?,
@@ -346,17 +358,22 @@ impl<'a> NetworkAllocator<'a> {
         // From feature level 7 on, a service can get an address outside of the range for services if that is
         // full.
         let may_overflow = self.state.level() >= Level::SMALL_NETWORKS && name != INGRESS_NETWORK;
-        let mut address = find_free_address(network, &self.fixed_addresses);
-        if address.is_none() && may_overflow {
-            address = find_spare_address(network, &self.fixed_addresses);
-        }
+        let pool = self
+            .pools
+            .entry(network.name.clone())
+            .or_insert_with(|| AddressPool::new(network, &self.fixed_addresses));
+        let address = pool.take(network, may_overflow);
         let address = address.ok_or_else(|| {
                 Rejection::Precondition(format!(
                     "network {name} ({}) has no free address for service {service}: give it a larger subnet, or none",
                     network.subnet
                 ))
             })?;
-        self.add_event(Event::NetworkJoined { name: network.name.clone(), service: id, address });
+        self.add_event_keeping_pools(Event::NetworkJoined {
+            name: network.name.clone(),
+            service: id,
+            address,
+        });
         Ok(())
     }
 
@@ -463,11 +480,17 @@ impl<'a> NetworkAllocator<'a> {
     ) -> Result<(), Rejection> {
         check_name(name)?;
         let Some(network) = self.networks.get(name) else {
-            return Err(Rejection::Precondition(format!(
-                "service {service} uses network {name}, which does not exist: declare it in the stack, or create it first \
-                 ({command})",
-                command = advise_network_creation(self.state, name)
-            )));
+            let level = self.state.level();
+            let words = ["network", "create", name, "--attachable"];
+            // Other networks accept only the services of stacks.
+            let words =
+                if *service.stack == *RUN_STACK { complete_advice(level, &words) } else { &words[..3] };
+            return Err(RejectionKind::UndeclaredNetwork.advise(level, [words], |[command]| {
+                format!(
+                    "service {service} uses network {name}, which does not exist: declare it in the stack, \
+                     or create it first ({command})"
+                )
+            }));
         };
         check_local_network(self.state, service, name)?;
         let Some(address) = settings.address else { return Ok(()) };
@@ -531,43 +554,4 @@ fn check_cni_settings(name: &str, spec: &NetworkSpec) -> Result<(), Rejection> {
         )));
     }
     Ok(())
-}
-
-/// Returns a free service address: the one after the highest in use, so that released addresses are not
-/// reused at once. Cached DNS responses may still contain them.
-fn find_free_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
-    let all = network.spec.driver.service_subnet(network.subnet);
-    // The first two addresses and the last one are skipped, because they could be mistaken for the network,
-    // gateway and broadcast addresses.
-    let first = all.network_address().to_bits() + 2;
-    let last = all.last_address().to_bits() - 1;
-    let used = list_used_addresses(network, fixed_addresses);
-    let highest = network.services.values().max().map_or(first - 1, |address| address.to_bits());
-    // After the last address, the search continues at the first.
-    let free = (highest + 1..=last).chain(first..last).find(|address| !used.contains(address));
-    free.map(Ipv4Addr::from_bits)
-}
-
-/// Returns an address for a service if the range for services is full: the lowest unused one that is in no
-/// node's part.
-fn find_spare_address(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> Option<Ipv4Addr> {
-    let Network { subnet, spec, .. } = network;
-    // The search begins after this range: the services of an overlay network, or the tasks of a bridge
-    // network.
-    let skipped_range = match spec.driver {
-        NetworkDriver::Overlay => spec.driver.service_subnet(*subnet),
-        NetworkDriver::Bridge => spec.driver.node_subnet(*subnet, 0)?,
-        NetworkDriver::Cni => return None,
-    };
-    let used = list_used_addresses(network, fixed_addresses);
-    let unused = (skipped_range.last_address().to_bits() + 1..subnet.last_address().to_bits())
-        .filter(|address| !used.contains(address));
-    let parts: BTreeSet<Subnet> = network.nodes.values().copied().collect();
-    unused.map(Ipv4Addr::from_bits).find(|address| !parts.iter().any(|part| part.contains(*address)))
-}
-
-fn list_used_addresses(network: &Network, fixed_addresses: &BTreeSet<(String, Ipv4Addr)>) -> BTreeSet<u32> {
-    let fixed =
-        fixed_addresses.iter().filter(|(name, _)| **name == *network.name).map(|(_, address)| address);
-    network.services.values().chain(fixed).map(|address| address.to_bits()).collect()
 }

@@ -17,7 +17,7 @@ use crate::{
     ids::{ServiceId, TaskId, Timestamp},
     level::Level,
     model::{DesiredState, Execution, ExecutionState, Mode, Service, Slot},
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::sync::Arc;
 
@@ -39,9 +39,11 @@ pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
         )));
     }
     if service.spec.active_schedule().is_none() {
-        return Err(Rejection::Precondition(format!(
-            "job {name} is suspended; to resume it: wharf scale {name}=1"
-        )));
+        return Err(RejectionKind::SuspendedJob.advise(
+            state.level(),
+            [&["scale", &format!("{name}=1")]],
+            |[command]| format!("job {name} is suspended; to resume it: {command}"),
+        ));
     }
     Ok(start(state, service, /* due */ None))
 }

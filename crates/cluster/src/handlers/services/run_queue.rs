@@ -22,7 +22,7 @@ use crate::{
         AuditEntry, DesiredState, Execution, ExecutionState, MAX_WAITING_RUNS, Service, ServiceName, Slot,
         Values,
     },
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -35,14 +35,20 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
     };
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let job = find_job(state, name)?;
-        if let Some(mismatch) = explain_mismatch(job, values) {
-            return Err(Rejection::Invalid(mismatch));
-        }
-        if job.executions.iter().filter(|run| run.state == ExecutionState::Waiting).count() >= MAX_WAITING_RUNS {
-            return Err(Rejection::Precondition(format!(
-                "job {name} has {MAX_WAITING_RUNS} waiting runs, which is the limit; try again later, or let more run at once: \
-                 wharf scale {name}=NUMBER"
-            )));
+        check_values(state, job, values)?;
+        if job.executions.iter().filter(|run| run.state == ExecutionState::Waiting).count()
+            >= MAX_WAITING_RUNS
+        {
+            return Err(RejectionKind::FullQueue.advise(
+                state.level(),
+                [&["scale", &format!("{name}=NUMBER")]],
+                |[command]| {
+                    format!(
+                        "job {name} has {MAX_WAITING_RUNS} waiting runs, which is the limit; try again \
+                         later, or let more run at once: {command}"
+                    )
+                },
+            ));
         }
         let values = Arc::new(values.clone());
         let execution =
@@ -89,7 +95,8 @@ pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
             let run = Execution { started: state.now(), since: state.now(), ..run.clone() };
             // The job may have other parameters than at the time of the request, so the values are checked
             // again.
-            if let Some(mismatch) = explain_mismatch(job, &run.values) {
+            if let Err(mismatch) = check_values(state, job, &run.values) {
+                let mismatch = mismatch.to_string();
                 let execution = Execution { state: ExecutionState::Failed, message: mismatch.into(), ..run };
                 events.push(Event::ExecutionRecorded { id, execution });
                 continue;
@@ -118,23 +125,37 @@ pub(crate) fn start_waiting(id: ServiceId) -> Handler<'static> {
 fn find_job<'a>(state: &'a State, name: &ServiceName) -> Result<&'a Arc<Service>, Rejection> {
     let job = find_service(state, name)?;
     if job.spec.parameters.is_empty() {
-        return Err(Rejection::Precondition(format!(
-            "{name} has no parameters; declare them in deploy.x-wharf-parameters, or start it again: wharf restart {name}"
-        )));
+        return Err(RejectionKind::NoParameters.advise(
+            state.level(),
+            [&["restart", &name.to_string()]],
+            |[command]| {
+                format!(
+                    "{name} has no parameters; declare them in deploy.x-wharf-parameters, or start it again: \
+                     {command}"
+                )
+            },
+        ));
     }
     Ok(job)
 }
 
-/// Returns why values do not suit a job. A parameter needs a value unless the job's environment has a
+/// Checks that values suit a job. A parameter needs a value unless the job's environment has a
 /// default. Other variables are refused, because they could change which program runs.
-fn explain_mismatch(job: &Service, values: &Values) -> Option<String> {
+fn check_values(state: &State, job: &Service, values: &Values) -> Result<(), Rejection> {
     let name = &job.name;
     let parameters = &job.spec.parameters;
     if let Some(unknown) = values.keys().find(|given| !parameters.contains(*given)) {
         let known = Vec::from_iter(parameters.iter().map(String::as_str)).join(", ");
-        return Some(format!("job {name} has no parameter {unknown}; its parameters are: {known}"));
+        return Err(Rejection::Invalid(format!(
+            "job {name} has no parameter {unknown}; its parameters are: {known}"
+        )));
     }
     let defaults = &job.spec.template.container.environment;
-    let missing = parameters.iter().find(|key| !values.contains_key(*key) && !defaults.contains_key(*key))?;
-    Some(format!("job {name} needs a value for {missing}: wharf job start {name} {missing}=VALUE"))
+    let missing = parameters.iter().find(|key| !values.contains_key(*key) && !defaults.contains_key(*key));
+    let Some(missing) = missing else { return Ok(()) };
+    Err(RejectionKind::MissingValue.advise_as(
+        state.level(),
+        [&["job", "start", &name.to_string(), &format!("{missing}=VALUE")]],
+        |[command]| Rejection::Invalid(format!("job {name} needs a value for {missing}: {command}")),
+    ))
 }

@@ -19,7 +19,7 @@ use crate::{
         AuditEntry, DesiredState, Mode, RUN_STACK, Service, ServiceName, ServiceSpec, Slot,
         expand::has_placeholder,
     },
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::sync::Arc;
 
@@ -73,9 +73,16 @@ fn create(state: &State, name: &str, spec: &ServiceSpec) -> Result<NewRun, Rejec
         return Err(Rejection::Invalid(format!("the spec of {name} is not a run")));
     }
     if state.service_named(&name).is_some() {
-        return Err(Rejection::Conflict(format!(
-            "there is already a run {name}: choose another name, or delete it with its files (wharf rm service {name})"
-        )));
+        return Err(RejectionKind::ExistingRun.advise_as(
+            state.level(),
+            [&["rm", "service", &name.to_string()]],
+            |[command]| {
+                Rejection::Conflict(format!(
+                    "there is already a run {name}: choose another name, or delete it with its files \
+                     ({command})"
+                ))
+            },
+        ));
     }
     check_settings(state, &name, spec)?;
     let mut spec = spec.clone();
@@ -186,8 +193,12 @@ pub(crate) fn check_not_a_run(service: &Service) -> Result<(), Rejection> {
     if !service.is_run() {
         return Ok(());
     }
-    Err(Rejection::Precondition(format!(
-        "{} is a run, which cannot be changed: delete it with its files (wharf rm service {}) and start another",
-        service.name, service.name
-    )))
+    let name = service.name.to_string();
+    // The name needs no quotes, so all levels have the same text.
+    Err(RejectionKind::ChangedRun.advise(Level::FIRST, [&["rm", "service", &name]], |[command]| {
+        format!(
+            "{name} is a run, which cannot be changed: delete it with its files ({command}) and start \
+             another"
+        )
+    }))
 }

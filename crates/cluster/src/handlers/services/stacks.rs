@@ -22,7 +22,7 @@ use crate::{
     model::{
         AuditEntry, ContainerSpec, FileKind, ReleaseOrigin, Service, ServiceName, ServiceSpec, StackSpec,
     },
-    state::{Rejection, State, volumes},
+    state::{Rejection, RejectionKind, State, complete_advice, volumes},
 };
 use std::sync::Arc;
 
@@ -209,10 +209,17 @@ fn check_allowed_sources(state: &State, service: &Service, wanted: &ServiceSpec)
     });
     match limited.filter_map(|task| state.node(task.node?)).find(|node| !node.description.limits_sources) {
         None => Ok(()),
-        Some(node) => Err(Rejection::Precondition(format!(
-            "service {} has a task on {}, whose agent is too old for x-wharf-allow: run wharf upgrade, or drain that node",
-            service.name, node.name
-        ))),
+        Some(node) => Err(RejectionKind::OldAgent.advise(
+            state.level(),
+            [complete_advice(state.level(), &["upgrade", "--from=DIR"])],
+            |[command]| {
+                format!(
+                    "service {} has a task on {}, whose agent is too old for x-wharf-allow: run {command}, or \
+                     drain that node",
+                    service.name, node.name
+                )
+            },
+        )),
     }
 }
 

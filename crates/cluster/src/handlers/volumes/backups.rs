@@ -11,7 +11,7 @@ use crate::{
         BackupPolicy, BackupResult, FileKind, Mode, RepositoryCheck, StackSpec, UnfinishedWork, Volume,
         VolumeSpec, expand::has_placeholder, find_pattern_policy,
     },
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::sync::Arc;
 
@@ -89,10 +89,13 @@ pub(super) fn check_policy(
         )));
     }
     if policy.uses_cluster_repository() && state.cluster_repository().is_none() {
-        return Err(Rejection::Precondition(format!(
-            "the backups of volume {name} have no repository: add one to x-wharf-backup, or give the cluster one \
-             ({SET_REPOSITORY_COMMAND})"
-        )));
+        let words = Vec::from_iter(SET_REPOSITORY_COMMAND.split(' ').skip(1));
+        return Err(RejectionKind::NoRepository.advise(state.level(), [words.as_slice()], |[command]| {
+            format!(
+                "the backups of volume {name} have no repository: add one to x-wharf-backup, or give the \
+                 cluster one ({command})"
+            )
+        }));
     }
     // The stack must declare the secret. It creates the secret itself, unless the secret is external.
     let is_available = |secret: &String| {
@@ -102,10 +105,16 @@ pub(super) fn check_policy(
     };
     match policy.secrets.values().find(|secret| !is_available(secret)) {
         None => Ok(()),
-        Some(secret) => Err(Rejection::Precondition(format!(
-            "the backups of volume {name} need secret {secret}, which does not exist; to create it: wharf secret \
-             create {secret} FILE"
-        ))),
+        Some(secret) => Err(RejectionKind::MissingBackupSecret.advise(
+            state.level(),
+            [&["secret", "create", secret, "FILE"]],
+            |[command]| {
+                format!(
+                    "the backups of volume {name} need secret {secret}, which does not exist; to create it: \
+                     {command}"
+                )
+            },
+        )),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     handlers::rules::{Handler, Rules},
     level::Level,
     model::{CsiSpec, CsiVolume, FileKind, StackSpec, Volume, VolumeSpec},
-    state::{Rejection, State},
+    state::{Rejection, RejectionKind, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -86,7 +86,11 @@ pub(super) fn check_declaration(
     };
     if let Some(secret) = wanted.csi.iter().flat_map(|spec| spec.secrets.values()).find(|name| !exists(name))
     {
-        return reject(format!("needs secret {secret}; to create it: wharf secret create {secret} FILE"));
+        return Err(RejectionKind::MissingDriverSecret.advise(
+            state.level(),
+            [&["secret", "create", secret, "FILE"]],
+            |[command]| format!("volume {name} needs secret {secret}; to create it: {command}"),
+        ));
     }
     let Some(volume) = state.volume(name) else { return Ok(()) };
     let is_created = match &volume.csi {
@@ -113,8 +117,15 @@ pub(super) fn check_declaration(
     let becomes_csi_volume = volume.csi.is_none() && volume.spec.csi.is_none() && wanted.csi.is_some();
     let changes_created_volume = is_created && (old != new || becomes_csi_volume);
     if !wanted.external && (changes_id || changes_created_volume) {
-        return reject(format!(
-            "exists with another x-cluster-spec: choose another name, or delete it with its data (wharf volume rm {name})"
+        return Err(RejectionKind::OtherClusterSpec.advise(
+            state.level(),
+            [&["volume", "rm", name]],
+            |[command]| {
+                format!(
+                    "volume {name} exists with another x-cluster-spec: choose another name, or delete it \
+                     with its data ({command})"
+                )
+            },
         ));
     }
     Ok(())

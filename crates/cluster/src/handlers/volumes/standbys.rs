@@ -36,7 +36,7 @@ use crate::{
         StandbyChange, StandbyOrder, StandbyPhase, StandbyStep, Volume, VolumeSpec,
         format_kept_snapshot_name,
     },
-    state::{Rejection, State, volumes::standby_units::Unit},
+    state::{Rejection, RejectionKind, State, volumes::standby_units::Unit},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -327,11 +327,18 @@ pub(super) fn check_key_removal(
         return Ok(());
     }
     let (name, standby) = (&volume.name, &standby.name);
-    Err(Rejection::Precondition(format!(
-        "volume {name} needs x-wharf-standby while its writer {} is lost; keep the key until that node is back, or \
-         {standby} has taken over; to take over now, without the last writes: wharf volume use {name} --node {standby}",
-        volume.data.find_home_name(writer).map(ToString::to_string).unwrap_or_default()
-    )))
+    Err(RejectionKind::NeededStandbyKey.advise(
+        state.level(),
+        [&["volume", "use", name, "--node", standby]],
+        |[command]| {
+            format!(
+                "volume {name} needs x-wharf-standby while its writer {} is lost; keep the key until that \
+                 node is back, or {standby} has taken over; to take over now, without the last writes: \
+                 {command}",
+                volume.data.find_home_name(writer).map(ToString::to_string).unwrap_or_default()
+            )
+        },
+    ))
 }
 
 /// Handles a user's choice of a writer that has lost the data of a volume: the volume starts empty there.
@@ -369,10 +376,16 @@ pub(super) fn check_no_waiting_copy(state: &State, volume: &Volume) -> Result<()
     let Some(node) = record.and_then(|record| state.node(record.order.standby?)) else { return Ok(()) };
     let name = &volume.name;
     let standby = &node.name;
-    Err(Rejection::Precondition(format!(
-        "the standby {standby} has a copy of volume {name}; use that copy first: wharf volume use {name} \
-         --node {standby}; if that node is lost: wharf node rm {standby}"
-    )))
+    Err(RejectionKind::WaitingCopy.advise(
+        state.level(),
+        [&["volume", "use", name, "--node", standby], &["node", "rm", standby]],
+        |[use_command, remove_command]| {
+            format!(
+                "the standby {standby} has a copy of volume {name}; use that copy first: {use_command}; if \
+                 that node is lost: {remove_command}"
+            )
+        },
+    ))
 }
 
 /// Returns the events that delete the copies of a volume on its standby and its former nodes. Only this

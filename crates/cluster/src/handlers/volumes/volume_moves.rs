@@ -20,7 +20,7 @@ use crate::{
     ids::NodeId,
     level::Level,
     model::{AuditEntry, DesiredState, Node, NodeState, Slot, Volume, VolumeMove},
-    state::{Rejection, State, volumes::check_users_start_again},
+    state::{Rejection, RejectionKind, State, volumes::check_users_start_again},
 };
 use std::sync::Arc;
 
@@ -80,18 +80,30 @@ pub(crate) fn check_movable<'a>(
         return reject("is the same on every node".to_owned());
     }
     if !volume.spec.driver.is_empty() {
-        return reject(format!(
-            "belongs to the plugin {}; if that has the same data on {1}, stop the volume's services and run: wharf \
-             volume use {name} --node {1}",
-            volume.spec.driver, to.name
+        return Err(RejectionKind::MovedPluginVolume.advise(
+            state.level(),
+            [&["volume", "use", name, "--node", &to.name]],
+            |[command]| {
+                format!(
+                    "volume {name} belongs to the plugin {}; if that has the same data on {}, stop the \
+                     volume's services and run: {command}",
+                    volume.spec.driver, to.name
+                )
+            },
         ));
     }
     // The volume mounts an existing directory of its node in place.
     if volume.find_origin().is_some() {
-        return reject(format!(
-            "is a directory that its node has had before; copy it to the same path on {0}, stop its services, and run: wharf \
-             volume use {name} --node {0}",
-            to.name
+        return Err(RejectionKind::MovedDirectory.advise(
+            state.level(),
+            [&["volume", "use", name, "--node", &to.name]],
+            |[command]| {
+                format!(
+                    "volume {name} is a directory that its node has had before; copy it to the same path on \
+                     {}, stop its services, and run: {command}",
+                    to.name
+                )
+            },
         ));
     }
     if !volume.spec.is_directory() {
@@ -118,10 +130,19 @@ pub(crate) fn check_movable<'a>(
     if to.volumes.has_data_of(name) {
         let is_advised = state.level() >= Level::CLIENT_UPGRADE_ADVICE;
         let upgrade = if is_advised { " (upgrade the client if it lacks that option)" } else { "" };
-        return reject(format!(
-            "already has other data on {}; to delete that: wharf volume rm {name} --node {}; to use it instead: wharf \
-             volume use {name} --node {} --force{upgrade}",
-            to.name, to.name, to.name
+        return Err(RejectionKind::OtherDataOnTarget.advise(
+            state.level(),
+            [
+                &["volume", "rm", name, "--node", &to.name],
+                &["volume", "use", name, "--node", &to.name, "--force"],
+            ],
+            |[remove_command, use_command]| {
+                format!(
+                    "volume {name} already has other data on {}; to delete that: {remove_command}; to use it \
+                     instead: {use_command}{upgrade}",
+                    to.name
+                )
+            },
         ));
     }
     Ok(Some(from))
@@ -143,10 +164,16 @@ fn find_node_with_data<'a>(state: &'a State, volume: &'a Volume) -> Result<Optio
     };
     if nodes.len() > 1 {
         let nodes: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name.as_str()).collect();
-        return Err(Rejection::Precondition(format!(
-            "volume {name} has different data on each of {}; to choose one: wharf volume use {name} --node NODE",
-            nodes.join(", ")
-        )));
+        return Err(RejectionKind::SplitData.advise(
+            state.level(),
+            [&["volume", "use", name, "--node", "NODE"]],
+            |[command]| {
+                format!(
+                    "volume {name} has different data on each of {}; to choose one: {command}",
+                    nodes.join(", ")
+                )
+            },
+        ));
     }
     Ok(nodes.first().copied())
 }

@@ -12,12 +12,12 @@ use crate::{
     model::{CopyRole, Node, NodeState, StandbyPhase, Volume},
     planted_bugs::{self, Bug},
     state::{
-        State,
+        Rejection, RejectionKind, State,
         domain::{change, get_mut},
     },
 };
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
-use wharf_units::text::quote_word;
+use wharf_units::CommandLine;
 
 /// Largest number of copies that a message names.
 const MAX_NAMED_COPIES: usize = 5;
@@ -58,8 +58,16 @@ impl KnownCopy<'_> {
     /// Returns the command that starts the volume `name` from this copy.
     #[must_use]
     pub fn format_command(&self, name: &str) -> String {
-        let command = format!("wharf volume use {name} --node {}", quote_word(&self.node.name));
-        if self.snapshot.is_empty() { command } else { format!("{command} --snapshot {}", self.snapshot) }
+        CommandLine::wharf(self.list_arguments(name)).to_string()
+    }
+
+    /// Returns the arguments of that command.
+    pub(crate) fn list_arguments<'b>(&'b self, name: &'b str) -> Vec<&'b str> {
+        let mut arguments = vec!["volume", "use", name, "--node", &self.node.name];
+        if !self.snapshot.is_empty() {
+            arguments.extend(["--snapshot", self.snapshot]);
+        }
+        arguments
     }
 
     /// Returns whether this is what its node has in the volume's own directory.
@@ -268,7 +276,7 @@ impl State {
     ///
     /// # Errors
     /// With the command that loses nothing.
-    pub fn check_failover_needed(&self, volume: &Volume, node: NodeId) -> Result<(), Obstacle> {
+    pub fn check_failover_needed(&self, volume: &Volume, node: NodeId) -> Result<(), Rejection> {
         let Some(record) = volume.standby.as_deref() else { return Ok(()) };
         let order = &record.order;
         let would_begin =
@@ -283,12 +291,15 @@ impl State {
             return Ok(());
         }
         let name = &volume.name;
-        Err(Obstacle(format!(
-            "volume {name} would fail over and lose its last writes, although {} is ready; to lose nothing: \
-             wharf volume move {name} --to {}; to fail over nevertheless, add --force (upgrade the client if it lacks that option)",
-            self.node_name(order.writer),
-            quote_word(&self.node_name(node))
-        )))
+        let (writer, standby) = (self.node_name(order.writer), self.node_name(node));
+        let remedy = ["volume", "move", name, "--to", &standby];
+        Err(RejectionKind::NeedlessFailover.advise(self.level(), [&remedy], |[command]| {
+            format!(
+                "volume {name} would fail over and lose its last writes, although {writer} is ready; to lose \
+                 nothing: {command}; to fail over nevertheless, add --force (upgrade the client if it lacks \
+                 that option)"
+            )
+        }))
     }
 
     /// Checks a person's choice to start a volume with the data on `node`, or with its `snapshot`. With
@@ -303,7 +314,7 @@ impl State {
         snapshot: &str,
         is_forced: bool,
         now: Timestamp,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), Rejection> {
         // The data of other volumes is outside of the agents' directories, where they do not see it.
         if !volume.spec.is_directory() || volume.find_origin().is_some() {
             return Ok(());
@@ -317,9 +328,9 @@ impl State {
         let chosen = chosen.or_else(|| matching().next());
         // Without a takeover, the node would not use its copy, and would start empty.
         if chosen.is_some_and(|copy| copy.role == CopyRole::Standby) && !takes_over {
-            self.check_writer_known(volume)?;
+            self.check_writer_known(volume).map_err(|obstacle| Rejection::Precondition(obstacle.0))?;
             let node = self.node_name(node);
-            return Err(Obstacle(format!(
+            return Err(Rejection::Precondition(format!(
                 "{node} is still putting its copy of {name} aside; try again later"
             )));
         }
@@ -341,14 +352,15 @@ impl State {
             None if snapshot.is_empty() => format!("start empty on {}", self.node_name(node)),
             None => format!("need the snapshot {snapshot}, which {} has not reported", self.node_name(node)),
         };
-        let advice = match best.role {
-            CopyRole::Live => String::new(),
-            _ => format!("; to use the best copy: {command}", command = best.format_command(name)),
-        };
-        Err(Obstacle(format!(
-            "volume {name} would {start}, although there is better data on {better}{advice}; to go on \
-             nevertheless, add --force (upgrade the client if it lacks that option)"
-        )))
+        let cause = format!("volume {name} would {start}, although there is better data on {better}");
+        let force = "to go on nevertheless, add --force (upgrade the client if it lacks that option)";
+        if best.role == CopyRole::Live {
+            return Err(Rejection::Precondition(format!("{cause}; {force}")));
+        }
+        let remedy = best.list_arguments(name);
+        Err(RejectionKind::BetterCopy.advise(self.level(), [remedy.as_slice()], |[command]| {
+            format!("{cause}; to use the best copy: {command}; {force}")
+        }))
     }
 
     /// Checks that no copy may be better than the `chosen` data, although none is known to be.
@@ -358,7 +370,7 @@ impl State {
         chosen: &KnownCopy<'_>,
         copies: &[KnownCopy<'_>],
         now: Timestamp,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), Rejection> {
         let name = &volume.name;
         let is_recovered = volume.standby_history.expects_data;
         let mut rivals = copies.iter().filter(|copy| self.is_credible_about_copies(copy.node, volume));
@@ -367,7 +379,7 @@ impl State {
             let resumes = volume.find_ended_order().is_some() && self.check_writer_known(volume).is_ok();
             let standby = rivals.find(|copy| copy.role == CopyRole::Standby && copy.epoch == chosen.epoch);
             let Some(standby) = standby.filter(|_| resumes) else { return Ok(()) };
-            return Err(Obstacle(format!(
+            return Err(Rejection::Precondition(format!(
                 "volume {name} goes on by itself when {} has compared its data with the copy on {}; to skip \
                  that, add --force (upgrade the client if it lacks that option)",
                 chosen.node.name,
@@ -383,7 +395,7 @@ impl State {
                 || (copy.role != CopyRole::Snapshot && chosen.epoch == 0 && copy.epoch > 0)
         });
         let Some(rival) = rival else { return Ok(()) };
-        Err(Obstacle(format!(
+        Err(Rejection::Precondition(format!(
             "volume {name} would start with the other data on {}, which may be older than the data on {}; both \
              are kept; to go on, add --force (upgrade the client if it lacks that option)",
             chosen.describe(now),

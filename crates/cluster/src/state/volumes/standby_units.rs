@@ -17,7 +17,7 @@ use crate::{
         Availability, DirectoryEvidence, Node, NodeState, Service, Slot, Standby, StandbyChange,
         StandbyPhase, StandbyStep, TRUST_LABEL, Volume, expand::has_placeholder,
     },
-    state::{Candidate, Rejection, State, check_placement_rules},
+    state::{Candidate, Rejection, RejectionKind, State, check_placement_rules},
 };
 use std::collections::BTreeMap;
 
@@ -394,12 +394,15 @@ pub(crate) fn check_arbiter_removal(state: &State, node: &Node) -> Result<(), Re
             (unit.find_absent_writer(state), standby, unit.volumes.first())
         {
             let (arbiter, writer) = (&node.name, &writer.name);
-            return Err(Rejection::Precondition(format!(
-                "node {arbiter} renews the lease with which {writer} writes to volume {}; both may only be cut off, \
-                 so {} could become a second writer; bring one of them back; if {writer} is switched off for good, \
-                 remove it first: wharf node rm {writer}",
-                volume.name, standby.name
-            )));
+            let kind = RejectionKind::NeededArbiter;
+            return Err(kind.advise(state.level(), [&["node", "rm", writer]], |[command]| {
+                format!(
+                    "node {arbiter} renews the lease with which {writer} writes to volume {}; both may only \
+                     be cut off, so {} could become a second writer; bring one of them back; if {writer} is \
+                     switched off for good, remove it first: {command}",
+                    volume.name, standby.name
+                )
+            }));
         }
     }
     Ok(())

@@ -307,8 +307,8 @@ impl Cluster {
             self.state.node_name(node)
         ));
         let Some(volume) = self.state.volume(name) else { return false };
-        if let Err(obstacle) = self.state.check_copy_choice(volume, node, snapshot, is_forced, self.now()) {
-            self.note(&format!("  refused: {}", obstacle.0));
+        if let Err(refusal) = self.state.check_copy_choice(volume, node, snapshot, is_forced, self.now()) {
+            self.note(&format!("  refused: {refusal}"));
             self.coverage.refusals += 1;
             return false;
         }
