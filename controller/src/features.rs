@@ -20,7 +20,7 @@ pub(crate) mod registry_lookup;
 pub(crate) mod registry_replicas;
 pub(crate) mod scaling;
 pub(crate) mod sources;
-mod standbys;
+pub(crate) mod standbys;
 pub(crate) mod volume_jobs;
 
 use crate::leader::Features;

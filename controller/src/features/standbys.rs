@@ -27,14 +27,17 @@ use tonic::{Status, Streaming};
 
 use crate::{
     core::{Core, Extension, propose::WriteError},
-    leader::{Feature, Loops, dispatcher::Sessions},
+    leader::{
+        Feature, Loops,
+        dispatcher::{Sessions, require_sessions},
+    },
 };
 use wharf_cluster::{
     command::Command,
     handlers::derive_events,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{StandbyChange, StandbyPhase},
+    model::{NodeState, StandbyChange, StandbyPhase},
     standby::{
         FENCE_TIME, Leftover, Planner, Unit, grants_lease, is_home, judge_leftover, list_safe_ancestors,
         may_be_last_copy, must_release_writer, stays_plain,
@@ -57,6 +60,8 @@ const COPY_REPORT_TIME: Duration = Duration::from_secs(3);
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the next progress message while a standby pulls an image.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
+/// Longest wait for a sign of life of a writer, which asks for its orders twice a second.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Hooks;
 
@@ -117,6 +122,35 @@ impl NodeStandbys {
             ..v1::StandbyOrder::from(order)
         }
     }
+}
+
+/// Fails if `node` is the arbiter of a writer that counts as ready, but does not answer now. The state refuses
+/// the removal of that node only once the writer counts as down.
+pub(crate) async fn check_arbiter_removal(core: &Core, node: NodeId) -> Result<(), Status> {
+    let state = core.published.state();
+    let units = state.list_standby_units().into_iter().filter(|unit| unit.find_arbiter(&state) == Some(node));
+    let writers: BTreeSet<NodeId> = units.map(|unit| unit.record.order.writer).collect();
+    for writer in writers {
+        if state.node(writer).is_none_or(|writer| writer.status.state != NodeState::Ready) {
+            continue;
+        }
+        let sessions = require_sessions(core)?;
+        let asked = sessions.started.elapsed();
+        let has_answered =
+            || sessions.extension::<NodeStandbys>().planner.lock().has_request_since(writer, asked);
+        while !has_answered() {
+            if sessions.started.elapsed() > asked + WRITER_TIMEOUT {
+                let (arbiter, writer) = (state.node_name(node), state.node_name(writer));
+                return Err(Status::failed_precondition(format!(
+                    "node {arbiter} renews the lease of {writer}, which does not answer; both may only be cut off, so \
+                     a standby could become a second writer; bring {writer} back; if it is switched off for good, \
+                     remove it first: wharf node rm {writer} --force"
+                )));
+            }
+            sleep(TAKEOVER_INTERVAL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Takes the reports of a node, and returns its orders.

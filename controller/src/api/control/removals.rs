@@ -78,6 +78,7 @@ pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Resu
             return Err(Status::failed_precondition(describe_refusal(&name, &losses, call.proposer.now())));
         }
     }
+    crate::features::standbys::check_arbiter_removal(&call.core, node).await?;
     write(call, &request_id, Command::RemoveNode { node, force }).await
 }
 

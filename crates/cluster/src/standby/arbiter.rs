@@ -8,8 +8,9 @@
 //! 2. A takeover waits for a *dismissed* arbiter until the writer has stored an order without it.
 //! 3. A new epoch has no arbiter. Its first round follows all requests to the previous one (rule 4 there).
 //!
-//! No takeover waits for a node that a person has removed from the cluster. So an arbiter cannot be removed
-//! while the writer is away: both may only be cut off, and go on together.
+//! A node that was removed from the cluster learns of no takeover. So an arbiter cannot be removed while the
+//! writer is away: both may only be cut off, and go on together. If the writer goes away before it has learnt
+//! of the removal, no takeover begins.
 
 use super::{FENCE_TIME, Report, Unit, grants_lease, limits::loses_quorum, must_release_writer};
 use crate::{
@@ -95,6 +96,13 @@ impl Unit<'_> {
                 node.name,
                 state.node_name(self.record.order.writer)
             ))),
+            None if self.record.arbiter.is_some() && self.find_absent_writer(state).is_some() => {
+                let writer = state.node_name(self.record.order.writer);
+                Err(Obstacle(format!(
+                    "a node that was removed may still renew the lease of {writer} (start it; if {writer} is \
+                     switched off for good: wharf node rm {writer})"
+                )))
+            }
             _ => Ok(()),
         }
     }

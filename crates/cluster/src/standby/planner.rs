@@ -126,6 +126,12 @@ impl Planner {
         *latest = term_age.max(*latest);
     }
 
+    /// Returns whether a node has asked for its orders after this age of the term.
+    #[must_use]
+    pub fn has_request_since(&self, node: NodeId, term_age: Duration) -> bool {
+        self.requests.get(&node).is_some_and(|latest| *latest > term_age)
+    }
+
     /// Records whether the agent of a node can be an arbiter.
     pub fn note_able_arbiter(&mut self, node: NodeId, is_able: bool) {
         self.able_arbiters.insert(node, is_able);
@@ -555,6 +561,14 @@ fn is_handover_due(state: &State, unit: &Unit<'_>) -> bool {
         task.is_wanted() && service.is_some_and(|service| service.writes_data(task.template_version))
     });
     !has_writing_task && unit.check_handover(state).is_ok()
+}
+
+/// Returns whether a volume is about to have its standby as its writer, by a handover.
+pub(crate) fn is_being_handed_over(state: &State, volume: &Volume) -> bool {
+    let unit = volume.standby.as_ref().and_then(|record| state.find_standby_unit(&record.order.unit));
+    unit.is_some_and(|unit| {
+        unit.record.order.phase == StandbyPhase::Handover || is_handover_due(state, &unit)
+    })
 }
 
 /// Returns a new standby, if the unit needs one and a node is suitable.

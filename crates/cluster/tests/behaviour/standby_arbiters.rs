@@ -91,6 +91,22 @@ fn an_arbiter_stays_while_it_and_the_writer_may_only_be_cut_off() {
 }
 
 #[test]
+fn no_takeover_begins_while_the_writer_may_not_know_that_its_arbiter_was_removed() {
+    let (mut world, [writer, standby, arbiter]) = start_with_arbiter();
+    world.request(Command::RemoveNode { node: arbiter, force: true }).unwrap();
+    world.lose_node(writer);
+    (0..3).for_each(|_| lead(&mut world, Duration::ZERO));
+    assert_eq!(read_record(&world).order.writer, writer);
+    let take_over = || Command::UseVolume { name: DATA.to_owned(), node: standby };
+    let refusal = world.request(take_over()).unwrap_err().to_string();
+    assert!(refusal.contains(&format!("wharf node rm {}", world.state.node_name(writer))), "{refusal}");
+    world.request(Command::RemoveNode { node: writer, force: true }).unwrap();
+    world.request(take_over()).unwrap();
+    (0..2).for_each(|_| decide(&mut world, None, &[standby]));
+    assert_eq!(read_record(&world).order.writer, standby);
+}
+
+#[test]
 fn the_key_of_a_standby_cannot_be_removed_at_the_cost_of_the_failover() {
     let apply = |copied: &[&str]| Command::ApplyStack { spec: create_stack(copied), expected_version: None };
     let (mut world, writer, standby) = start();

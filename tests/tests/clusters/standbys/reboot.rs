@@ -45,3 +45,22 @@ fn a_third_node_lets_a_writer_outlive_the_crash_of_its_standby_and_the_only_cont
     trial.cluster.cut_power(find_index(&standby));
     trial.expect_no_stop(&task, "without the controller and the standby");
 }
+
+#[test]
+fn the_third_node_of_a_lease_is_removed_only_while_the_writer_answers() {
+    let mut trial = Trial::start(3, &[]);
+    trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
+    let read = || trial.wait_for_problem("standby-limited");
+    wait_until("the volume has an arbiter", TIMEOUT, read, |status| status.contains("renews"));
+    let (writer, standby) = trial.wait_for_copy();
+    let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != writer && *node != standby).unwrap();
+    let removal = format!("node rm {third} --force --yes");
+
+    trial.cluster.allow_error("this node was removed from the cluster");
+    let agent = trial.cluster.agent(find_index(&writer)).unwrap();
+    agent.signal(Signal::SIGSTOP);
+    trial.cluster.expect_refusal(&removal, &format!("wharf node rm {writer}"));
+    agent.signal(Signal::SIGCONT);
+    let remove = || trial.cluster.run(&Vec::from_iter(removal.split(' ')));
+    wait_until("the node is removed", TIMEOUT, remove, |output| output.status.success());
+}
