@@ -24,7 +24,7 @@ use crate::{
     watch::{Update, Watch},
 };
 use futures::StreamExt;
-pub use last_change::{find_last_release, recall_state};
+pub use last_change::{find_last_release, find_open_scope, recall_state};
 use monitoring::Monitoring;
 pub use removal::wait_until_removed;
 pub use status::{ServiceStatus, count_reached, is_final};

@@ -65,3 +65,20 @@ fn scaling_beyond_the_nodes_is_a_failure() {
     cluster.script.set_objects(vec![create_stack(vec![create_release(1, "good", "done")]), scaled.into()]);
     cluster.run(&STATUS).expect_failure(1, &["no node matches"]);
 }
+
+#[test]
+fn a_service_is_not_done_while_another_can_take_it_back() {
+    let cluster = Cluster::start(1);
+    let set = |outcome: &str, progress: &str| {
+        let mut release = create_release(1, outcome, "done");
+        let (name, progress) = ("shop/db".to_owned(), progress.to_owned());
+        release.services.push(ReleaseService { name, progress, ..release.services[0].clone() });
+        let objects =
+            [create_stack(vec![release]), create_service(1, 1, 50).into(), service("shop/db", 0, 1)];
+        cluster.script.set_objects(objects.into());
+    };
+    set("open", "started");
+    cluster.run(&["--timeout", "1s", "rollout", "status", "shop/web"]).expect_failure(1, &["after 1s"]);
+    set("failed", "failed");
+    cluster.run(&STATUS).expect_success();
+}

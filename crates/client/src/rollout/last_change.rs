@@ -1,7 +1,7 @@
 //! Finds the last change of a service, so that a later command gives the verdict that the command which made
 //! it would have given.
 
-use super::{StateBeforeChange, record_state, request_verdicts};
+use super::{Scope, StateBeforeChange, list_stack_services, record_state, request_verdicts};
 use crate::{Client, Result};
 use std::collections::BTreeSet;
 use wharf_cluster::model::ReleaseOutcome;
@@ -29,6 +29,25 @@ pub async fn recall_state(client: &Client, service: &Service) -> Result<StateBef
         }
     }
     Ok(before)
+}
+
+/// Returns all services of the last release of a service, if that is open and has others. Until they work,
+/// the failure of one can take back all.
+///
+/// # Errors
+/// If a request fails.
+pub async fn find_open_scope(client: &Client, service: &Service) -> Result<Option<Scope>> {
+    let stacks: Vec<Stack> = client.list(&request_verdicts(&service.stack)).await?;
+    let last = stacks.first().and_then(|stack| find_last_release(&stack.releases, &service.name));
+    let Some(release) = last.filter(|release| release.outcome() == Some(ReleaseOutcome::Open)) else {
+        return Ok(None);
+    };
+    let changed = BTreeSet::from_iter(release.services.iter().map(|change| &change.name));
+    let services = list_stack_services(client, &service.stack).await?.into_iter();
+    let names =
+        services.filter(|other| !other.removing && changed.contains(&other.name)).map(|other| other.name);
+    let names = Vec::from_iter(names);
+    Ok((names.len() > 1).then_some(Scope::Services(names)))
 }
 
 /// Returns the last release that has changed a service. A rollback by the cluster belongs to the release that

@@ -24,11 +24,11 @@ use crate::{
 use std::{
     collections::BTreeMap,
     io::{Write, stdout},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use wharf_client::{
     release_changes::{Builds, describe_images, fetch_builds, find_moved_digests},
-    rollout::{find_last_release, recall_state},
+    rollout::{find_last_release, find_open_scope, recall_state},
 };
 use wharf_cluster::{
     diff::Disclosure,
@@ -140,6 +140,18 @@ async fn show_status(client: &Client, name: String, now: bool, wait_timeout: Dur
         return Ok(());
     }
     let before = recall_state(client, &service).await?.for_rollback(is_rollback);
+    if let Some(scope) = find_open_scope(client, &service).await? {
+        let started = Instant::now();
+        let Err(failure) = follow::wait_until_running(client, &scope, &before, wait_timeout).await else {
+            return Ok(());
+        };
+        // The failure of another service only counts if it takes this one back.
+        let left = wait_timeout.saturating_sub(started.elapsed());
+        if left.is_zero() || get_service(client, &name).await.is_err() {
+            return Err(failure);
+        }
+        return follow::wait_until_running(client, &Scope::Services(vec![name]), &before, left).await;
+    }
     follow::wait_until_running(client, &Scope::Services(vec![name]), &before, wait_timeout).await
 }
 
