@@ -48,7 +48,7 @@ fn a_third_node_lets_a_writer_outlive_the_crash_of_its_standby_and_the_only_cont
 
 #[test]
 fn the_third_node_of_a_lease_is_removed_only_while_the_writer_answers() {
-    let mut trial = Trial::start(3, &[]);
+    let trial = Trial::start(3, &[]);
     trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
     let read = || trial.wait_for_problem("standby-limited");
     wait_until("the volume has an arbiter", TIMEOUT, read, |status| status.contains("renews"));
