@@ -41,7 +41,7 @@ use tokio::time::{timeout, timeout_at};
 pub use verdict::describe_reason;
 use verdict::{EarlierReleases, Verdicts, is_pending, list_failed};
 use wharf_cluster::model::{ReleaseOutcome, RolloutState, TaskState};
-use wharf_proto::v1::{GetRequest, Kind, Object, Release, Service, Stack, StackSpec, Task, object};
+use wharf_proto::v1::{GetRequest, Kind, Object, Release, Rollout, Service, Stack, StackSpec, Task, object};
 
 /// Maximum number of watch updates that are processed together.
 const MAX_BATCH: usize = 1024;
@@ -457,8 +457,17 @@ impl RolloutWatcher<'_> {
         let verdicts = self.list_verdicts(self.stacks.values());
         for service in self.services.values() {
             let tasks = by_service.remove(service.name.as_str()).unwrap_or_default();
-            let service = self.before.without_old_rollout(service);
+            let is_paused = service.rollout.as_ref().and_then(Rollout::state) == Some(RolloutState::Paused);
+            let mut service = self.before.without_old_rollout(service);
             let change = verdicts.find_change(&service.name);
+            // Scaling during an earlier pause asks only for a number. New replicas get the last good version.
+            if is_paused
+                && service.rollout.is_none()
+                && change.is_none()
+                && matches!(self.scope, Scope::Services(_))
+            {
+                service.up_to_date = service.running;
+            }
             // `has_runs` means a job that runs by a schedule or on request.
             let mut status = if service.has_runs() && !service.removing {
                 let last_run_before_change = self.before.runs.get(&service.name).copied().unwrap_or(0);

@@ -4,7 +4,7 @@
 use crate::support::{Cluster, service};
 use wharf_proto::{
     kinds::FromObject,
-    v1::{Object, Release, ReleaseService, Service, Stack},
+    v1::{Object, Release, ReleaseService, Rollout, Scaling, ScalingChange, Service, Stack},
 };
 
 const STATUS: [&str; 5] = ["--timeout", "20s", "rollout", "status", "shop/web"];
@@ -53,7 +53,26 @@ fn a_rollback_is_a_failure_until_the_service_is_changed_again() {
     cluster.run(&STATUS).expect_failure(1, &["release 1 is rolled back"]);
     cluster.script.set_objects(vec![stack.clone()]);
     cluster.run(&STATUS).expect_failure(1, &["release 1 is rolled back, which has removed shop/web"]);
-    cluster.script.set_objects(vec![stack, create_service(2, 2, 200).into()]);
+    let changes = vec![ScalingChange { at: 200, ..ScalingChange::default() }];
+    let scaling = Some(Box::new(Scaling { changes, ..Scaling::default() }));
+    cluster.script.set_objects(vec![stack.clone(), Service { scaling, ..create_service(2, 2, 200) }.into()]);
+    cluster.run(&STATUS).expect_failure(1, &["release 1 is rolled back"]);
+    cluster.script.set_objects(vec![stack.clone(), create_service(2, 2, 200).into()]);
+    cluster.run(&STATUS).expect_success();
+    // The user has applied the earlier file again, which changes nothing.
+    let rollout = Some(Rollout { state: "rolled back".to_owned(), accepted: true, ..Rollout::default() });
+    cluster.script.set_objects(vec![stack, Service { rollout, ..create_service(1, 1, 100) }.into()]);
+    cluster.run(&STATUS).expect_success();
+}
+
+#[test]
+fn scaling_during_a_pause_succeeds_with_the_last_good_version() {
+    let cluster = Cluster::start(1);
+    let rollout = Some(Rollout { state: "paused".to_owned(), ..Rollout::default() });
+    let scaled = Service { rollout, up_to_date: 0, ..create_service(2, 2, 200) };
+    cluster
+        .script
+        .set_objects(vec![create_stack(vec![create_release(1, "failed", "failed")]), scaled.into()]);
     cluster.run(&STATUS).expect_success();
 }
 

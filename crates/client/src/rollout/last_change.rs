@@ -64,9 +64,15 @@ pub fn find_last_release<'a>(releases: &'a [Release], service: &str) -> Option<&
     own().find(is_taken_back).or(Some(last))
 }
 
-/// Returns whether a service has changed after the verdict on a release, and after its rollback.
+/// Returns whether a user has given another command for a service after the verdict on a release, and after
+/// its rollback. That may be an `apply` of the version to which the service has returned.
 fn has_changed_after(service: &Service, release: &Release, releases: &[Release]) -> bool {
     let rollback = releases.iter().find(|other| other.number == release.undone_by);
     let last = rollback.unwrap_or(release);
-    last.outcome() != Some(ReleaseOutcome::Open) && service.updated > last.since
+    let is_accepted = rollback.is_some() && service.rollout.as_ref().is_some_and(|rollout| rollout.accepted);
+    // The autoscaler must not hide the failure of a release.
+    let scaled_at =
+        service.scaling.as_ref().and_then(|scaling| scaling.changes.last()).map(|change| change.at);
+    let is_scaled_by_hand = service.updated > last.since && scaled_at != Some(service.updated);
+    last.outcome() != Some(ReleaseOutcome::Open) && (is_accepted || is_scaled_by_hand)
 }
