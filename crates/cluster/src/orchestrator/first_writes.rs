@@ -5,6 +5,7 @@
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
+    feasibility::{Candidate, check_eligibility, check_placement_rules},
     ids::NodeId,
     model::{DesiredState, Slot, Task},
 };
@@ -34,6 +35,28 @@ pub(super) fn delay_start(context: &Context<'_>, task: &Task, changes: &mut Reco
         changes.reconcile_at(context.service.id, context.now.plus(CHECK_INTERVAL));
     }
     leaving.is_some()
+}
+
+/// Returns whether `task` has other writers, and the placement rules of all of them exclude its node and
+/// allow another one. No successor gets that node while one of them stays, so they have to stop together.
+pub(super) fn are_all_misplaced(context: &Context<'_>, task: &Task) -> bool {
+    let state = context.state;
+    let Some(node) = task.node.and_then(|node| state.node(node)) else { return false };
+    if !state.follows_other_writers(task) {
+        return false;
+    }
+    let others = list_other_writers(context, task.slot, task.template_version);
+    let writers = others.into_iter().filter(|other| other.is_wanted()).chain([task]);
+    let candidates: Vec<Candidate<'_>> = writers
+        .filter_map(|writer| {
+            let service = state.service(writer.service)?;
+            Some(Candidate { template: &service.spec.template, service: service.id, slot: writer.slot })
+        })
+        .collect();
+    candidates.iter().all(|candidate| check_placement_rules(*candidate, node).is_err())
+        && state.nodes().any(|other| {
+            candidates.iter().all(|candidate| check_eligibility(state, *candidate, other).is_ok())
+        })
 }
 
 /// Returns whether a lost task must not get its slot back, because its successor has joined a writer that

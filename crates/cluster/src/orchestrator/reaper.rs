@@ -3,7 +3,11 @@
 //! replaced or deleted.
 
 use super::{
-    context::Context, reconciliation::ReconciliationBuilder, restart::MAX_COUNTED_RESTARTS, stop_order,
+    context::{Context, SlotTasks},
+    reconciliation::ReconciliationBuilder,
+    replacement::{self, Prospect},
+    restart::MAX_COUNTED_RESTARTS,
+    stop_order,
 };
 use crate::ids::TaskId;
 use crate::model::{DesiredState, NodeState, Service, Task};
@@ -24,6 +28,12 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
         needed.extend(select_tasks_with_data(&history));
         // The tasks are sorted from the oldest to the newest, so the newest `max_kept` stay.
         let oldest = &history[..history.len().saturating_sub(max_kept)];
+        if !oldest.is_empty() {
+            let is_surplus =
+                |task: &Task| oldest.iter().any(|old| old.id == task.id) && !needed.contains(&task.id);
+            let of_replacement = select_tasks_of_replacement(context, &slot, is_surplus, changes);
+            needed.extend(of_replacement);
+        }
         let surplus = oldest.iter().copied().filter(|task| !needed.contains(&task.id));
         for task in removed.into_iter().chain(surplus) {
             if !wait_for_naming(context, task, changes) {
@@ -34,6 +44,24 @@ pub(super) fn delete_ended_tasks(context: &Context<'_>, changes: &mut Reconcilia
             orphan_lost_task(context, task, changes);
         }
     }
+}
+
+/// Returns the tasks that show that a slot uses the budget, and until when. They stay, however many
+/// successors fail.
+fn select_tasks_of_replacement(
+    context: &Context<'_>,
+    slot: &SlotTasks<'_>,
+    is_surplus: impl Fn(&Task) -> bool,
+    changes: &mut ReconciliationBuilder,
+) -> Vec<TaskId> {
+    let Some(open) = replacement::find(context, slot) else { return Vec::new() };
+    if open.prospect == Prospect::Awaited {
+        changes.reconcile_at(context.service.id, open.deadline);
+    } else if is_surplus(open.previous) {
+        // The first attempt must not go before the previous task, or the deadline would begin anew.
+        return Vec::new();
+    }
+    open.first_attempt.into_iter().chain([open.previous]).map(|task| task.id).collect()
 }
 
 /// Returns the first and the last attempt of each recorded execution (run) of a job, among the `ended` tasks

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  previous task and successor
-//!    +-- the successor can take over ------> stop the previous task: the slot has moved
+//!    +-- the successor can take over ------> stop the previous task, within the budget: the slot has moved
 //!    +-- the successor fails --------------> do not restart it: the previous task continues
 //!    +-- MOVE_TIMEOUT passes --------------> stop the successor: the previous task continues
 //!    +-- either task must leave its node --> stop neither here: `restart` takes that task away
@@ -13,6 +13,7 @@
 //! Only the successor's flag `rebalances` records the move, so a new leader needs no plan to complete it.
 
 use super::{
+    budget::{self, Change},
     context::{Context, SlotTasks},
     node_trouble,
     reconciliation::ReconciliationBuilder,
@@ -63,6 +64,7 @@ pub(super) fn continue_move(
     let deadline = successor.created.plus(MOVE_TIMEOUT);
     if node.is_some_and(|node| node.status.state == NodeState::Ready)
         && (can_take_over(context, successor, previous) || planted_bugs::is_active(Bug::MoveStopsEarly))
+        && budget::take_to_stop(context, previous, Some(successor), Change::Move, changes)
     {
         changes.set_desired(previous, DesiredState::Shutdown);
     } else if deadline <= context.now {

@@ -1,15 +1,16 @@
 //! Order of stopping tasks whose services depend on each other (`depends_on`). The dependents stop first, so
 //! that they can still use their dependencies during their shutdown. A dependent that does not stop delays
 //! its dependencies only for its grace period. The plugins of a CSI driver stop after its volumes were
-//! unmounted.
+//! unmounted. In a paced drain, global tasks stop last, because they often collect the logs of the others.
 
 use super::{context::Context, reconciliation::ReconciliationBuilder};
 use crate::{
-    ids::{Millis, Timestamp},
+    ids::{Millis, NodeId, ServiceId, Timestamp},
     level::Level,
-    model::{CsiAttachment, CsiRole, DesiredState, Task, TaskState},
+    model::{CsiAttachment, CsiRole, DesiredState, Mode, Service, ServiceName, Task, TaskState},
+    state::{NodeLoad, State},
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Time after the grace period of a task within which the agent reports the task's end.
 const END_REPORT_DELAY: Duration = Duration::from_secs(5);
@@ -74,7 +75,8 @@ fn has_csi_volumes(context: &Context<'_>, task: &Task) -> bool {
 }
 
 /// Returns the delay for `task` on a node that is being drained or shuts down; `None` if it may stop now.
-/// Tasks on the node whose services depend on the service of `task` stop first.
+/// Tasks on the node whose services depend on the service of `task` stop first. In a paced drain, a global
+/// task also waits for the tasks that are not global.
 pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<StopDelay> {
     let node = context.state.node(task.node?).filter(|node| node.must_release_tasks())?;
     // A task that uses the namespaces of an ended task is of no use to others.
@@ -85,18 +87,63 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
         return Some(StopDelay { until: None });
     }
     let dependents = context.state.dependents_of(&context.service.name);
-    let tasks = dependents.flat_map(|dependent| {
+    let stops_last = node.is_paced() && context.service.spec.mode == Mode::Global;
+    let others = if stops_last { list_services_before_global(context, node.id) } else { Vec::new() };
+    let tasks = dependents.map(|dependent| &**dependent).chain(others).flat_map(|dependent| {
         // After an update, the task of a job's old template may continue until there is a node for the new
         // one. Such a task causes no delay.
         let will_stop = |task: &&Arc<Task>| {
             !dependent.spec.mode.is_job() || task.template_version == dependent.template_version
         };
-        let is_on_node = |task: &&Arc<Task>| task.node == Some(node.id);
+        let ids = context.state.find_load(node.id).into_iter().flat_map(|load| &load.tasks);
+        let on_node = ids.filter_map(|id| context.state.task(*id));
         let tasks: Vec<&Arc<Task>> =
-            context.state.tasks_of(dependent.id).filter(is_on_node).filter(will_stop).collect();
+            on_node.filter(|task| task.service == dependent.id).filter(will_stop).collect();
         tasks
     });
     find_delay(context, tasks)
+}
+
+/// Returns the services on a node whose tasks stop before that of the global service.
+///
+/// A global task stops before its dependencies. If it has any on the node, it does not wait for those of
+/// other global tasks either, or two of them could wait for each other. Nor does it wait for a CSI driver,
+/// which may be waiting for its volumes.
+fn list_services_before_global<'a>(context: &Context<'a>, node: NodeId) -> Vec<&'a Service> {
+    let state = context.state;
+    let ids = state.find_load(node).into_iter().flat_map(NodeLoad::services);
+    let services = ids.filter_map(|id| state.service(id)).map(|service| &**service);
+    let (global, mut others): (Vec<&Service>, Vec<&Service>) =
+        services.partition(|service| service.spec.mode == Mode::Global);
+    others.retain(|other| !other.is_standalone());
+    let own = list_dependencies(state, vec![context.service]);
+    if others.iter().any(|other| own.contains(&other.id)) {
+        let needed = list_dependencies(state, global);
+        others.retain(|other| !needed.contains(&other.id));
+    }
+    others.retain(|other| other.spec.template.container.csi_driver.is_none());
+    others
+}
+
+/// Returns the services that the `open` ones depend on, directly or through others.
+fn list_dependencies<'a>(state: &'a State, mut open: Vec<&'a Service>) -> BTreeSet<ServiceId> {
+    let mut found = BTreeSet::new();
+    while let Some(service) = open.pop() {
+        for name in service.spec.depends_on.keys() {
+            if let Some(other) = state.service_named(&ServiceName::new(&service.name.stack, name))
+                && found.insert(other.id)
+            {
+                open.push(other);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the time by which the end of a task is reported that was asked to stop.
+pub(super) fn find_latest_end(state: &State, task: &Task) -> Timestamp {
+    let grace = state.template_of(task).map_or(Millis::ZERO, |template| template.container.stop_grace_period);
+    task.stopping.plus(grace).plus(END_REPORT_DELAY)
 }
 
 /// Returns whether tasks that depend on `task` may still need it: its container runs, as far as the state
@@ -126,11 +173,7 @@ fn find_delay<'a>(
         if task.desired <= DesiredState::Running {
             return Some(StopDelay { until: None });
         }
-        let grace = context
-            .state
-            .template_of(task)
-            .map_or(Millis::ZERO, |template| template.container.stop_grace_period);
-        latest_end = latest_end.max(task.stopping.plus(grace).plus(END_REPORT_DELAY));
+        latest_end = latest_end.max(find_latest_end(context.state, task));
     }
     (latest_end > context.now).then_some(StopDelay { until: Some(latest_end) })
 }

@@ -58,7 +58,8 @@ fn run_stack(
     let affected: BTreeSet<ServiceId> =
         declared.iter().copied().chain(removing.map(|service| service.id)).collect();
     loop {
-        run_rounds(&mut copy, SimulatedServices { reconciled: &affected, awaited: &declared }, is_abandoned)?;
+        let services = SimulatedServices { reconciled: &affected, awaited: &declared };
+        run_rounds(&mut copy, services, &mut |_| is_abandoned())?;
         if is_abandoned() {
             return Ok(None);
         }
@@ -96,19 +97,20 @@ pub(super) struct SimulatedServices<'a> {
 /// # Errors
 /// When a following command is rejected.
 pub(super) fn run_until_stable(copy: &mut State, services: SimulatedServices<'_>) -> Result<(), Rejection> {
-    run_rounds(copy, services, /* is_abandoned */ &|| false)
+    run_rounds(copy, services, /* is_enough */ &mut |_| false)
 }
 
-/// Does the work of [`run_until_stable`], and ends early if the simulation is abandoned.
-fn run_rounds(
+/// Does the work of [`run_until_stable`], and ends early once `is_enough` says so. That function sees the
+/// state before each round.
+pub(super) fn run_rounds(
     copy: &mut State,
     services: SimulatedServices<'_>,
-    is_abandoned: &dyn Fn() -> bool,
+    is_enough: &mut dyn FnMut(&State) -> bool,
 ) -> Result<(), Rejection> {
     let mut now = copy.now();
     let mut reconciled = services.reconciled.clone();
     for _ in 0..MAX_ROUNDS * services.awaited.len().clamp(1, MAX_COUNTED_SERVICES) {
-        if is_abandoned() {
+        if is_enough(copy) {
             break;
         }
         let changes = reconcile_without_job_runs(copy, &reconciled, now);

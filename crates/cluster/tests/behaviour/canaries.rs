@@ -15,7 +15,7 @@ use wharf_cluster::{
         Availability, Canary, CanaryVerdict, Quota, RestartCondition, RolloutState, ServiceSpec, StackSpec,
         Task,
     },
-    orchestrator::{ReconcileQueue, Scope, find_unreplaced_tasks, reconcile},
+    orchestrator::{ReconcileQueue, Scope, find_unreplaced_tasks, follow_drain, reconcile},
     preview::preview,
 };
 use wharf_routes::control::Answers;
@@ -407,4 +407,32 @@ fn a_plan_shows_the_share_as_a_percentage() {
     let before = create_web("web:1", 2);
     let after = change_settings(before.clone(), |canary| canary.share = 20);
     assert_eq!(diff_specs("shop", &before, &after)[0].to_string(), "deploy.x-wharf-canary.share: 10% -> 20%");
+}
+
+#[test]
+fn a_paced_drain_keeps_the_budget_and_the_canaries() {
+    for index in 0..3 {
+        let mut world = start(create_web("web:1", 6), create_web("web:2", 6));
+        let before = describe(&world);
+        let node = world.node(index);
+        world.request(Command::DrainNode { node }).unwrap();
+        while world.run_round() {
+            assert!(list_old_tasks(&world).len() >= 5);
+        }
+        assert!(follow_drain(&world.state, node, world.now).is_done());
+        assert_eq!(describe(&world), before);
+    }
+}
+
+#[test]
+fn a_paced_drain_ends_while_a_canary_writes_data() {
+    for index in 0..3 {
+        let mut world = start(create_writer("web:1", 3), create_writer("web:2", 3));
+        let before = describe(&world);
+        let node = world.node(index);
+        request(&mut world, Command::DrainNode { node });
+        assert!(follow_drain(&world.state, node, world.now).is_done());
+        request(&mut world, Command::SetAvailability { node, availability: Availability::Active });
+        assert_eq!(describe(&world), before);
+    }
 }

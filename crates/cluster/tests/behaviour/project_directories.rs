@@ -200,6 +200,33 @@ fn writers_stay_together_when_they_are_scaled_updated_and_drained() {
 }
 
 #[test]
+fn writers_stop_together_in_a_paced_drain() {
+    let mut shop = Shop::new(3);
+    shop.apply([("web", declare_writer(3, &["./a"]))].into());
+    let first = shop.find_only_node(3);
+    shop.world.request(Command::DrainNode { node: first }).unwrap();
+    shop.world.run_leader();
+    assert!(shop.list_tasks("web").is_empty());
+    shop.settle();
+    assert_ne!(shop.find_only_node(3), first);
+}
+
+#[test]
+fn writers_stop_together_if_a_label_excludes_their_node() {
+    let mut shop = Shop::new(3);
+    shop.project = [("web", declare_writer(3, &["./a"]))].into();
+    let mut spec = shop.create_spec();
+    for service in spec.services.values_mut() {
+        service.template.placement.constraints.push("node.labels.disk!=slow".parse().unwrap());
+    }
+    shop.run(Command::ApplyStack { spec, expected_version: None });
+    let first = shop.find_only_node(3);
+    let set = [("disk".to_owned(), "slow".to_owned())].into();
+    shop.run(Command::SetNodeLabels { node: first, set, remove: Vec::new() });
+    assert_ne!(shop.find_only_node(3), first);
+}
+
+#[test]
 fn writers_are_together_after_their_lost_node_has_returned() {
     for replicas in [2, 3] {
         let mut shop = Shop::new(3);

@@ -352,6 +352,11 @@ pub fn run_action(world: &mut World, action: &Action, delayed: &mut Vec<Command>
         Action::RemoveNode(index) => with_node(world, *index, |world, node| {
             let _ = world.request(Command::RemoveNode { node, force: true });
         }),
+        Action::SetAvailability(index, Availability::Drained) if index.is_multiple_of(2) => {
+            with_node(world, *index, |world, node| {
+                world.request(Command::DrainNode { node }).unwrap();
+            });
+        }
         Action::SetAvailability(index, availability) => with_node(world, *index, |world, node| {
             world.request(Command::SetAvailability { node, availability: *availability }).unwrap();
         }),
