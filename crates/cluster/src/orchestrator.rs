@@ -16,8 +16,11 @@
 //! * `rollout`: moves tasks to a new template; `canary`: runs only its first tasks, until it is promoted
 //! * `verdict`: judges a service in its releases; `legacy`: failures in clusters that store no releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
+//! * `last_good`: the version for new and moved replicas, while an update cannot go on
+//! * `scale_down`: chooses the replicas that go
 //! * `first_writes`: lets the writers of a relative path change their node together
-//! * `handover`: lets tasks continue on a drained node until their successors run
+//! * `budget`: limits the serving replicas that planned changes take; `replacement`: the slots that use it
+//! * `handover`: moves the replicas of a drained node within the budget; `drain`: its progress, for users
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
 //!   disk, for example
@@ -27,8 +30,10 @@
 //! * `context`: queries that these modules share; `reconciliation`: collects their changes
 
 mod backoff;
+mod budget;
 mod canary;
 mod context;
+mod drain;
 mod execution;
 mod fallback;
 mod first_writes;
@@ -36,6 +41,7 @@ mod global;
 mod handover;
 mod job;
 mod job_rollback;
+mod last_good;
 mod legacy;
 mod lost_tasks;
 mod node_trouble;
@@ -43,10 +49,12 @@ mod queued_job;
 mod reaper;
 mod rebalanced;
 mod reconciliation;
+mod replacement;
 mod replicated;
 mod restart;
 mod rollout;
 mod run;
+mod scale_down;
 mod scheduled_job;
 mod stop_order;
 mod unreplaced_tasks;
@@ -54,7 +62,11 @@ mod verdict;
 
 pub use crate::state::{ReconcileQueue, Scope};
 pub use backoff::calculate_restart_delay;
+pub(crate) use budget::count_stoppable_tasks;
+pub use drain::{DrainProgress, Shortfall, follow_drain};
+pub(crate) use global::list_unfilled_nodes;
 pub use restart::MAX_COUNTED_RESTARTS;
+pub(crate) use scale_down::choose_surplus_slots;
 pub(crate) use unreplaced_tasks::{MAX_SLOT_FAILURES, explain_lasting_failure};
 pub use unreplaced_tasks::{find_unreplaced_tasks, list_repeated_failures};
 pub use verdict::find_monitored_task;
@@ -74,8 +86,8 @@ use std::time::Duration;
 pub struct Limits {
     /// Largest number of ended tasks of a slot that are kept for users.
     pub max_ended_tasks: usize,
-    /// Largest number of tasks that one call of [`reconcile`] moves away from nodes that are down or drained,
-    /// for every 25,000 tasks of the cluster. The next calls move the rest.
+    /// Largest number of tasks that one call of [`reconcile`] moves away from nodes that are down or shut
+    /// down, for every 25,000 tasks of the cluster. The next calls move the rest.
     pub max_moves: usize,
     /// Time until the next call after `max_moves` was reached.
     pub move_interval: Duration,

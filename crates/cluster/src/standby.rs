@@ -46,4 +46,5 @@ pub use lineage::{
 };
 pub use member::{FENCE_TIME, LEASE, Member, Observations, Report, grants_lease};
 pub use planner::Planner;
+pub(crate) use planner::is_being_handed_over;
 pub use users::{find_lasting_user, stays_plain};

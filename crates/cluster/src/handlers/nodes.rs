@@ -50,6 +50,7 @@ pub(crate) fn register(description: &NodeDescription) -> Handler<'_> {
             joined: state.now(),
             volumes: NodeVolumes::default(),
             encrypts_outside_site: state.level() >= Level::ENCRYPTION_OUTSIDE_SITE,
+            drain: None,
         };
         let id = node.id;
         let mut events = vec![Event::NodeRegistered { node }];
@@ -170,15 +171,31 @@ fn check_no_local_objects(state: &State, node: &Node) -> Result<(), Rejection> {
     }
 }
 
+fn audit_availability(state: &State, id: NodeId, availability: Availability) -> AuditEntry {
+    AuditEntry::new("node.set-availability", state.node_name(id)).with_detail(availability.to_string())
+}
+
+/// Sets the availability of a node. A drain takes all tasks at once, also if it was paced until now.
 pub(crate) fn set_availability(id: NodeId, availability: Availability) -> Handler<'static> {
-    let audit = move |state: &State| {
-        AuditEntry::new("node.set-availability", state.node_name(id)).with_detail(availability.to_string())
-    };
+    let audit = move |state: &State| audit_availability(state, id, availability);
     Rules::for_admins(Level::FIRST, audit).with_effects(move |state| {
+        let node = find_node(state, id)?;
+        if node.availability == availability && node.drain.as_ref().is_none_or(|drain| drain.is_hurried) {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Event::AvailabilityChanged { node: id, availability, is_paced: false }])
+    })
+}
+
+/// Begins a paced drain. A drain that has begun already goes on as it is.
+pub(crate) fn drain(id: NodeId) -> Handler<'static> {
+    let availability = Availability::Drained;
+    let audit = move |state: &State| audit_availability(state, id, availability);
+    Rules::for_admins(Level::PACED_DRAINS, audit).with_effects(move |state| {
         if find_node(state, id)?.availability == availability {
             return Ok(Vec::new());
         }
-        Ok(vec![Event::AvailabilityChanged { node: id, availability }])
+        Ok(vec![Event::AvailabilityChanged { node: id, availability, is_paced: true }])
     })
 }
 

@@ -1,6 +1,6 @@
 //! Nodes: the machines that run agents.
 
-use super::{CsiPlugin, NodeDevice, NodeVolumes, PluginScope, is_default};
+use super::{CsiPlugin, Drain, NodeDevice, NodeVolumes, PluginScope, is_default};
 use crate::ids::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -33,6 +33,10 @@ pub struct Node {
     /// feature level 6 do not ask for that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encrypts_outside_site: bool,
+    /// Set while the node is drained, unless all its tasks were to go at once from the start. (Since feature
+    /// level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub drain: Option<Arc<Drain>>,
 }
 
 /// Node that was removed from the cluster. The record tells it apart from a node that is unknown because it

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::{fmt, net::Ipv4Addr, str::FromStr, sync::Arc, time::Duration};
 
 /// Time after its start at which a task with an unhealthy start counts as a failure of its update or move.
-const UNHEALTHY_START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub(super) const UNHEALTHY_START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Attempt to run a service's container. The template of a task never changes. Once the task has a node, that
 /// changes only if the container is moved with its memory.

@@ -11,7 +11,7 @@
 
 use super::{
     context::{Context, SlotTasks},
-    node_trouble,
+    handover, node_trouble,
     reconciliation::ReconciliationBuilder,
     restart, rollout,
 };
@@ -30,7 +30,7 @@ struct DividedSlot<'a, 'b> {
     old: SlotTasks<'a>,
     /// Includes the canaries of earlier updates.
     canaries: SlotTasks<'a>,
-    /// Canary that has the current template and can stay on its node.
+    /// Canary that has the current template and can stay on its node for now.
     usable: Option<&'a Arc<Task>>,
 }
 
@@ -76,7 +76,10 @@ fn reconcile_slot_with_canary(
     writes_data: bool,
     changes: &mut ReconciliationBuilder,
 ) {
-    stop_canaries(slot, slot.usable, changes);
+    // The other canary of the slot is the successor of one that leaves its node.
+    if !slot.usable.is_some_and(|usable| context.cannot_stay(usable)) {
+        stop_canaries(slot, slot.usable, changes);
+    }
     if !writes_data {
         keep_old_task(context, &slot.old, changes);
     }
@@ -103,7 +106,11 @@ fn divide_slot<'a, 'b>(context: &Context<'_>, all: &'b SlotTasks<'a>) -> Divided
         all.tasks.iter().copied().partition(|task| context.service.is_canary(task));
     let [canaries, old] = [canaries, old].map(|tasks| SlotTasks { slot: all.slot, tasks });
     let usable = canaries.wanted().find(|task| {
-        context.current.contains(task) && !context.cannot_stay(task) && !node_trouble::is_stuck(context, task)
+        // A canary that writes data is the only task of its slot, so it leaves its node as any replica does.
+        let is_handed_over =
+            context.service.writes_data(task.template_version) && handover::awaits_successor(context, task);
+        let can_stay = !context.cannot_stay(task) && !node_trouble::is_stuck(context, task);
+        context.current.contains(task) && (can_stay || is_handed_over)
     });
     DividedSlot { all, old, canaries, usable }
 }

@@ -1,7 +1,7 @@
 //! Collects the changes of a reconciliation, and creates commands from them. The commands are ordered so that
 //! it is safe to apply only some of the first ones, as happens if the leader fails.
 
-use super::{Limits, ReconcileQueue, Reconciliation};
+use super::{Limits, ReconcileQueue, Reconciliation, budget::Budget, context::Context};
 use crate::{
     command::{Command, MAX_TASKS_PER_COMMAND, NewTask, ProgressReport},
     ids::{NodeId, ServiceId, TaskId, Timestamp},
@@ -26,7 +26,7 @@ pub(super) struct ReconciliationBuilder {
     removed_services: Vec<(ServiceName, AnonymousVolumes)>,
     forgotten_services: Vec<ServiceId>,
     later_reconciliations: BTreeMap<ServiceId, Timestamp>,
-    /// Number of tasks that may still be moved from lost and drained nodes to others now
+    /// Number of tasks that may still be moved from nodes that are down or shut down now
     /// ([`Limits::max_moves`]); `None` until the first move is needed.
     remaining_moves: Option<usize>,
     /// Number of the service's tasks that may still be created now.
@@ -34,6 +34,8 @@ pub(super) struct ReconciliationBuilder {
     /// Number of the service's tasks that will leave each node. When lost nodes return, the tasks to keep are
     /// chosen so that the remaining ones are spread evenly.
     leaving_tasks: BTreeMap<NodeId, u32>,
+    /// Use of the service's budget; `None` until a change asks for it.
+    budget: Option<Budget>,
 }
 
 /// Start condition of a new task.
@@ -60,6 +62,12 @@ impl ReconciliationBuilder {
     pub(super) fn start_service(&mut self, limits: &Limits) {
         self.remaining_creations = limits.max_creations;
         self.leaving_tasks.clear();
+        self.budget = None;
+    }
+
+    /// Returns the use of the service's budget.
+    pub(super) fn budget(&mut self, context: &Context<'_>) -> &mut Budget {
+        self.budget.get_or_insert_with(|| Budget::new(context))
     }
 
     /// Counts a task of the service that will leave a node.

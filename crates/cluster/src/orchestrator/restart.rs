@@ -14,7 +14,7 @@ use super::{
     stop_order,
 };
 use crate::{
-    ids::Timestamp,
+    ids::{NodeId, Timestamp},
     model::{DesiredState, RestartCondition, RestartPolicy, Task, TaskState},
 };
 use std::{sync::Arc, time::Duration};
@@ -56,7 +56,7 @@ pub(super) fn reconcile_slot(
         delay.reconcile_afterwards(context, changes);
         return SlotResult::Replacing;
     }
-    // With start-first updates, a task on a drained node serves until its successor runs.
+    // A task on a drained node may serve until its successor can take over.
     if let Some(result) = handover::replace_successor_first(context, slot, &leaving, &remaining, changes) {
         return result;
     }
@@ -80,21 +80,28 @@ fn replace_leaving_tasks(
     changes: &mut ReconciliationBuilder,
 ) {
     let Some(oldest) = leaving.first() else { return };
-    // Only a limited number of tasks moves to other nodes in each interval.
-    if !changes.take_move(|| context.count_remaining_moves()) {
+    // Many nodes can fail at the same time, so only a limited number of their tasks moves in each interval.
+    if oldest.node.is_some_and(|node| has_failed(context, node))
+        && !changes.take_move(|| context.count_remaining_moves())
+    {
         changes.reconcile_at(context.service.id, context.now.plus(context.limits.move_interval));
         return;
     }
     for task in leaving {
         lost_tasks::release_slot(context, task, changes);
     }
-    let version = context.successor_version(oldest.template_version);
+    let version = context.successor_version(oldest);
     if remaining.is_empty() && !context.has_had_last_attempt(slot, version) {
         // If the task was still waiting for its restart delay, the successor waits for the rest of it.
         let hold_until = oldest.hold_until.filter(|until| *until > context.now);
         let start = choose_delayed_start(context, slot, hold_until);
         changes.create_task(context.service.id, slot.slot, version, start);
     }
+}
+
+/// Returns whether a node is down, has left or shuts down.
+fn has_failed(context: &Context<'_>, node: NodeId) -> bool {
+    !context.is_reachable(node) || context.state.node(node).is_some_and(|node| node.description.shutting_down)
 }
 
 /// Creates the next task in a slot without a task, or keeps a lost task whose node has returned.
@@ -111,7 +118,7 @@ pub(super) fn replace_ended_task(
     // The oldest ended task had the slot. Later tasks may have been failed attempts to replace it.
     let first_ended = slot.unreplaced().next();
     // During a rollout, the successor has the same template version as the task that had the slot.
-    let version = context.successor_version(first_ended.unwrap_or(latest).template_version);
+    let version = context.successor_version(first_ended.unwrap_or(latest));
     if context.has_had_last_attempt(slot, version) {
         return SlotResult::Finished;
     }

@@ -31,8 +31,9 @@ mod progress;
 
 use super::{
     backoff,
+    budget::{self, Change},
     context::{Context, SlotTasks},
-    handover, legacy,
+    first_writes, handover, legacy,
     rebalanced::{SlotMove, continue_move},
     reconciliation::{ReconciliationBuilder, Start},
     restart::{self, SlotResult},
@@ -41,7 +42,7 @@ use super::{
 use crate::{
     ids::{Millis, Timestamp},
     level::Level,
-    model::{DesiredState, FailureAction, Rollout, RolloutState, Task, TaskState},
+    model::{DesiredState, FailureAction, Rollout, RolloutState, Slot, Task, TaskState},
     planted_bugs::{self, Bug},
     state::dependency,
 };
@@ -99,7 +100,7 @@ pub(super) fn continue_rollout(
 
     let RolloutProgress { slots_in_progress, outdated, are_all_done } =
         continue_slots(context, slots, changes);
-    start_outdated_slots(context, outdated, slots_in_progress, changes);
+    start_outdated_slots(context, outdated, &slots_in_progress, changes);
     if has_all_tasks
         && are_all_done
         && let Some(rollout) = active
@@ -110,8 +111,8 @@ pub(super) fn continue_rollout(
 
 /// Progress of all slots that can be updated.
 struct RolloutProgress<'a> {
-    /// Number of slots that count towards the parallelism.
-    slots_in_progress: usize,
+    /// Slots of the present batch.
+    slots_in_progress: Vec<Slot>,
     outdated: Vec<OutdatedSlot<'a>>,
     /// True if the rollout has nothing left to do in any slot.
     are_all_done: bool,
@@ -130,7 +131,7 @@ fn continue_slots<'a>(
     slots: &'a [ReconciledSlot<'a>],
     changes: &mut ReconciliationBuilder,
 ) -> RolloutProgress<'a> {
-    let mut slots_in_progress = 0;
+    let mut slots_in_progress = Vec::new();
     let mut outdated = Vec::new();
     let mut are_all_done = true;
     for reconciled in slots.iter().filter(|reconciled| reconciled.can_update) {
@@ -139,7 +140,7 @@ fn continue_slots<'a>(
             // allows.
             SlotProgress::Updated | SlotProgress::Exhausted => continue,
             SlotProgress::InProgress { until } => {
-                slots_in_progress += 1;
+                slots_in_progress.push(reconciled.slot.slot);
                 if let Some(until) = until {
                     changes.reconcile_at(context.service.id, until);
                 }
@@ -157,24 +158,31 @@ fn continue_slots<'a>(
     RolloutProgress { slots_in_progress, outdated, are_all_done }
 }
 
-/// Begins the update of as many outdated slots as the parallelism allows.
+/// Begins the update of as many outdated slots as the parallelism allows. A slot that serves also waits for
+/// the other changes that use the budget.
 fn start_outdated_slots(
     context: &Context<'_>,
     mut outdated: Vec<OutdatedSlot<'_>>,
-    slots_in_progress: usize,
+    slots_in_progress: &[Slot],
     changes: &mut ReconciliationBuilder,
 ) {
-    let hands_data_over = (outdated.iter().flat_map(|outdated| outdated.slot.wanted()))
-        .any(|task| context.state.blocks_own_dependency(task));
-    let parallelism = match context.update_config().parallelism {
-        // No new task starts before all old ones have left that data.
-        _ if hands_data_over => usize::MAX,
-        0 => usize::MAX,
-        max_slots => max_slots as usize,
-    };
+    let stop_together =
+        outdated.iter().any(|outdated| outdated.slot.wanted().any(|task| must_stop_together(context, task)));
+    let parallelism = if stop_together { usize::MAX } else { context.service.parallelism() };
+    let free = parallelism.saturating_sub(slots_in_progress.len());
+    if free == 0 || outdated.is_empty() {
+        return;
+    }
+    let mut used = budget::list_used_slots(context, changes);
+    used.extend(slots_in_progress);
     // Slots without a running task come first, because their replacement interrupts no task.
     outdated.sort_by_key(|outdated| (outdated.is_running, outdated.slot.slot));
-    for next in outdated.into_iter().take(parallelism.saturating_sub(slots_in_progress)) {
+    for next in outdated.into_iter().take(free) {
+        used.insert(next.slot.slot);
+        if next.is_running && used.len() > parallelism {
+            budget::wait(context, changes);
+            break;
+        }
         // The number of tasks that are created at a time is limited. The next reconciliation creates the
         // rest.
         if !changes.can_create_task() {
@@ -183,6 +191,11 @@ fn start_outdated_slots(
         }
         start_replacement(context, next.slot, changes);
     }
+}
+
+/// Returns whether no new task can start before this old task, and all like it, have left their data.
+fn must_stop_together(context: &Context<'_>, old: &Task) -> bool {
+    context.state.blocks_own_dependency(old) || first_writes::are_all_misplaced(context, old)
 }
 
 /// Returns whether a rollout must not begin yet, because its dependencies are updated first. No running task
@@ -212,7 +225,7 @@ pub(super) fn stop_replaced_tasks(
     if continue_move(context, slot, changes) == SlotMove::InProgress {
         return;
     }
-    // A task that serves on a drained node until its successor runs is left to `handover`.
+    // A task that serves on a drained node until its successor can take over is left to `handover`.
     let wanted = slot.wanted().filter(|task| !handover::awaits_successor(context, task));
     let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = wanted.partition(|task| context.current.contains(task));
     let Some(new) = keep_most_advanced(context, new_tasks, changes) else {
@@ -221,13 +234,21 @@ pub(super) fn stop_replaced_tasks(
         return;
     };
     let is_running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
+    if old_tasks.is_empty() && blocks_restart(context, slot, new) {
+        // The update of the slot begins again once the old task has its successor.
+        changes.set_desired(new, DesiredState::Shutdown);
+        return;
+    }
     if context.is_paused() && new.desired == DesiredState::Ready && old_tasks.iter().any(is_running) {
         // The rollout is paused, so the running task is kept, and the new one does not replace it.
         changes.set_desired(new, DesiredState::Shutdown);
         return;
     }
     for old in old_tasks {
-        if can_take_over(context, new, old) {
+        if can_take_over(context, new, old)
+            && (must_stop_together(context, old)
+                || budget::take_to_stop(context, old, Some(&**new), Change::Update, changes))
+        {
             changes.set_desired(old, DesiredState::Shutdown);
         }
     }
@@ -239,6 +260,22 @@ pub(super) fn stop_replaced_tasks(
     }
 }
 
+/// Returns whether the old task of a slot has crashed while `new` had no node. The slot would stay empty for
+/// as long as that lasts.
+fn blocks_restart(context: &Context<'_>, slot: &SlotTasks<'_>, new: &Task) -> bool {
+    let service = context.service;
+    let is_restarted = |ended: &Task| {
+        ended.id < new.id
+            && ended.status.running.is_some()
+            && context.successor_version(ended) != new.template_version
+            && restart::next_start_time(context, slot, ended).is_some()
+    };
+    new.status.state == TaskState::Pending
+        && service.has_open_update()
+        && !service.waits.contains(&new.template_version)
+        && slot.unreplaced().next().is_some_and(|ended| is_restarted(ended))
+}
+
 /// Returns whether `old` may stop for `new`. With start-first, `new` must be running. With stop-first, it
 /// must have a node and be prepared, unless `old` has no node either. If `new` fits on no node because `old`
 /// occupies the resources, the scheduler stops `old`.
@@ -247,15 +284,20 @@ pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bo
     if planted_bugs::is_active(Bug::StoppedWithoutReplacement) {
         return true;
     }
-    // The new task gets no node before that dependency runs.
-    if context.state.blocks_own_dependency(old) {
+    // The new task gets no node before then.
+    if must_stop_together(context, old) {
         return true;
     }
-    if context.service.starts_successor_first(old.template_version, new.template_version) {
+    if context.state.starts_successor_first(old, new.template_version) {
         return new.status.state == TaskState::Running;
     }
-    // The old task stops first. If it has a node, the new task must be prepared (`Ready` or later) by then.
-    old.node.is_none() || new.status.state >= TaskState::Ready
+    // The old task stops first. If it has a node, or is a restart that is about to get one, the new task must
+    // be prepared (`Ready` or later) by then.
+    let is_restart = || {
+        let mut tasks = context.state.slot_tasks(old.service, old.slot);
+        old.status.state == TaskState::New && tasks.any(|task| task.status.running.is_some())
+    };
+    (old.node.is_none() && !is_restart()) || new.status.state >= TaskState::Ready
 }
 
 /// Returns the most advanced of `tasks`, and stops the others. Among equals, the latest wins. A canary (a

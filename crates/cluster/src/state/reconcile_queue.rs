@@ -122,13 +122,19 @@ impl ReconcileQueue {
     pub(crate) fn add_stoppable_dependencies(&mut self, state: &State, id: TaskId) {
         let Some(task) = state.task(id) else { return };
         self.add_data_successors(state, task.service);
+        let node = task.node.and_then(|node| state.node(node));
+        // In a paced drain, the global tasks of the node wait for the end of the others.
+        if let Some(load) = node.filter(|node| node.is_paced()).and_then(|node| state.find_load(node.id)) {
+            let is_global =
+                |id: &ServiceId| state.service(*id).is_some_and(|other| other.spec.mode.is_global());
+            self.services.extend(load.services().filter(is_global));
+        }
         let Some(service) = state.service(task.service).filter(|service| !service.spec.depends_on.is_empty())
         else {
             return;
         };
         self.add_dependencies_being_removed(state, service);
         // On a node that is drained or shuts down, the dependencies also wait for the end of this task.
-        let node = task.node.and_then(|node| state.node(node));
         if node.is_some_and(|node| node.must_release_tasks()) {
             let names =
                 service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));

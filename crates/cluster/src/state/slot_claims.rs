@@ -9,7 +9,7 @@ use crate::{
     command::NewTask,
     ids::{NodeId, ServiceId, TaskId},
     level::Level,
-    model::{DesiredState, MountKind, NodeState, Service, Slot, Task},
+    model::{DesiredState, MountKind, NodeState, Order, Service, Slot, Task},
     planted_bugs::{self, Bug},
 };
 use std::sync::Arc;
@@ -74,6 +74,23 @@ impl State {
         in_same_slot.or_else(|| self.find_earlier_writer(service, &claim))
     }
 
+    /// Returns whether `task` keeps running while its successor of the template `version` starts. A paced
+    /// drain starts first if updates do, even if the last rollout was a rollback with another order.
+    pub(crate) fn starts_successor_first(&self, task: &Task, version: u64) -> bool {
+        let Some(service) = self.service(task.service) else { return false };
+        let is_paced = task.node.and_then(|node| self.node(node)).is_some_and(|node| node.is_paced());
+        // A task that was started under the order `stop-first` may have a fixed address for itself.
+        let has_fixed_address = || {
+            let mut networks = service.spec.template.container.networks.values();
+            networks.any(|network| network.address.is_some())
+        };
+        service.starts_successor_first(task.template_version, version)
+            || (is_paced
+                && service.planned_config().order == Order::StartFirst
+                && !(service.writes_data(task.template_version) && service.writes_data(version))
+                && !has_fixed_address())
+    }
+
     /// Returns a task outside of the slot of `claim` that has to end first, because both write data.
     fn find_earlier_writer(&self, service: &Service, claim: &SlotClaim) -> Option<&Arc<Task>> {
         if !service.writes_data(claim.template_version) {
@@ -109,7 +126,7 @@ impl State {
         if task.is_final() || claim.id == Some(task.id) || task.desired == DesiredState::Ready {
             return false;
         }
-        if task.is_wanted() && service.starts_successor_first(task.template_version, claim.template_version) {
+        if task.is_wanted() && self.starts_successor_first(task, claim.template_version) {
             return false;
         }
         if service.writes_data(task.template_version) && service.writes_data(claim.template_version) {

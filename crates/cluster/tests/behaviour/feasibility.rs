@@ -20,6 +20,7 @@ fn create_node() -> Node {
         labels: label("disk", "SSD"),
         availability: Availability::Active,
         encrypts_outside_site: true,
+        drain: None,
         status: NodeStatus { state: NodeState::Ready, since: Timestamp(0), message: String::new() },
         description: Arc::new(NodeDescription {
             hostname: "host-1".to_owned(),

@@ -52,7 +52,7 @@ fn plan(world: &World, memory: &Memory) -> RebalancePlan {
     plan_rebalance(&world.state, memory, &Selection::default())
 }
 
-fn list_moves(world: &World) -> Vec<RebalanceMove> {
+pub fn list_moves(world: &World) -> Vec<RebalanceMove> {
     plan(world, &measure(world, &[])).moves.into_iter().map(|(step, _)| step).collect()
 }
 

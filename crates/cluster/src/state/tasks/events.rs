@@ -220,6 +220,9 @@ impl Domain for Tasks {
                 let service = state.task(report.task).and_then(|task| state.service(task.service));
                 queue.needs_scheduling |= report.state == TaskState::Running
                     && service.is_some_and(|service| service.spec.can_sleep());
+                // The slot leaves the budget, so the scheduler may stop the next task for its successor.
+                queue.needs_scheduling |= report.state == TaskState::Running
+                    && service.is_some_and(|service| !service.unplaced.is_empty());
                 if report.state.is_final() {
                     queue.add_stoppable_dependencies(state, report.task);
                 }
