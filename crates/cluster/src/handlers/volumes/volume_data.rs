@@ -250,7 +250,9 @@ pub(crate) fn set_node(name: &str, id: NodeId) -> Handler<'_> {
             return result;
         }
         if volume.data.is_missing_on(id) {
-            return Ok(start_empty(state, volume, id));
+            // The node may miss a disk that was mounted at the directory, which only consent makes it forget.
+            let accepted = volume.data.find_waiting_task(id).map(|_| accept_present(state, DataId::Volume(volume.name.clone()), id));
+            return Ok(accepted.into_iter().chain(start_empty(state, volume, id)).collect());
         }
         reassign(state, volume, node)
     })
