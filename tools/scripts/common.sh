@@ -137,6 +137,17 @@ install_traefik() {
     touch "$traefik/complete"
 }
 
+nomad=$root_dir/target/nomad
+
+# Installs a peer of the benchmarks. Its licence is not free, so no package or image of Wharf may contain it.
+install_nomad() {
+    [ ! -e "$nomad/complete" ] || return 0
+    print_step "Installing Nomad in $nomad"
+    rm -rf "$nomad"
+    install_from_conda "$nomad" nomad=1.11.3
+    touch "$nomad/complete"
+}
+
 peers=$root_dir/target/peers
 
 # Unpacks the servers with which the benchmarks compare Wharf, and wrk. Installing them would start them on this machine. The etcd of

@@ -34,6 +34,7 @@ pub mod orchestrator;
 pub mod peer_paths;
 pub mod planted_bugs;
 pub mod preview;
+mod ranking;
 pub mod rebalance;
 pub mod registry_refill;
 pub mod registry_roles;

@@ -39,6 +39,12 @@ pub enum Bug {
     StoppedWithoutReplacement,
     /// The next batch of an update does not wait for the monitoring time that a user has chosen.
     MonitorIgnored,
+    /// A drain stops all tasks of its node at once, although nobody has told it to hurry.
+    DrainTakesAll,
+    /// Tasks whose node has lost a label are all replaced at once.
+    LabelTakesAll,
+    /// A successor that does not start holds a drain beyond its deadline.
+    DrainNeverEnds,
     /// Rebalancing moves tasks between nodes whose numbers of tasks differ by one.
     RebalancingNeverRests,
     /// Undoing an update that was rolled back automatically starts the failed version again.

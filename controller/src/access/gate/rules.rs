@@ -80,6 +80,8 @@ fn find_node_call(service: &str, method: &str) -> Option<Handler> {
         // The rules of `confine_message`. Sessions are not forwarded: the service redirects an agent to the
         // leader. Its other calls use the same connection.
         ("AgentApi", "Session") => Handler::ThisController,
+        // Only the leader's address, which a redirect also tells.
+        ("AgentApi", "WaitForNextLeader") => Handler::ThisController,
         // Streams that the leader has requested from this node.
         ("AgentApi", "Answer") => Handler::ThisController,
         // The node's own tasks, with their commands, their files and their sockets for Docker's API.

@@ -14,7 +14,7 @@ use crate::{
         projects,
     },
 };
-use wharf_cluster::{command::Command, model::ServiceName};
+use wharf_cluster::{command::Command, model::ServiceName, preview::describe_scale_down};
 use wharf_proto::v1::{
     ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
     RestartServiceRequest, ScaleServicesRequest, WriteResponse,
@@ -80,11 +80,13 @@ pub(super) async fn remove_service(
         .await
 }
 
-/// Makes a change that has no plan, and returns its effects on data.
+/// Makes a change that has no plan, and returns its effects on data, and the replicas that it removes.
 async fn write_with_notes(call: &Call, request_id: &[u8], command: Command) -> Result<WriteResponse, Status> {
     let before = call.published.state();
     let response = write(call, request_id, command.clone()).await?;
-    Ok(WriteResponse { notes: describe_data_effects(&call.to_requester(), &before, &command), ..response })
+    let mut notes = describe_data_effects(&call.to_requester(), &before, &command);
+    notes.extend(describe_scale_down(&before, &command).into_iter().map(Into::into));
+    Ok(WriteResponse { notes, ..response })
 }
 
 pub(super) async fn scale_services(

@@ -32,7 +32,7 @@ pub fn calculate_restart_delay(
 /// Returns the time between the end of `ended` and the start of its successor. `policy_delay` is the delay of
 /// the restart policy.
 pub(super) fn find_restart_delay(slot: &SlotTasks<'_>, ended: &Task, policy_delay: Duration) -> Duration {
-    let previous = slot.tasks.iter().rev().find(|task| task.id < ended.id);
+    let previous = slot.tasks.iter().rev().find(|task| task.id < ended.id && task.node.is_some());
     let has_failed_too = |previous: &Task| {
         previous.template_version == ended.template_version
             && ended_by_itself(previous)

@@ -14,9 +14,10 @@
 
 use super::ReconciledSlot;
 use crate::{
+    feasibility::{Candidate, Locations, check_capacity},
     ids::Timestamp,
     level::Level,
-    model::{DesiredState, NodeState, Progress, RestartCondition, Task, TaskState},
+    model::{DesiredState, NodeState, Progress, RestartCondition, Slot, Task, TaskState},
     orchestrator::{
         context::{Context, SlotTasks},
         node_trouble::has_caused_end,
@@ -81,7 +82,12 @@ fn find_progress_with_new_task(
     new: &Task,
     has_old_task: bool,
 ) -> SlotProgress {
-    if !has_old_task && is_awaiting_node(context, new) {
+    let is_waiting = if has_old_task {
+        lacks_room_on_only_node(context, &reconciled.slot, new)
+    } else {
+        is_awaiting_node(context, new)
+    };
+    if is_waiting {
         return SlotProgress::AwaitingNode;
     }
     if let Some(in_progress) = find_unfinished_batch(context, reconciled) {
@@ -160,6 +166,26 @@ fn is_awaiting_node(context: &Context<'_>, task: &Task) -> bool {
     // `has_yielding_predecessor` checks the second condition. It needs the time at which the previous task
     // was stopped, which is stored only since feature level 4.
     is_waiting && context.state.level() >= Level::STOP_TIMES && !context.state.has_yielding_predecessor(task)
+}
+
+/// Returns whether the slot has only one possible node, on which `new` does not fit. That says nothing about
+/// the other slots, and the old task goes on, so they need not wait.
+fn lacks_room_on_only_node(context: &Context<'_>, slot: &SlotTasks<'_>, new: &Task) -> bool {
+    let Context { state, service, .. } = *context;
+    let version = new.template_version;
+    let is_unplaced = new.status.state == TaskState::Pending && !service.waits.contains(&version);
+    let (true, Some(template)) = (is_unplaced, context.template(version)) else { return false };
+    let candidate = Candidate { template, service: service.id, slot: slot.slot };
+    let only = match slot.slot {
+        Slot::Node(node) => Some(node),
+        Slot::Replica(_) => state.list_data_nodes(candidate).pop(),
+    };
+    let Some(node) = only.and_then(|node| state.node(node)) else { return false };
+    let mut load = state.load(node.id);
+    for old in slot.wanted().filter(|old| !state.starts_successor_first(old, version)) {
+        state.release_capacity(&mut load, old);
+    }
+    check_capacity(candidate, node, &load, &Locations::new(state)).is_err()
 }
 
 /// Returns why the rollout has failed, or `None` if no more slots failed than the update settings tolerate.
