@@ -145,7 +145,12 @@ fn agents_follow_an_election_without_waiting_for_their_timeout() {
     let earlier = count_elections();
 
     // Like a machine without power, this one closes no connection.
-    cluster.controller_host(cluster.leader()).disconnect();
+    let lost = cluster.leader();
+    cluster.controller_host(lost).disconnect();
+    // A follower forwards this call to the lost leader, whose connection would time out after 10
+    // seconds.
+    let follower = &cluster.controller_addresses()[(lost + 1) % 3];
+    cluster.run_ok(&["get", "controllers", "--controller", follower, "--timeout", "8s"]);
     wait_until("each agent learns of the election", 30, count_elections, |counts| {
         counts.iter().zip(earlier).all(|(count, earlier)| *count > earlier)
     });

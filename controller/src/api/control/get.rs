@@ -16,8 +16,10 @@ use crate::{
 use wharf_proto::v1::{GetRequest, GetResponse, Kind, control_api_client::ControlApiClient};
 
 pub(super) async fn get(core: &Core, request: Request<GetRequest>) -> ApiResult<GetResponse> {
-    if let Some((mut leader, request)) = prepare_leader_request(core, &request).await? {
-        return leader.get(request).await;
+    if let Some(response) =
+        ask_leader(core, &request, |mut leader, request| async move { leader.get(request).await }).await?
+    {
+        return Ok(response);
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
     let hides_values = may_print_history(request.get_ref());
@@ -42,14 +44,34 @@ pub(super) async fn read(core: &Core, mut request: GetRequest, reader: Reader) -
     Ok(Response::new(GetResponse { objects: found.into_values().collect(), index }))
 }
 
-/// Returns a gRPC client and a request with which the caller forwards a request for controllers to the
-/// leader, which alone knows the status of all controllers. Returns `None` if this controller should answer
-/// itself:
+/// Forwards a request for controllers to the leader, which alone knows the status of all controllers. Repeats
+/// the call if the leader changes before it has answered, because a machine without power would never answer.
+/// Returns `None` if this controller should answer itself.
+pub(super) async fn ask_leader<T, F>(
+    core: &Core,
+    request: &Request<GetRequest>,
+    call: impl Fn(ControlApiClient<Channel>, Request<GetRequest>) -> F,
+) -> Result<Option<T>, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let mut leadership = core.leadership.clone();
+    loop {
+        leadership.mark_unchanged();
+        let Some((leader, forwarded)) = prepare_leader_request(core, request).await? else { return Ok(None) };
+        tokio::select! {
+            response = call(leader, forwarded) => return response.map(Some),
+            Ok(()) = leadership.changed() => {}
+        }
+    }
+}
+
+/// Returns a gRPC client of the leader and the request for it, or `None` in these cases:
 ///
 /// * the request is for another kind of object, or accepts stale data
 /// * another controller has already forwarded the request
 /// * this controller is the leader
-pub(super) async fn prepare_leader_request(
+async fn prepare_leader_request(
     core: &Core,
     request: &Request<GetRequest>,
 ) -> Result<Option<(ControlApiClient<Channel>, Request<GetRequest>)>, Status> {

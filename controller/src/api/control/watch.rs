@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     ApiResult,
-    get::prepare_leader_request,
+    get::ask_leader,
     legacy_readers::{awaits_verdict, fail_superseded_releases},
     selection::{Reader, Selection},
 };
@@ -45,8 +45,9 @@ pub(super) async fn watch(
     request: Request<GetRequest>,
 ) -> ApiResult<ResponseStream<WatchResponse>> {
     // Only the leader knows the states of all controllers, so it answers requests for them.
-    if let Some((mut leader, request)) = prepare_leader_request(core, &request).await? {
-        let responses = leader.watch(request).await?;
+    if let Some(responses) =
+        ask_leader(core, &request, |mut leader, request| async move { leader.watch(request).await }).await?
+    {
         return Ok(responses.map(|stream| Box::pin(stream) as ResponseStream<WatchResponse>));
     }
     let reader = Reader::Client(Actor::from_extensions(&request)?.rights.clone());
