@@ -26,7 +26,7 @@ mod taken_ports;
 pub use crate::diff::{Difference, diff_specs, diff_templates};
 pub use compose_differences::describe_compose_differences;
 pub use drain::{DrainImpact, preview_drain};
-pub use drain_outages::{Pace, list_drain_outages, list_interrupted_services};
+pub use drain_outages::{Pace, list_drain_outages, list_interrupted_services, list_possible_outages};
 pub use drain_plan::{DrainPlan, DrainedTask, Fate, PlannedMove, plan_drain};
 pub use listing::list_settings;
 pub use node_loss::{LostTask, NodeLoss, plan_node_loss};

@@ -1,8 +1,8 @@
 //! `wharf node drain`, if the cluster moves the tasks one by one.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, task};
 use tonic::Status;
-use wharf_proto::v1::{DrainProgress, StrandedService};
+use wharf_proto::v1::{DrainProgress, StrandedService, object::Object};
 
 const DRAINED: &str = "a1 is drained; to let it run new tasks again: wharf node activate a1\n";
 
@@ -46,7 +46,7 @@ fn the_rest_goes_at_once_before_a_timeout_and_the_last_line_names_what_lacks() {
     assert_eq!(
         printed,
         "shop/web lost 2 of 3 tasks: its successor does not run yet\n\
-         a1 is drained, but shop/web lacks 2 tasks; to start these tasks again: wharf node activate a1\n"
+         a1 is drained, but shop/web lacks 2 tasks; to let it run new tasks again: wharf node activate a1\n"
     );
     assert_eq!(list_writes(&cluster), ["paced drain", "availability"]);
 }
@@ -65,5 +65,18 @@ fn an_older_cluster_drains_at_once_with_a_warning() {
     let cluster = start_cluster(Vec::new());
     let outcome = cluster.run(&["node", "drain", "a1"]);
     assert!(outcome.err.contains("warning: all tasks of a1 go at once"), "{outcome:?}");
+    assert_eq!(outcome.expect_success(), DRAINED);
+}
+
+#[test]
+fn the_drain_of_a_lost_node_ends_with_a_warning() {
+    let cluster = start_cluster(vec![Ok(progress(0, 0))]);
+    let mut lost = task("shop/web.1", "t1", "running", "");
+    let Some(Object::Task(found)) = &mut lost.object else { panic!("the object is a task") };
+    "a1".clone_into(&mut found.node);
+    "down".clone_into(&mut found.node_state);
+    cluster.script.set_objects(vec![lost]);
+    let outcome = cluster.run(&["node", "drain", "a1"]);
+    assert!(outcome.err.contains("warning: a1 is down, so 1 task may still run there"), "{outcome:?}");
     assert_eq!(outcome.expect_success(), DRAINED);
 }

@@ -16,6 +16,11 @@ use std::{
 use wharf_tests::{Cluster, find_route_tool, program_directory, wait_until};
 
 pub(crate) fn apply_version(cluster: &Cluster, image: &str, version: u32, replicas: u32, order: &str) {
+    let deploy = format!("replicas: {replicas}, update_config: {{order: {order}, monitor: 0s}}");
+    apply_site(cluster, image, version, &deploy);
+}
+
+fn apply_site(cluster: &Cluster, image: &str, version: u32, deploy: &str) {
     let (app, libraries) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clusters/routes/app.py"), find_route_tool("app"));
     cluster.apply(&format!(
@@ -29,15 +34,20 @@ services:
     volumes: [{app}:/app.py:ro, {}:/libraries:ro]
     healthcheck: {{test: [CMD, wget, -qO-, 'http://127.0.0.1:8080/'], interval: 1m, start_period: 5m, start_interval: 300ms}}
     x-wharf-route: [app.test:8080, rpc.test:9090]
-    deploy: {{replicas: {replicas}, update_config: {{order: {order}, monitor: 0s}}}}
+    deploy: {{{deploy}}}
 ",
         libraries.display()
     ));
 }
 
-/// Runs `change` while clients send requests of all kinds. Returns the number of tasks that have answered.
+/// Runs `change` while clients send requests of all kinds to two nodes. Returns the number of tasks that have
+/// answered.
 pub(crate) fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Cluster)) -> u64 {
-    for (agent, url) in [(0, "https://app.test/"), (1, "https://app.test/")] {
+    run_under_load_at(cluster, /* agents */ 2, change)
+}
+
+fn run_under_load_at(cluster: &mut Cluster, agents: usize, change: impl FnOnce(&mut Cluster)) -> u64 {
+    for agent in 0..agents {
         let authority = wait_until(
             "the cluster has an authority",
             60,
@@ -46,12 +56,15 @@ pub(crate) fn run_under_load(cluster: &mut Cluster, change: impl FnOnce(&mut Clu
         );
         cluster.wait_for_route(
             agent,
-            url,
+            "https://app.test/",
             &["--cacert", &cluster.write_file("authority.pem", &String::from_utf8_lossy(&authority))],
         );
     }
-    let mut load =
-        create_script(cluster, "load.py", 2).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut load = create_script(cluster, "load.py", agents)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(load.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "started");
     change(cluster);
@@ -136,4 +149,32 @@ fn no_request_fails() {
     kill(Pid::from_raw(cluster.list_proxies(0)[0].cast_signed()), Signal::SIGKILL).unwrap();
     cluster.start_agent(0);
     cluster.wait_for_route(0, "https://app.test/", &["--cacert", &cluster.path("authority.pem")]);
+}
+
+#[test]
+fn no_request_fails_while_all_nodes_are_drained_in_turn() {
+    let mut cluster = start_cluster(3, Vec::new());
+    let image = cluster.import_server("web");
+    apply_site(&cluster, &image, 0, "replicas: 2");
+    let drain = |cluster: &Cluster, node: &str| {
+        let printed = cluster.run_ok(&["node", "drain", node]);
+        assert!(printed.starts_with(&format!("{node} is drained; ")), "{printed}");
+        let elsewhere = cluster.running_tasks("site/app").iter().filter(|task| task.node != node).count();
+        assert_eq!(elsewhere, 2, "the drain of {node} has returned too early");
+    };
+
+    // The requests also arrive at the proxies of the drained nodes, over connections that stay open.
+    let tasks = run_under_load_at(&mut cluster, /* agents */ 3, |cluster| {
+        for node in ["a1", "a2", "a3"] {
+            drain(cluster, node);
+            cluster.run_ok(&["node", "activate", node]);
+        }
+        // Both replicas gather on a3, and then have to leave it.
+        drain(cluster, "a1");
+        drain(cluster, "a2");
+        cluster.run_ok(&["node", "activate", "a1"]);
+        drain(cluster, "a3");
+        cluster.run_ok(&["status"]);
+    });
+    assert_eq!(tasks, 2, "both slots have answered; a moved replica keeps its host name");
 }

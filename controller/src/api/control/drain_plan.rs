@@ -12,7 +12,7 @@ use wharf_cluster::{
     model::TaskState,
     preview::{
         DrainedTask, Fate, Outage, OutageCause, Pace, PlannedMove, Sleeper, list_drain_outages,
-        list_interrupted_services, plan_drain,
+        list_interrupted_services, list_possible_outages, plan_drain,
     },
     state::{Rejection, State},
 };
@@ -28,6 +28,13 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     let decide = move || -> Result<_, Rejection> {
         let plan = plan_drain(&state_for_decision, node, moves_volumes)?;
         let outages = list_drain_outages(&state_for_decision, node, &plan, pace)?;
+        let mut outages = Vec::from_iter(outages.iter().map(convert_outage));
+        let possible = list_possible_outages(&state_for_decision, node, &plan);
+        for outage in possible.iter().map(convert_outage) {
+            if outages.iter().all(|known| known.service != outage.service) {
+                outages.push(v1::PlannedOutage { is_conditional: true, ..outage });
+            }
+        }
         Ok((plan, outages))
     };
     // `None` means that the planning has panicked.
@@ -39,7 +46,7 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
     Ok(PlanDrainResponse {
         moves: plan.moves.into_iter().map(|planned| convert_move(&state, planned)).collect(),
         tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).chain(sleepers).collect(),
-        outages: outages.iter().map(convert_outage).collect(),
+        outages,
     })
 }
 
@@ -60,6 +67,7 @@ fn convert_outage(outage: &Outage) -> v1::PlannedOutage {
         service: outage.service.to_string(),
         reason: reason.to_owned(),
         setting: setting.to_owned(),
+        is_conditional: false,
     }
 }
 

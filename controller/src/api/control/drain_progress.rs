@@ -10,7 +10,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::{TaskId, Timestamp, to_millis},
-    model::{Availability, Mode, Node, Service, TaskState},
+    model::{Availability, Mode, Node, NodeState, Service, TaskState},
     orchestrator::follow_drain,
     state::State,
 };
@@ -19,6 +19,8 @@ use wharf_proto::v1::{DrainProgress, GetDrainRequest, StrandedService};
 /// Time that the stop of a task takes besides its grace period: other nodes withdraw it, its connections end,
 /// and its agent reports the end.
 const STOP_OVERHEAD: Duration = Duration::from_secs(3);
+/// Time within which the leader creates the successors of the tasks of a lost node.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(1);
 
 pub(super) async fn describe(call: &Call, request: &GetDrainRequest) -> Result<DrainProgress, Status> {
     // A new leader may not have applied the start of the drain yet.
@@ -41,8 +43,18 @@ fn convert_progress(state: &State, node: &Node, now: Timestamp) -> DrainProgress
         |service: &Service| matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run();
     let services = Vec::from_iter(services.filter(|service| is_replicated(service)));
     let is_on_its_way = |state: TaskState| state < TaskState::Running && state != TaskState::Pending;
-    let tasks = services.iter().flat_map(|service| state.tasks_of(service.id));
-    let starting = tasks.filter(|task| task.is_wanted() && is_on_its_way(task.status.state)).count();
+    let count_starting = |service: &Service| {
+        state.tasks_of(service.id).filter(|task| task.is_wanted() && is_on_its_way(task.status.state)).count()
+    };
+    let starting = services.iter().map(|service| count_starting(service)).sum();
+    let (mut leaving, mut awaited) = (progress.leaving.len(), progress.awaited.len());
+    // A lost node reports no end of its tasks. They are replaced as after any loss, so only that is awaited.
+    let lost_at = node.status.since;
+    if node.status.state == NodeState::Down && lost_at.plus(REPLACEMENT_TIME) <= now {
+        let in_time = services.iter().filter(|service| now < lost_at.plus(service.start_deadline()));
+        leaving = 0;
+        awaited = awaited.max(in_time.map(|service| count_starting(service)).sum());
+    }
     let count = |tasks: usize| u32::try_from(tasks).unwrap_or(u32::MAX);
     let shortfalls = progress.shortfalls.iter().map(|shortfall| StrandedService {
         service: shortfall.service.to_string(),
@@ -51,8 +63,8 @@ fn convert_progress(state: &State, node: &Node, now: Timestamp) -> DrainProgress
         reason: shortfall.reason.clone(),
     });
     DrainProgress {
-        leaving: count(progress.leaving.len()),
-        awaited: count(progress.awaited.len()),
+        leaving: count(leaving),
+        awaited: count(awaited),
         starting: count(starting),
         shortfalls: shortfalls.collect(),
         examined: services.iter().map(|service| service.name.to_string()).collect(),

@@ -49,6 +49,21 @@ pub fn list_drain_outages(
     Ok(outages)
 }
 
+/// Returns the services that a paced drain leaves without a replica if their starting tasks miss the start
+/// deadline. [`list_drain_outages`] assumes that these tasks will run.
+#[must_use]
+pub fn list_possible_outages(state: &State, node: NodeId, plan: &DrainPlan) -> Vec<Outage> {
+    let mut outages = list_outages_at_once(state, node, plan);
+    outages.retain(|outage| {
+        state.service_named(&outage.service).is_some_and(|service| {
+            let slots = Vec::from_iter(list_serving(state, service).map(|task| task.slot));
+            let mut others = state.tasks_of(service.id).filter(|task| !slots.contains(&task.slot));
+            slots.len() <= service.parallelism() && others.any(|task| task.is_wanted() && task.node.is_some())
+        })
+    });
+    outages
+}
+
 /// Returns the replicated services with a running task that has to stop while these volumes move.
 #[must_use]
 pub fn list_interrupted_services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Service> {

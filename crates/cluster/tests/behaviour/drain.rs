@@ -10,7 +10,8 @@ use wharf_cluster::{
     ids::NodeId,
     model::{Availability, FailureAction, Order, RestartCondition, ServiceSpec, TaskState},
     preview::{
-        DrainPlan, Fate, OutageCause, Pace, PlannedMove, list_drain_outages, plan_drain, preview_drain,
+        DrainPlan, Fate, OutageCause, Pace, PlannedMove, list_drain_outages, list_possible_outages,
+        plan_drain, preview_drain,
     },
 };
 
@@ -243,4 +244,19 @@ fn the_plan_names_the_services_that_have_no_replica_for_a_moment() {
         list(true, Pace::Paced),
         [("shop/db".to_owned(), OutageCause::WritesData), stopping("shop/single")]
     );
+}
+
+#[test]
+fn the_plan_warns_if_only_a_starting_replica_would_remain() {
+    let mut world = World::at_newest_level(3);
+    let list = |world: &World| {
+        let node = world.running("shop/web")[0].node.unwrap();
+        list_possible_outages(&world.state, node, &plan_drain(&world.state, node, false).unwrap()).len()
+    };
+    world.apply("shop", vec![("web", replicated("web:1", 2))]).unwrap();
+    world.run_until_idle();
+    assert_eq!(list(&world), 0);
+    world.apply("shop", vec![("web", replicated("unhealthy:2", 2))]).unwrap();
+    world.run_for(1_000);
+    assert_eq!((world.running("shop/web").len(), list(&world)), (1, 1));
 }

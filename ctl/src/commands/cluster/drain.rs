@@ -159,8 +159,15 @@ impl Drain<'_> {
         }
     }
 
-    fn describe_outage(&self, PlannedOutage { service, reason, setting }: &PlannedOutage) -> String {
-        let condition = if self.live { ", unless it moves with its memory" } else { "" };
+    fn describe_outage(&self, outage: &PlannedOutage) -> String {
+        let PlannedOutage { service, reason, setting, is_conditional } = outage;
+        let condition = if *is_conditional {
+            ", unless its starting replicas run by their deadline"
+        } else if self.live {
+            ", unless it moves with its memory"
+        } else {
+            ""
+        };
         let remedy =
             if setting.is_empty() { String::new() } else { format!("; to prevent that, set {setting}") };
         format!("{service} will have no replica for a moment{condition}: {reason}{remedy}")

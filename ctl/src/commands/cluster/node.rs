@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 use tokio::time::timeout;
-use wharf_cluster::{model::RUN_STACK, trust::TRUST_LABEL};
+use wharf_cluster::{
+    model::{NodeState, RUN_STACK},
+    trust::TRUST_LABEL,
+};
 use wharf_proto::v1::{
     DeclareNodesDownRequest, GetRequest, Kind, Object, RemoveNodeRequest, ReplaceNodeRequest, Service,
     SetAvailabilityRequest, SetNodeLabelsRequest, StrandedService, Task, WriteResponse, object,
@@ -105,9 +108,12 @@ async fn drain_node(drain: &Drain<'_>, detach: bool, yes: bool) -> Result<()> {
             advise_wharf(["get", "tasks", "--node", node, "-w"])
         ));
     }
-    let purpose = if stranded.is_empty() { "let it run new tasks" } else { "start these tasks" };
+    // Activating the node starts only those missing tasks that have no node.
+    if !stranded.is_empty() {
+        eprintln!("for the remedies of missing tasks, see: {}", advise_wharf(["status"]));
+    }
     print_line(&format!(
-        "{node} is drained{effect}; to {purpose} again: {}",
+        "{node} is drained{effect}; to let it run new tasks again: {}",
         advise_wharf(["node", "activate", node])
     ))
 }
@@ -336,6 +342,12 @@ async fn wait_until_drained(client: &Client, node: &str, wait_timeout: Duration)
             advise_wharf(["get", "tasks", "--node", node])
         )))
     })?;
+    if !tasks.lost.is_empty() {
+        eprintln!(
+            "warning: {node} is down, so {} may still run there until it returns",
+            count_tasks(tasks.lost.len())
+        );
+    }
     if !tasks.staying.is_empty() {
         let containers: Vec<&str> = tasks.staying.values().map(String::as_str).collect();
         print_line(&format!("standalone containers stay on {node}: {}", containers.join(", ")))?;
@@ -352,6 +364,8 @@ pub(super) fn count_tasks(tasks: usize) -> String {
 struct DrainedTasks {
     /// IDs of the tasks that have to end.
     leaving: BTreeSet<String>,
+    /// IDs of the tasks whose end cannot be reported, because the node is down.
+    lost: BTreeSet<String>,
     /// Names of the standalone containers, by the ID of their task. They stay on the node until a user
     /// removes them.
     staying: BTreeMap<String, String>,
@@ -366,12 +380,15 @@ impl DrainedTasks {
         if task.container.is_some() && !is_being_removed {
             self.staying.insert(task.id, task.service);
         } else if !crate::commands::stacks::follow::is_final(&task) {
-            self.leaving.insert(task.id);
+            let is_lost = task.node_state() == Some(NodeState::Down);
+            let ids = if is_lost { &mut self.lost } else { &mut self.leaving };
+            ids.insert(task.id);
         }
     }
 
     fn remove(&mut self, id: &str) {
         self.leaving.remove(id);
+        self.lost.remove(id);
         self.staying.remove(id);
     }
 }
