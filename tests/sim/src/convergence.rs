@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use wharf_cluster::{
     current_tasks::CurrentTasks,
-    feasibility::{Candidate, check_eligibility, check_placement_rules},
+    feasibility::{Candidate, check_eligibility, check_placement_rules, lacks_matching_node},
     ids::{NodeId, TaskId},
     model::{
         KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task, TaskState,
@@ -162,7 +162,8 @@ fn check_service(state: &State, service: &Service) -> CheckResult {
     ensure(!service.removing, || format!("{name} was not removed"))?;
     let is_rolling_out = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
     // A rollout waits while no node can run its tasks.
-    ensure(!is_rolling_out || !service.unplaced.is_empty() || awaits_run(state, service), || {
+    let lacks_node = !service.unplaced.is_empty() || lacks_matching_node(state, service);
+    ensure(!is_rolling_out || lacks_node || awaits_run(state, service), || {
         format!("{name} has an active rollout: {:?}", service.rollout)
     })?;
     let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();

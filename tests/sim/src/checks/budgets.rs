@@ -8,6 +8,7 @@ use super::{Check, Checked, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     command::Command,
+    feasibility::{Candidate, check_placement_rules},
     ids::{Millis, ServiceId, TaskId, Timestamp},
     level::Level,
     model::{DesiredState, Node, NodeState, Order, RolloutState, Service, Slot, StopReason, Task, TaskState},
@@ -148,12 +149,16 @@ fn can_wait(state: &State, service: &Service, task: &Task) -> bool {
     let is_hurried = node.must_release_tasks() && !node.is_paced();
     let is_of_use = template.container.shared_namespaces.is_empty()
         && state.find_directory_elsewhere(&template.container, node.id).is_none();
+    // A global task stops at once when its node loses a label that it needs.
+    let candidate = Candidate { template, service: service.id, slot: task.slot };
+    let is_excluded = matches!(task.slot, Slot::Node(_)) && check_placement_rules(candidate, node).is_err();
     // Writers may have to change their node together, or to leave their data to a dependency.
     let is_update = task.template_version != service.template_version && !node.must_release_tasks();
     let stops_with_others = service.templates.keys().any(|version| service.writes_data(*version))
         && (!is_update || !service.spec.depends_on.is_empty());
     is_ready(node)
         && !is_hurried
+        && !is_excluded
         && is_of_use
         && !stops_with_others
         && !service.spec.mode.is_job()
