@@ -41,6 +41,7 @@ define_kinds! {
     QuorumLost: "quorum-lost", Controller;
     ClusterTimeWrong: "cluster-time-wrong", Controller;
     ClusterSilent: "cluster-silent", Controller;
+    NoTrustedNode: "no-trusted-node", Controller;
     ControllerUnreachable: "controller-unreachable", Controller;
     ControllerTroubled: "controller-troubled", Controller;
     NodeLost: "node-lost", Node;

@@ -14,6 +14,7 @@
 //! * `backup_warnings`: what a good backup lacks
 //! * `state_backups`: the backups of the cluster's own state; `silent_cluster`: a restored cluster
 //! * `updates`: names a recent release as a suspect, and what a rollback has left
+//! * `trust`: a cluster without a trusted node
 //! * `unplaced`: why a task finds no node
 //! * `legacy`: the facts that stored state and agents have only as text
 //! * `states`: the state of a service or a stack in one word
@@ -55,6 +56,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod trust;
 mod unplaced;
 mod updates;
 mod volume_copies;
@@ -101,6 +103,7 @@ pub use standbys::{announce_failovers, find_standby_problems};
 pub use state_backups::find_state_backup_problem;
 pub use states::{Tone, find_tone, judge_service, judge_stack};
 pub use tracker::{ProblemList, ProblemTracker, list_at_once};
+pub use trust::find_trust_problem;
 pub use unplaced::{UnplacedReason, explain_unplaced};
 pub use updates::{
     drop_failed_versions, explain_rollback, find_removed_service, offer_way_back, suspect_update,

@@ -274,6 +274,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         Kind::FailoverWaiting,
         // A script causes it.
         Kind::DataMissing,
+        Kind::NoTrustedNode,
         Kind::DnsFailing,
         Kind::ClusterTimeWrong,
         Kind::NodeClockWrong,

@@ -349,6 +349,7 @@ fn add_all_routes(queue: &mut Queue, routes: &RouteIndex) {
 fn examine_controllers(facts: &Facts) -> Vec<Problem> {
     let mut problems = find_controller_problems(&facts.controllers);
     problems.extend(find_timing_problems(facts.timing, facts.now));
+    problems.extend(wharf_problems::find_trust_problem(&facts.state));
     if facts.state.is_silent() {
         problems.push(wharf_problems::describe_silent_cluster());
     } else if let Some(repository) = facts.state.cluster_repository() {

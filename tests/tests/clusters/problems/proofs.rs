@@ -43,6 +43,7 @@ pub(super) fn find_proof(kind: Kind) -> Proof {
         Kind::NoNode => EndsIn("tests/sim/tests/scripts/cases/remedy_stranded_volume.script"),
         Kind::ServiceWaiting => EndsIn("tests/sim/tests/scripts/cases/remedy_waiting_service.script"),
         Kind::DataMissing => EndsIn("tests/sim/tests/scripts/cases/remedy_missing_data.script"),
+        Kind::NoTrustedNode => EndsIn("tests/sim/tests/scripts/cases/remedy_no_trusted_node.script"),
         Kind::ClusterSilent | Kind::NoLeader => EndsIn("tests/tests/clusters/disaster_recovery.rs"),
         Kind::AdoptionStalled | Kind::DockerRevived => EndsIn("tests/tests/clusters/adoption.rs"),
         Kind::RegistryUnreachable => EndsIn("tests/tests/clusters/lost_registry.rs"),

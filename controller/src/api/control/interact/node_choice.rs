@@ -47,9 +47,13 @@ pub(super) fn choose_node(state: &State, interaction: &Interaction) -> Result<In
         // Other nodes would run what this one pushes.
         let pushes = matches!(&interaction.what, Some(What::Build(build)) if !build.name.is_empty());
         if pushes && !state.is_trusted(node) {
-            return Err(Status::failed_precondition(format!(
-                "node {name} is not trusted, so it builds no image for the cluster; name another node, or leave out --node"
-            )));
+            return Err(Status::failed_precondition(if state.nodes().any(|node| state.is_trusted(node)) {
+                format!(
+                    "node {name} is not trusted, so it builds no image for the cluster; name another node, or leave out --node"
+                )
+            } else {
+                "no node is trusted, so none builds an image for the cluster; to trust one, run: wharf node label NODE wharf.trusted=true".to_owned()
+            }));
         }
         &**node
     };
