@@ -173,6 +173,7 @@ async fn create_plan(
         // Open ports matter more than the other notes.
         plan.notes.splice(..0, notes::describe_ports(state, &spec));
         plan.notes.extend(notes::describe_displaced(state, &rights, &command, &preview.preempted));
+        plan.notes.extend(notes::describe_lost_privileges(state, &rights, &spec));
         plan.notes.extend(notes::describe_new_settings(state, &spec, now));
         // An undo may return to any release on purpose.
         if !matches!(change, Change::Rollback(_)) {

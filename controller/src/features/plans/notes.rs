@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    access::{Rights, list_service_privileges},
+    access::{Rights, check_privilege, list_service_privileges},
     command::Command,
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
@@ -62,6 +62,35 @@ pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timest
             let text = "it now also restarts after exit code 0, which is the default for a service with Swarm's \
                         keys in deploy, such as replicas or placement; for a set-up container, set restart: on-failure";
             notes.push(PlannedNote::note(NoteKind::Restart, &name, text));
+        }
+    }
+    notes
+}
+
+/// Warns a non-admin user who replaces or removes a service with privileges that its stack has no permit for.
+pub(super) fn describe_lost_privileges(state: &State, rights: &Rights, spec: &StackSpec) -> Vec<PlannedNote> {
+    let mut notes = Vec::new();
+    if rights.is_admin() {
+        return notes;
+    }
+    for service in state.services_of(&spec.name).filter(|service| !service.is_run()) {
+        let wanted = spec.services.get(&*service.name.service);
+        if wanted.is_some_and(|wanted| wanted.template == service.spec.template) {
+            continue;
+        }
+        let mut privileges = list_service_privileges(&service.spec);
+        privileges.retain(|privilege| check_privilege(state, &spec.name, "it", privilege).is_err());
+        if !privileges.is_empty() {
+            let privileges = Vec::from_iter(privileges.iter().map(ToString::to_string)).join(", ");
+            let text = format!(
+                "its present version uses {privileges}, which the stack may not use; if this change fails, it is \
+                 not rolled back, and only an admin can undo it"
+            );
+            notes.push(PlannedNote::warning(
+                NoteKind::Access,
+                &service.name,
+                wharf_units::text::escape_value(&text),
+            ));
         }
     }
     notes

@@ -5,14 +5,16 @@
 //!
 //! * when a task is placed, because only then a volume name such as `data-{{.Task.Slot}}` gets its value, and
 //!   the task whose namespaces are shared is known
+//! * when a job starts a run, or a user adds replicas, because an admin may have taken a permit away
 //! * when a backup runs a command that a label of the service names
 //!
-//! The state machine checks placements, too. So a change of [`check_late_volume`], [`check_late_entry`] or of
+//! The state machine checks placements, too. So a change of the functions `check_late_…`, or of
 //! what they call needs a feature level. They do not apply to the specs of admins.
 
 use super::{
     Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
-    privileges::list_container_privileges,
+    permits::{check_privileges, is_permitted},
+    privileges::{list_container_privileges, list_service_privileges},
     routes::{has_limited_routes, is_route_label, limit_routes},
 };
 use crate::{
@@ -211,6 +213,23 @@ pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &
             }
         }
     }
+}
+
+/// Checks that the stack still has the permits for the settings that a user has given to a service, before it
+/// gets further work: a run, or more replicas. Its present slots go on without them.
+pub(crate) fn check_late_permits(state: &State, service: &Service) -> Result<(), Refusal> {
+    if service.spec.author.is_admin() || state.level() < Level::STORED_AUTHORITY {
+        return Ok(());
+    }
+    let stack = find_service_owner(&service.name, &service.spec);
+    let mut privileges = list_service_privileges(&service.spec);
+    for volume in service.spec.template.container.volume_names().map(Subject::Volume) {
+        // `check_late_volume` checks the volumes of other stacks.
+        if volume.find_owner(state) == Some(stack) && !is_permitted(state, stack, &volume.to_privilege()) {
+            privileges.extend(volume.list_privileges(state));
+        }
+    }
+    check_privileges(state, stack, &format!("service {}", service.name), &privileges)
 }
 
 /// Checks that a new task may use the namespaces of the task `other`, or run its command there.

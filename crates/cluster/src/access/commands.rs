@@ -5,7 +5,8 @@
 //! setting, and the user may use all objects that the spec names.
 
 use super::{
-    Action, Refusal, Rights, Subject, check_registry_call, find_service_owner, find_socket_rights,
+    Action, Refusal, Rights, Subject, check_late_permits, check_registry_call, find_service_owner,
+    find_socket_rights,
     missing_permits::add_missing_permits,
     objects::{check_network, check_references, check_volume},
     permits::check_privileges,
@@ -201,6 +202,29 @@ impl<'a> User<'a> {
         match self.state.service_named(name) {
             None if *name.stack != *RUN_STACK => self.rights.check(action, &name.stack),
             found => self.check_found(action, found),
+        }
+    }
+
+    /// Checks that a user may give a service this number of replicas, or a job this number of completions.
+    pub(crate) fn check_scaling(&self, name: &ServiceName, number: u32) -> Result<(), Refusal> {
+        self.check_service(Action::Scale, name)?;
+        let Some(service) = self.state.service_named(name) else { return Ok(()) };
+        match service.spec.mode {
+            Mode::Replicated { replicas: present } | Mode::ReplicatedJob { completions: present, .. }
+                if number > present =>
+            {
+                check_late_permits(self.state, service)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a user may restart a service. For a job, that is another run.
+    pub(crate) fn check_restart(&self, name: &ServiceName) -> Result<(), Refusal> {
+        self.check_service(Action::Restart, name)?;
+        match self.state.service_named(name) {
+            Some(job) if job.spec.mode.is_job() => check_late_permits(self.state, job),
+            _ => Ok(()),
         }
     }
 

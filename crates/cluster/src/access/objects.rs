@@ -16,6 +16,7 @@ use super::{
     privileges::{list_network_privileges, list_volume_privileges},
 };
 use crate::{
+    level::Level,
     model::{
         AccessKind, AccessValue, BackupPolicy, ContainerSpec, FileKind, INGRESS_NETWORK, NetworkSpec,
         STACK_LABEL, Service, ServiceName, StackPattern, StackSpec, Volume, VolumeSpec,
@@ -173,12 +174,18 @@ impl<'a> Subject<'a> {
         purpose: &str,
     ) -> Result<(), Refusal> {
         let has_role_for_object = self.find_owner(state).is_none_or(|owner| rights.allows(action, owner));
-        if has_role_for_object
-            && self.list_privileges(state).iter().all(|privilege| is_permitted(state, stack, privilege))
-        {
+        let of_settings = self.list_privileges(state);
+        if has_role_for_object && of_settings.iter().all(|privilege| is_permitted(state, stack, privilege)) {
             return Ok(());
         }
-        check_privileges(state, stack, purpose, &[self.to_privilege()])
+        let checked = check_privileges(state, stack, purpose, &[self.to_privilege()]);
+        // A permit for the stack's own object would look harmless, and allow these settings. The state stores
+        // some refusals, so their text depends on the level.
+        let is_own = has_role_for_object && self.find_owner(state) == Some(stack);
+        if checked.is_err() && is_own && state.level() >= Level::STORED_AUTHORITY {
+            return check_privileges(state, stack, purpose, &of_settings);
+        }
+        checked
     }
 
     /// Returns the privileges of the object's own settings.

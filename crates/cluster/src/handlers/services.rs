@@ -154,7 +154,7 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
 /// suspended by 0, and resumed by 1.
 pub(crate) fn scale(replicas: &[(ServiceName, u32)]) -> Handler<'_> {
     let check =
-        move |user: User| replicas.iter().try_for_each(|(name, _)| user.check_service(Action::Scale, name));
+        move |user: User| replicas.iter().try_for_each(|(name, number)| user.check_scaling(name, *number));
     let audit = move |state: &State| {
         let parts = replicas
             .iter()
@@ -219,7 +219,7 @@ fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<()
 
 /// Replaces all tasks of a service. For a job with a schedule, starts an execution instead.
 pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
-    let check = move |user: User| user.check_service(Action::Restart, name);
+    let check = move |user: User| user.check_restart(name);
     let audit = move |state: &State| AuditEntry::for_service(state, "service.restart", name);
     Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;

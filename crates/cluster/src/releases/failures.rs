@@ -120,9 +120,13 @@ pub(crate) fn plan_automatic_rollback(
     let rollback = Box::new(rollback);
     let command = Command::RollBack { rollback: rollback.clone() };
     let checked = all_rights.iter().try_for_each(|rights| check_command(state, rights, &command));
-    checked
-        .and_then(|()| check_quotas(state, &command))
-        .map_err(|refusal| RollbackObstacle::Refused(refusal.0))?;
+    checked.map_err(|refusal| {
+        let name = &service.name;
+        RollbackObstacle::Refused(format!(
+            "{refusal}; or an admin can take the update back: wharf rollout undo {name}"
+        ))
+    })?;
+    check_quotas(state, &command).map_err(|refusal| RollbackObstacle::Refused(refusal.0))?;
     Ok(Some(rollback))
 }
 

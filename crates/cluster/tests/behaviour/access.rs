@@ -332,9 +332,9 @@ fn volumes_do_not_carry_rights_between_admins_and_users() {
     shop.volumes.insert("pgdata".to_owned(), VolumeSpec::default());
     world.request(apply(shop)).unwrap();
     let web = world.service("shop/web");
-    assert!(refuse(&world, &run(&world, "one", "shop", (*web.spec).clone())).ends_with("volume:shop_host"));
+    assert!(refuse(&world, &run(&world, "one", "shop", (*web.spec).clone())).ends_with("bind:/etc"));
     let entry = check_entry(&world.state, &parse_rights("operate:shop"), web, &web.spec.template.container);
-    assert!(entry.unwrap_err().0.ends_with("volume:shop_host"));
+    assert!(entry.unwrap_err().0.ends_with("bind:/etc"));
     let declare = |external| {
         let volumes = [("pgdata".to_owned(), VolumeSpec { external, ..VolumeSpec::default() })].into();
         check_command(

@@ -7,6 +7,7 @@
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
 use crate::{
+    access::check_late_permits,
     command::NewTask,
     event::Event,
     feasibility::find_eligible_slots,
@@ -80,6 +81,14 @@ fn find_due_job(state: &State, id: ServiceId, due: Timestamp) -> Option<&Arc<Ser
 /// Returns the events that record a new execution and create its tasks. `due` is `None` if a user has started
 /// it.
 fn start(state: &State, service: &Service, due: Option<Timestamp>) -> Vec<Event> {
+    // A request was checked with the rights of its caller. The run fails, so that it becomes a problem.
+    if due.is_some()
+        && let Err(refusal) = check_late_permits(state, service)
+    {
+        let begun = new_execution(state, service, due);
+        let execution = Execution { state: ExecutionState::Failed, message: refusal.0.into(), ..begun };
+        return vec![Event::ExecutionRecorded { id: service.id, execution }];
+    }
     let new_task = |slot| NewTask {
         service: service.id,
         slot,

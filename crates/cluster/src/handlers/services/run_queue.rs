@@ -28,7 +28,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// Adds an execution to the end of a job's queue.
 pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a> {
-    let check = move |user: User| user.check_service(Action::Restart, name);
+    let check = move |user: User| user.check_restart(name);
     let audit = move |state: &State| {
         AuditEntry::for_service(state, "job.start", name)
             .with_names("sets", values.keys().map(String::as_str))

@@ -16,7 +16,9 @@ use crate::{
     },
     ids::ServiceId,
     level::Level,
-    model::{AuditEntry, FileUse, RUN_STACK, ReleaseOrigin, Service, ServiceName, ServiceSpec},
+    model::{
+        AuditEntry, FileUse, RUN_STACK, ReleaseOrigin, Service, ServiceName, ServiceSpec, count_replicas,
+    },
     state::{Rejection, State},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -29,7 +31,11 @@ pub(crate) fn apply<'a>(name: &'a ServiceName, spec: &'a ServiceSpec, expected_v
         // not read them.
         let may_operate = user.check_service(Action::Scale, name).is_ok();
         if may_operate && find_operation(user.state, name, spec).is_some_and(|operation| operation == *spec) {
-            return Ok(());
+            return if spec.mode.is_job() {
+                user.check_restart(name)
+            } else {
+                user.check_scaling(name, count_replicas(spec))
+            };
         }
         user.check_service(Action::Deploy, name)?;
         user.check_single_spec(name, spec)

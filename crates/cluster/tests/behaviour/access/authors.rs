@@ -12,8 +12,8 @@ use wharf_cluster::{
     command::Command,
     handlers::check_command,
     model::{
-        CsiSpec, FailureAction, Mode, Order, Port, PortMode, PortRange, ProxyRecord, RolloutState,
-        ServiceName, ServiceSpec, StackSpec, VolumeSpec,
+        CsiSpec, ExecutionState, FailureAction, Mode, Order, Port, PortMode, PortRange, ProxyRecord,
+        RolloutState, Schedule, ServiceName, ServiceSpec, StackSpec, VolumeSpec,
     },
     routing::Routing,
 };
@@ -291,5 +291,54 @@ fn a_user_follows_the_path_of_a_removed_stack_only_with_the_right_to_read_it() {
         permit(&mut world, "shop", &["bind:/srv/db"]);
         deploy_web(&mut world, roles, create());
         assert_eq!(world.running("shop/web").is_empty(), follows, "{roles}");
+    }
+}
+
+#[test]
+fn a_service_of_a_user_goes_on_without_its_permit_but_gets_no_further_work() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["privileged"]);
+    let web = create_service(|container| container.isolation.privileged = true);
+    let cron = modify(job("job:1", 1, 1), |spec| {
+        spec.template.container.isolation.privileged = true;
+        spec.schedule = Some(Schedule { cron: "* * * * *".to_owned(), ..Schedule::default() });
+    });
+    let mut stack = create_stack("shop", web);
+    stack.services.insert("cron".to_owned(), cron);
+    deploy(&mut world, USER, stack);
+    let before = (world.running("shop/web"), world.tasks("shop/cron").len());
+    permit(&mut world, "shop", &["host-network"]);
+    world.run_for(120_000);
+    assert_eq!((world.running("shop/web"), world.tasks("shop/cron").len()), before);
+    let run = world.service("shop/cron").executions.last().unwrap();
+    assert!(run.state == ExecutionState::Failed && run.message.contains("needs privileged"), "{run:?}");
+
+    let scale = |number| Command::ScaleServices { replicas: vec![(get_name(), number)] };
+    let restart = |name: &str| Command::RestartService { service: name.parse().unwrap() };
+    for command in [scale(2), restart("shop/cron")] {
+        assert!(request(&mut world, USER, command).contains("wharf permit add shop privileged"));
+    }
+    for command in [restart("shop/web"), scale(0)] {
+        assert_eq!(request(&mut world, USER, command), "");
+    }
+    permit(&mut world, "shop", &["privileged"]);
+    world.run_for(60_000);
+    assert_eq!(world.service("shop/cron").executions.last().unwrap().state, ExecutionState::Complete);
+}
+
+#[test]
+fn the_refusal_for_an_own_volume_names_the_permit_of_its_directory() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["bind:/srv/media"]);
+    let web = create_service(|container| container.mounts.push(volume_mount("shop_media")));
+    let mut stack = create_stack("shop", web.clone());
+    let volume = super::create_volume(&[("type", "none"), ("o", "bind"), ("device", "/srv/media")]);
+    stack.volumes.insert("shop_media".to_owned(), volume);
+    deploy(&mut world, USER, stack);
+    permit(&mut world, "shop", &["host-network"]);
+    let scale = Command::ScaleServices { replicas: vec![(get_name(), 2)] };
+    for command in [run(&world, "copy", "shop", web), scale] {
+        let refusal = request(&mut world, USER, command);
+        assert!(refusal.ends_with("wharf permit add shop bind:/srv/media"), "{refusal}");
     }
 }
