@@ -71,6 +71,7 @@ impl HiddenValues {
         }
         let mut anywhere = self.list_values(scalar, message, hint_text);
         anywhere.extend(quoted.iter().cloned());
+        anywhere.extend(scalar.into_iter().flat_map(|scalar| list_changed_parts(scalar, message)));
         // What the file itself has is no secret, and may be a part of the key's path.
         anywhere.retain(|found| found.text.len() >= MIN_UNQUOTED_BYTES && !file.contains(&found.text));
         anywhere.sort_by_key(|found| std::cmp::Reverse(found.text.len()));
@@ -151,6 +152,25 @@ impl Occurrence {
         }
         replaced + &text[copied..]
     }
+}
+
+/// Returns the words of a scalar that a message has in a form that a parser has changed, such as a normalised
+/// path. Outside of quotes, words in lower case are taken for the message's own.
+fn list_changed_parts(scalar: &Replacement, message: &str) -> Vec<Occurrence> {
+    fn split(text: &str) -> impl Iterator<Item = &str> {
+        text.split(|c: char| !c.is_alphanumeric())
+    }
+    let result = scalar.result.to_lowercase();
+    let words = BTreeSet::from_iter(split(&result));
+    let quoted = list_quotations(message).into_iter().flat_map(split);
+    let shown = quoted.chain(split(message).filter(|word| may_be_password(word)));
+    let parts = shown.filter(|word| words.contains(word.to_lowercase().as_str()));
+    // Libraries use single quotes.
+    let enclosed = message.split('\'').skip(1).filter(|part| result.contains(&part.to_lowercase()));
+    parts
+        .chain(enclosed)
+        .map(|word| Occurrence { text: word.to_owned(), substitute: "…".to_owned() })
+        .collect()
 }
 
 /// Returns the names that follow a dollar sign.

@@ -142,9 +142,7 @@ impl<'a> Session<'a> {
         // Ciphertext that remains comes from a file that was not recognised as encrypted.
         match parsed.and_then(reject_ciphertext) {
             Ok(parsed) => {
-                for (line, name) in &parsed.unset_variables {
-                    self.report.warn_unset(line_pos(*line), name);
-                }
+                self.warn_about_unset_variables(&text, &parsed, line_pos);
                 for warning in &parsed.warnings {
                     self.report.warn_about(
                         line_pos(warning.line),
@@ -192,6 +190,24 @@ impl<'a> Session<'a> {
             .into_iter()
             .filter_map(|(file, pos)| self.read_env_file(&file, pos, missing, Format::Dotenv, outer));
         parsed.flat_map(EnvFile::into_pairs).chain(outer.clone()).collect()
+    }
+
+    /// Warns about the unset variables in the `text` of an env file. A name without braces is not shown,
+    /// because it is often the rest of a generated password.
+    fn warn_about_unset_variables(&mut self, text: &str, parsed: &EnvFile, line_pos: impl Fn(usize) -> Pos) {
+        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let braced: std::collections::BTreeSet<&str> =
+            text.split("${").skip(1).filter_map(|rest| rest.split(is_end).next()).collect();
+        for (line, name) in &parsed.unset_variables {
+            if braced.contains(name.as_str()) {
+                self.report.warn_unset(line_pos(*line), name);
+            } else {
+                let message =
+                    "the value has a $ before a name that is not set: an empty string is used for both";
+                let hint = "to keep a dollar sign, put the value in single quotes".to_owned();
+                self.report.warn(line_pos(*line), message, Some(hint));
+            }
+        }
     }
 
     /// Reads a file that is referred to at `pos`. Returns `None` after an error, or if an optional file does

@@ -57,9 +57,10 @@ fn device_kind(request: &compose::DeviceRequest) -> Result<String> {
             capabilities.find(|name| !DRIVER_CAPABILITIES.contains(name)).unwrap_or("gpu")
         }
         named if named.contains('/') => named,
-        other => {
+        // The name is not shown, because it may be the value of a variable.
+        _ => {
             bail!(
-                "devices: unknown driver {other:?}; use nvidia, amd, intel, cdi, or a kind (vendor.com/class) from the CDI \
+                "devices: unknown driver; use nvidia, amd, intel, cdi, or a kind (vendor.com/class) from the CDI \
                  specifications of the nodes"
             );
         }
@@ -103,7 +104,7 @@ mod tests {
                 expected
             );
         }
-        for (driver, reason) in [("fpga", "unknown driver \"fpga\""), ("cdi", "full names")] {
+        for (driver, reason) in [("fpga", "unknown driver; use"), ("cdi", "full names")] {
             assert!(
                 convert_device_requests(&[request(driver, "gpu", Some(1), "")])
                     .unwrap_err()

@@ -3,7 +3,8 @@
 use crate::common::{Files, load_all};
 
 /// Values that parsers split, quote with escapes, or cut. Each word of them has [`SECRET`].
-const VALUES: &[&str] = &["qzxwvk", "qzxw:Qzx7 qzx/qzxé=qzx!", "qzx\"qzx\\qzx\tqzx", "80:qzx-qzx/QZX"];
+const VALUES: &[&str] =
+    &["qzxwvk", "qzxw:Qzx7 qzx/qzxé=qzx!", "qzx\"qzx\\qzx\tqzx", "80:qzx-qzx/QZX", "db://qzxw:Qzx7@qzxv"];
 const SECRET: &str = "qzx";
 
 /// Settings of a service, in which `PW` is wrong or gets a warning.
@@ -25,6 +26,8 @@ const SETTINGS: &[&str] = &[
     r#"secrets: ["${PW}"]"#,
     r#"configs: [{source: "${PW}"}]"#,
     r#"volumes: ["${PW}:/data"]"#,
+    r#"env_file: "${PW}""#,
+    r#"deploy: {x-wharf-schedule: {cron: "${PW} * * * *"}}"#,
     r#"healthcheck: "${PW}""#,
     r#"deploy: {replicas: "${PW}"}"#,
     r#"deploy: {placement: {constraints: ["${PW}"]}}"#,
@@ -53,6 +56,15 @@ fn no_part_of_a_value_is_shown() {
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn the_rest_of_a_password_after_a_dollar_sign_is_not_shown() {
+    let compose = "services: {web: {image: web}}";
+    let files = Files::new([("compose.yaml", compose), (".env", "PW=a$qzxwvk\nURL=${HOST}/a\n")]);
+    let warnings = format!("{:?}", load_all(&files, &["compose.yaml"]).unwrap().warnings);
+    assert!(!warnings.contains(SECRET) && warnings.contains("single quotes"), "{warnings}");
+    assert!(warnings.contains("HOST: the variable is not set"), "{warnings}");
 }
 
 #[test]
