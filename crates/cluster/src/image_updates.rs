@@ -312,7 +312,7 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
     }
     if let Some(failure) = &history.unanswered {
         return Assessment::new(Stage::Unchecked, "", failure.since, &failure.reason).with_remedy(
-            "check the name of the image, and the settings of its registry",
+            "remove that reason; if it names no step, check the image's name and its registry's settings",
             [CommandLine::wharf(["registry", "ls"])],
         );
     }

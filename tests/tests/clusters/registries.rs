@@ -28,13 +28,20 @@ fn only_nodes_that_need_a_registry_receive_its_password() {
     let host = &*registry.address;
     cluster.run_ok(&["registry", "set", host, "--plain-http", "--default"]);
 
-    // The client itself takes a password from a variable.
+    // The client itself takes a password from a variable, and plain HTTP from the cluster's settings.
     let private = format!("{host}/team/app:1");
-    for (password, is_accepted) in [("wrong", false), (PASSWORD, true)] {
-        let mut inspect =
-            cluster.client_command(&["image", "inspect", "--plain-http", "--user-name", "ann", &private]);
-        let output =
-            inspect.env("WHARF_REGISTRY_PASSWORD", password).output().expect("the client can be run");
+    let archive = cluster.path("app.tar");
+    for (verb, password, is_accepted) in [
+        (&["inspect"][..], "wrong", false),
+        (&["inspect", "--plain-http"][..], PASSWORD, true),
+        (&["inspect"][..], PASSWORD, true),
+        (&["pull"][..], PASSWORD, true),
+        (&["save", "-o", archive.as_str()][..], PASSWORD, true),
+    ] {
+        let words = [&["image"][..], verb, &["--user-name", "ann", private.as_str()][..]].concat();
+        let mut command = cluster.client_command(&words);
+        command.env("WHARF_REGISTRY_PASSWORD", password).env("XDG_DATA_HOME", cluster.path("data"));
+        let output = command.output().expect("the client can be run");
         assert_eq!(output.status.success(), is_accepted, "{output:?}");
     }
 

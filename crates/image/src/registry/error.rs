@@ -121,7 +121,10 @@ const TLS_PROBLEMS: [(&str, &str); 5] = [
     ),
     ("CertificateRequired", "the registry only accepts clients with a certificate of its cluster"),
     ("received fatal alert", "the registry rejects this client's certificate or TLS version"),
-    (NO_TLS, "the registry does not seem to support TLS: if that is intended, configure it as plain HTTP"),
+    (
+        NO_TLS,
+        "the registry does not seem to support TLS: if that is intended, run: wharf registry set HOST:PORT --plain-http",
+    ),
 ];
 /// TLS error when the server responds with plain HTTP.
 pub(super) const NO_TLS: &str = "received corrupt message";

@@ -73,7 +73,7 @@ impl RegistryClient {
         let answer = {
             let mut ask_registry = pin!(ask_registry);
             match timeout(REGISTRY_TIMEOUT, &mut ask_registry).await {
-                Err(_) if self.http.names.is_slow() => timeout(SLOW_LOOKUP_TIME, ask_registry).await,
+                Err(_) if self.has_slow_name_server() => timeout(SLOW_LOOKUP_TIME, ask_registry).await,
                 answer => answer,
             }
         };
@@ -96,6 +96,12 @@ impl RegistryClient {
         credentials: Option<&Credentials>,
     ) -> Result<Digest, RegistryError> {
         Ok(Box::pin(self.resolve_tag(name, credentials)).await?.digest)
+    }
+
+    /// Returns whether the lookup of a host's name is slow now, or was so recently.
+    #[must_use]
+    pub fn has_slow_name_server(&self) -> bool {
+        self.http.names.is_slow()
     }
 
     /// Makes the cache ask the registry about a tag. Returns `None` if either of them fails.

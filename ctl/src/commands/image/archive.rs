@@ -46,8 +46,10 @@ pub(crate) async fn prepare_transfer(
         credentials.insert(name.registry().to_owned(), registry::credentials(args, name.registry())?);
     }
     let content = open_store(directory)?;
+    let connection = RegistryClient::new(options);
+    connection.update_settings(registry::fetch_settings(client).await);
     let progress = ProgressDisplay::new(label);
-    Ok((Transfer::new(RegistryClient::new(options), content, Some(progress)), credentials))
+    Ok((Transfer::new(connection, content, Some(progress)), credentials))
 }
 
 /// Returns an image with its credentials, for a transfer.

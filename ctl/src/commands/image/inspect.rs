@@ -65,7 +65,7 @@ struct HistoryEntry {
 /// Reads an image's manifest and configuration. `client` is `None` if the command runs without a cluster.
 async fn fetch_details(client: Option<&Client>, args: &InspectImage) -> Result<(ImageName, ImageDetails)> {
     let name = resolve_source(client, &args.name).await?;
-    let connection = registry::connect(client, name.registry(), &args.registry)?;
+    let connection = registry::connect_with_settings(client, name.registry(), &args.registry).await?;
     let platform = parse_platform(args.platform.as_deref())?;
     let image = connection.client.inspect(&name, &platform, connection.credentials.as_ref()).await?;
     Ok((name, image))

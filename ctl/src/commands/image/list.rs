@@ -68,7 +68,7 @@ async fn list_registry(
     args: &RegistryArgs,
     format: Format,
 ) -> Result<Vec<ListedImage>> {
-    let connection = registry::connect(client, registry, args)?;
+    let connection = registry::connect_with_settings(client, registry, args).await?;
     let credentials = connection.credentials.as_ref();
     let mut found = Vec::new();
     let is_table = matches!(format, Format::Table | Format::Wide);

@@ -7,17 +7,22 @@ use crate::{
     failure::{Failure, Result, format_error},
     registries::Registries,
 };
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, pin::pin, time::Duration};
 use tokio::time::timeout;
 use wharf_client::images::{Reason, Unresolved};
 use wharf_image::{
-    Credentials, ImageName, Images, ImagesOptions, RegistryOptions,
+    Credentials, ImageName, Images, ImagesOptions, RegistryOptions, RegistrySettings,
     distribution::docker_config,
     registry::{ClientIdentity, RegistryClient, RegistryError},
 };
 
 /// Timeout for checking whether a registry has an image.
 const IMAGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Further time for that if the name server is slow. The system waits 5 seconds for each that does not
+/// answer.
+const SLOW_LOOKUP_TIME: Duration = Duration::from_secs(20);
+/// Timeout for the same check by a node, whose name server may be slow.
+const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Environment variable with the password for `--user-name`. An argument would be visible to all users of the
 /// machine.
 const PASSWORD_VARIABLE: &str = "WHARF_REGISTRY_PASSWORD";
@@ -76,6 +81,33 @@ pub fn connect(client: Option<&Client>, registry: &str, args: &RegistryArgs) -> 
     Ok(RegistryConnection { client: RegistryClient::new(options), credentials: credentials(args, registry)? })
 }
 
+/// Like [`connect`], for a command that has not fetched the cluster's settings.
+///
+/// # Errors
+/// As [`credentials`].
+pub(super) async fn connect_with_settings(
+    client: Option<&Client>,
+    registry: &str,
+    args: &RegistryArgs,
+) -> Result<RegistryConnection> {
+    let connection = connect(client, registry, args)?;
+    connection.client.update_settings(fetch_settings(client).await);
+    Ok(connection)
+}
+
+/// Returns the mirrors and the registries without TLS that `wharf registry set` has stored. A registry can be
+/// used while the cluster does not answer, so there are none then.
+pub(super) async fn fetch_settings(client: Option<&Client>) -> RegistrySettings {
+    let Some(client) = client else { return RegistrySettings::default() };
+    let fetch = async {
+        client.connect().await?;
+        Registries::fetch(client).await
+    };
+    let registries = timeout(super::REGISTRIES_TIMEOUT, fetch).await.ok().and_then(Result::ok);
+    let RegistrySettings { plain_http, mirrors, .. } = registries.unwrap_or_default().settings();
+    RegistrySettings { plain_http, mirrors, ..RegistrySettings::default() }
+}
+
 /// Returns whether a registry has an image. This machine asks the registry first. If it gets no clear answer,
 /// a node asks.
 ///
@@ -91,15 +123,19 @@ pub(crate) async fn has_image(
     let connection = connect(Some(client), name.registry(), &args)
         .map_err(|failure| Unresolved::new(Reason::Unanswered, failure.message))?;
     connection.client.update_settings(registries.settings());
-    let resolving = connection.client.resolve_digest(name, connection.credentials.as_ref());
-    let local_error = match timeout(IMAGE_CHECK_TIMEOUT, resolving).await {
+    let mut resolving = pin!(connection.client.resolve_digest(name, connection.credentials.as_ref()));
+    let answer = match timeout(IMAGE_CHECK_TIMEOUT, &mut resolving).await {
+        Err(_) if connection.client.has_slow_name_server() => timeout(SLOW_LOOKUP_TIME, resolving).await,
+        answer => answer,
+    };
+    let local_error = match answer {
         Ok(Ok(_)) => return Ok(true),
         Ok(Err(RegistryError::NotFound { .. })) => return Ok(false),
         Ok(Err(error)) => format_error(&error),
         Err(_) => "it does not respond in time".to_owned(),
     };
     // Only nodes have the cluster's credentials, and they may reach a registry that this machine does not.
-    match timeout(IMAGE_CHECK_TIMEOUT, super::nodes::resolve_digest(client, name)).await {
+    match timeout(NODE_CHECK_TIMEOUT, super::nodes::resolve_digest(client, name)).await {
         Ok(Ok(_)) => Ok(true),
         Ok(Err(refusal)) if refusal.reason == Reason::Missing => Ok(false),
         Ok(Err(refusal)) if refusal.reason == Reason::Denied && registries.has_login(name.registry()) => {
@@ -124,7 +160,11 @@ pub(crate) async fn open_store(
     if plain_http {
         options.registry.plain_http.extend(names.iter().map(|name| name.registry().to_owned()));
     }
-    open_images(options).await
+    let images = open_images(options).await?;
+    if !names.is_empty() {
+        images.registry().update_settings(fetch_settings(client).await);
+    }
+    Ok(images)
 }
 
 /// Opens a store of images on a thread that may block.

@@ -21,7 +21,7 @@ pub(crate) async fn remove(
 ) -> Result<()> {
     let name = resolve_target(client, name).await?;
     confirm(&format!("Remove {name} from its registry?"), yes).await?;
-    let connection = registry::connect(client, name.registry(), args)?;
+    let connection = registry::connect_with_settings(client, name.registry(), args).await?;
     connection.client.delete(&name, connection.credentials.as_ref()).await?;
     print_line(&format!("{name} removed"))
 }

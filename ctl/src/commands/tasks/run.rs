@@ -18,7 +18,7 @@ use wharf_image::ImageName;
 use wharf_proto::v1;
 
 /// Timeout for asking the registry whether it has the image.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Characters of the random part of generated names, without similar ones such as 0 and o.
 const NAME_CHARACTERS: &[u8] = b"23456789abcdefghjkmnpqrstuvwxyz";
 /// Number of these characters in a generated name.
@@ -103,7 +103,7 @@ async fn choose_pull_policy(client: &Client, image: &str) -> PullPolicy {
         Err(_) => "its registry does not respond in time".to_owned(),
     };
     eprintln!(
-        "warning: cannot check whether there is a newer {image}, so a node uses the one that it has: {cause}"
+        "warning: cannot check whether there is a newer {image}, so a node uses its own, if it has one: {cause}"
     );
     PullPolicy::Missing
 }
