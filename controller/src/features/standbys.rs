@@ -124,8 +124,8 @@ impl NodeStandbys {
     }
 }
 
-/// Fails if `node` is the arbiter of a writer that counts as ready, but does not answer now. The state refuses
-/// the removal of that node only once the writer counts as down.
+/// Fails if `node` is the arbiter of a writer that counts as ready, but does not answer now. The state
+/// refuses the removal of that node only once the writer counts as down.
 pub(crate) async fn check_arbiter_removal(core: &Core, node: NodeId) -> Result<(), Status> {
     let state = core.published.state();
     let units = state.list_standby_units().into_iter().filter(|unit| unit.find_arbiter(&state) == Some(node));

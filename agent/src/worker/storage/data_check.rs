@@ -81,8 +81,9 @@ fn check_path(
     Ok(if loss.is_some() && bound.is_some_and(|bound| keeps_files_of(bound, path)) { None } else { loss })
 }
 
-/// Checks the disk that a user has mounted at the directory of the agent's volume `name`, or has linked there,
-/// if there is or was one. Other changes of that directory are the agent's own, such as restores. Blocks.
+/// Checks the disk that a user has mounted at the directory of the agent's volume `name`, or has linked
+/// there, if there is or was one. Other changes of that directory are the agent's own, such as restores.
+/// Blocks.
 fn check_own_disk(memory: &mut Memory, volumes: &Path, name: &str) -> io::Result<Option<Loss>> {
     let directory = volume_data_dir(volumes, name);
     let find_device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
