@@ -90,6 +90,7 @@ mod published_compose_files;
 mod published_dockerfiles;
 mod real_servers;
 mod rebalance;
+mod refusal_advice;
 mod registries;
 mod releases;
 mod removed_nodes;

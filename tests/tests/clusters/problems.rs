@@ -16,7 +16,8 @@ use std::{
 
 use nix::sys::statvfs::statvfs;
 use observer::Observer;
-use remedies::{expect_end, run_command};
+use remedies::expect_end;
+pub(crate) use remedies::run_command;
 use serde_json::Value;
 use wharf_problems::Kind;
 use wharf_tests::{

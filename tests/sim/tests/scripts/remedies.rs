@@ -40,6 +40,15 @@ pub fn find_command(cluster: &Cluster, id: &str, start: &[String]) -> Result<Com
     found.with_context(|| format!("{id} does not advise {start}: {:?}", problem.remedies))
 }
 
+/// Puts the name of a node in place of its placeholder.
+pub fn fill_in_node(command: &CommandLine, node: Option<&str>) -> CommandLine {
+    let words = command.words().iter().map(|word| match node {
+        Some(node) if word == "NODE" => node.to_owned(),
+        _ => word.clone(),
+    });
+    CommandLine::new(words)
+}
+
 /// Returns the step that does what a command of `wharf` does.
 pub fn to_action(command: &CommandLine) -> Result<Action> {
     let words = Vec::from_iter(command.words().iter().map(String::as_str));
@@ -48,6 +57,7 @@ pub fn to_action(command: &CommandLine) -> Result<Action> {
         ["rollout", "undo", rest @ ..] => (&["undo"][..], rest),
         ["restart", rest @ ..] => (&["restart"][..], rest),
         ["node", "activate", rest @ ..] => (&["activate"][..], rest),
+        ["node", "label", rest @ ..] => (&["label"][..], rest),
         ["node", "rm", rest @ ..] => (&["remove-node"][..], rest),
         ["volume", "use", rest @ ..] => (&["use-path"][..], rest),
         ["volume", "rm", rest @ ..] => (&["remove-volume"][..], rest),

@@ -89,6 +89,9 @@ pub enum Action {
         problem: String,
         #[arg(required = true)]
         start: Vec<String>,
+        /// The user's choice for the placeholder `NODE`.
+        #[arg(long)]
+        node: Option<String>,
     },
     Ended {
         problem: String,

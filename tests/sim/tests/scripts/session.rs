@@ -167,9 +167,10 @@ impl Session {
                 let service = service.parse().ok().context("the name of the service is invalid")?;
                 cluster.control.execute(Command::RestartService { service })?;
             }
-            Action::Follow { problem, start } => {
+            Action::Follow { problem, start, node } => {
                 *output += &remedies::wait_for_problem(cluster, problem, /* is_listed */ true)?;
                 let command = remedies::find_command(cluster, problem, start)?;
+                let command = remedies::fill_in_node(&command, node.as_deref());
                 *output += &format!("$ {command}\n");
                 // A refusal is a fault here, and no output.
                 let followed = Box::pin(self.act(&remedies::to_action(&command)?)).await;

@@ -90,7 +90,7 @@ impl Operator {
 }
 
 /// Runs a printed command, and confirms its question.
-pub(super) fn run_command(cluster: &Cluster, command: &str) -> Output {
+pub(crate) fn run_command(cluster: &Cluster, command: &str) -> Output {
     let mut words = Vec::from_iter(command.split(' ').skip(1).map(|word| word.trim_matches('\'')));
     let output = cluster.run(&words);
     if !String::from_utf8_lossy(&output.stderr).contains("--yes") || output.status.success() {
