@@ -83,4 +83,8 @@ fn check_cluster_repository(cluster: &Cluster) {
     cluster.run_line("node label a1 wharf.trusted=false");
     cluster.expect_refusal("volume backup plain", "does not get the credentials");
     cluster.expect_refusal("backup --now", "no trusted node");
+    let remedy = "node label a1 wharf.trusted=true";
+    cluster.expect_refusal("volume backup plain", &format!("wharf {remedy}"));
+    cluster.run_line(remedy);
+    cluster.run_line("volume backup plain");
 }

@@ -384,7 +384,9 @@ networks: {{main: {{external: true, name: shop_default}}}}
 
     // The source loses its rights with its user, and another address does not get the token.
     cluster.run_line("user rm bob");
-    cluster.expect_refusal("source deploy shop", "the source has the rights of bob");
+    let advice = "of bob, who lacks the role deploy:shop; to give it your rights: wharf source set shop";
+    cluster.expect_refusal("source deploy shop", advice);
+    cluster.run_line("source set shop");
     cluster.expect_refusal(
         &format!("source set shop --url {}/", server.http_url("shop")),
         "needs a valid token",
