@@ -1,6 +1,6 @@
 //! Uses the directory of a writable relative mount, such as `./data`, where it is (*in place*) instead of a
-//! copy. The rule: a new directory stays in place if the client runs on the machine of the node that runs its
-//! tasks, which `locate` detects. The choice is made once, and a Compose file can ask for a copy.
+//! copy. The rule: a directory stays in place if it is first applied on the node that runs its tasks.
+//! `can_stay` decides whether a source is such a directory, and `locate` whether the client is on that node.
 //!
 //! 1. A first plan names the sources that can stay: its uploads, and those of `offer_in_place`.
 //! 2. The client calls `locate` for each, and writes the resulting node into the *offer* of the mount (its
@@ -28,7 +28,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Privilege, check_privilege},
-    directories::{Arrangement, find_inner_path, format_volume_name, has_data},
+    directories::{Arrangement, find_inner_path, format_volume_name},
     ids::NodeId,
     level::Level,
     model::{DirectoryMount, Volume},
@@ -124,8 +124,8 @@ fn lacks_file(offer: &OfferedMount) -> bool {
 }
 
 impl<'a> Staging<'a> {
-    /// Names a source in the plan if it gets a new volume, which could be used in place instead. A source
-    /// that the stack has already keeps its meaning, and `check_data` names the sources with data.
+    /// Names a source in the plan if it gets a volume of its own, which could be used in place instead.
+    /// `check_data` names the sources with data.
     pub(super) fn offer_in_place(
         &mut self,
         spec: &v1::StackSpec,
@@ -133,16 +133,11 @@ impl<'a> Staging<'a> {
         mount: &DirectoryMount,
     ) {
         let offer = bind.offer;
-        let state = self.contents.state;
-        let is_new = !mount.is_in_place
-            && mount.subpath.is_empty()
-            && !self.is_mounted(&offer.source)
-            && state.volume(&mount.volume).is_none()
-            && state.nodes_with_relevant_data(&mount.volume).next().is_none();
+        let is_own_copy = !mount.is_in_place && mount.subpath.is_empty();
         let is_offered = bind.is_writable
             && !self.project.is_relocated
             && matches!(offer.content(), Content::Files | Content::Missing);
-        if is_new && is_offered && self.can_stay(spec, offer) {
+        if is_own_copy && is_offered && self.can_stay(spec, offer) {
             let directory = PlannedUpload {
                 source: offer.source.clone(),
                 path: bind.path.clone(),
@@ -213,10 +208,23 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Returns whether a stack gets the real directory of a source, if a node offers it (see `locate`). It
-    /// does unless it needs a copy: because one has the data already, or because one directory of one node
-    /// cannot be what the files ask for.
+    /// Returns whether a stack gets the real directory of a source, if a node offers it (see `locate`).
     pub(super) fn can_stay(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
+        self.is_new_source(&offer.source) && !self.needs_copy(spec, offer)
+    }
+
+    /// Returns whether a source has no meaning in the stack yet. Another meaning would restart its tasks, or
+    /// leave its data behind.
+    fn is_new_source(&self, source: &str) -> bool {
+        let state = self.contents.state;
+        let name = format_volume_name(self.contents.stack, source);
+        !self.is_mounted(source)
+            && state.volume(&name).is_none()
+            && state.nodes_with_relevant_data(&name).next().is_none()
+    }
+
+    /// Returns whether the Compose file asks for something that one directory of one node cannot be.
+    fn needs_copy(&self, spec: &v1::StackSpec, offer: &OfferedMount) -> bool {
         let state = self.contents.state;
         let stack = self.contents.stack;
         let has_settings = |other: &OfferedMount| {
@@ -232,16 +240,12 @@ impl<'a> Staging<'a> {
         let needs_all_nodes = |other: &OfferedMount| {
             offer.content() != Content::Data && spec.services.get(&other.service).is_some_and(is_global)
         };
-        let needs_copy = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
+        let demands_copy = |other: &OfferedMount| match find_inner_path(&offer.source, &other.source) {
             Some(_) => has_settings(other) || needs_all_nodes(other),
             // The source is a part of the other mount, which decides for both.
             None => find_inner_path(&other.source, &offer.source).is_some(),
         };
-        let volume = state.volume(&format_volume_name(stack, &offer.source));
-        volume.is_none_or(|volume| !has_data(state, volume))
-            && !self.is_file(offer)
-            && !lacks_file(offer)
-            && !self.project.mounts.iter().any(needs_copy)
+        self.is_file(offer) || lacks_file(offer) || self.project.mounts.iter().any(demands_copy)
     }
 
     fn is_file(&self, offer: &OfferedMount) -> bool {
