@@ -60,8 +60,9 @@ pub enum EffectKind {
     Deleted,
     /// The new image no longer declares the path of the data, but perhaps `new_target`.
     VolumeMoved { target: Arc<str>, new_target: Option<Arc<str>> },
-    /// The new image declares a path within the data, and so hides what is there.
-    VolumeCovers { target: Arc<str> },
+    /// A path within the data gets a mount of `cover`, or else the new image declares it. That hides what is
+    /// there.
+    VolumeCovers { target: Arc<str>, cover: Option<DataId> },
     /// The path gets other data, or none that outlives the task.
     OtherData { target: Arc<str>, replacement: Option<DataId> },
     /// The data is mounted at `new_target` instead, where the program may not look.

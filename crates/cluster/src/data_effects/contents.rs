@@ -51,6 +51,7 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             Some(service) => compare_path(comparison, &later, past, service),
             None => find_left_data(comparison, &later, past),
         });
+        effects.extend(find_covering_mount(comparison, past));
     }
     effects
 }
@@ -167,9 +168,36 @@ fn find_moved_volume(comparison: &Comparison<'_>, past: &Use, found: &Use) -> Op
     let kind = if has_moved {
         EffectKind::VolumeMoved { target: past.target.clone(), new_target: Some(new_paths.next()?) }
     } else {
-        EffectKind::VolumeCovers { target: new_paths.find(|path| is_within(path, &past.target))? }
+        EffectKind::VolumeCovers {
+            target: new_paths.find(|path| is_within(path, &past.target))?,
+            cover: None,
+        }
     };
     Some(DataEffect { is_shown_by_file: false, ..DataEffect::new(&found.service, &past.data, kind) })
+}
+
+/// Returns an effect if a service keeps the data of `past`, but a new mount hides a directory within it. A
+/// record lacks the mounts that were never written, so nothing counts as new after a `down`.
+fn find_covering_mount(comparison: &Comparison<'_>, past: &Use) -> Option<DataEffect> {
+    let earlier = &comparison.before.service_named(&past.service)?.spec.template.container;
+    let name = comparison.successors.get(&past.service).unwrap_or(&past.service);
+    comparison.find_wanted(name, &past.target, past.slot).filter(|found| found.place == past.place)?;
+    let prefix: Arc<str> = format!("{}/", past.target).into();
+    let later = comparison.wanted.range((name.clone(), prefix.clone(), None)..).map(|(_, used)| used);
+    let mut inner = later.take_while(|used| used.service == *name && used.target.starts_with(&*prefix));
+    let cover = inner.find(|used| {
+        let hidden = format!("{}{}", past.place, &used.target[past.target.len()..]);
+        // A single file is mounted in order to replace the one that is there.
+        let is_file = Path::new(&*used.target).extension().is_some();
+        used.is_in_file
+            && used.is_writable
+            && !is_file
+            && *used.place != *hidden
+            && !earlier.has_mount_at(&used.target)
+            && comparison.list_past_of(&past.service).iter().all(|old| old.target != used.target)
+    })?;
+    let kind = EffectKind::VolumeCovers { target: cover.target.clone(), cover: Some(cover.data.clone()) };
+    Some(DataEffect::new(name, &past.data, kind))
 }
 
 fn is_within(path: &str, outer: &str) -> bool {

@@ -36,7 +36,7 @@ impl EffectKind {
     pub fn find_target(&self) -> Option<&str> {
         match self {
             EffectKind::VolumeMoved { target, .. }
-            | EffectKind::VolumeCovers { target }
+            | EffectKind::VolumeCovers { target, .. }
             | EffectKind::OtherData { target, .. }
             | EffectKind::OtherTarget { target, .. }
             | EffectKind::LeftBehind { target }
@@ -75,7 +75,12 @@ impl DataEffect {
                 "{behind}, because the new image no longer declares that path; to keep the data, {} there",
                 self.advise_mount(state)
             ),
-            EffectKind::VolumeCovers { .. } => format!(
+            EffectKind::VolumeCovers { cover: Some(cover), .. } => format!(
+                "a new mount hides what {data} has in {target}, and it {} there; if it needs those files, copy \
+                 them first",
+                describe_replacement(state, Some(cover))
+            ),
+            EffectKind::VolumeCovers { cover: None, .. } => format!(
                 "{behind}, and it starts empty there, because the new image declares that path; to keep the data, \
                  give that subdirectory a mount of its own"
             ),

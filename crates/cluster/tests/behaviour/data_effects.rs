@@ -200,6 +200,31 @@ fn another_subpath_is_other_data() {
 }
 
 #[test]
+fn a_new_mount_within_data_hides_a_part_of_it() {
+    let nest = |outer: &str, inner: &str, target: &str| {
+        let mut mount = create_service("db:1", inner).template.container.mounts.remove(0);
+        target.clone_into(&mut mount.target);
+        let mut spec = create_service("db:1", outer);
+        spec.template.container.mounts.push(mount);
+        spec
+    };
+    for (source, other) in SOURCES {
+        let world = start(vec![("db", create_service("db:1", source))]);
+        for name in ["db", "postgres"] {
+            let effects = predict(&world, vec![(name, nest(source, other, "/data/tables"))]);
+            assert_eq!(effects, [format!("{name} volume-covers")], "{source}");
+        }
+        for target in ["/data/db.conf", "/database"] {
+            assert_eq!(predict(&world, vec![("db", nest(source, other, target))]), NONE, "{source}");
+        }
+        let nested = || vec![("db", nest(source, other, "/data/tables"))];
+        assert_eq!(predict(&start(nested()), nested()), NONE, "{source}");
+    }
+    let world = start(vec![("db", create_service("db:1", PATH))]);
+    assert_eq!(predict(&world, vec![("db", nest(PATH, &format!("{PATH}/tables"), "/data/tables"))]), NONE);
+}
+
+#[test]
 fn a_rename_does_not_hide_another_target() {
     let mut world = start(vec![("db", create_service("db:1", VOLUME))]);
     let typo = || {
