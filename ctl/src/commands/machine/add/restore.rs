@@ -312,21 +312,48 @@ fn needs_restore(volume: &Volume) -> bool {
         && volume.homes.iter().all(|home| home.state == "gone")
 }
 
-/// Restores the newest backup of each volume. The state does not know the backups that were made after it, so
-/// each volume is tried. One that fails does not keep the others from returning.
+/// Groups the volumes whose backups are made at the same moments: those of a stack with one schedule. With
+/// other schedules, the last common moment could be long ago.
+fn group_by_schedule(volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
+    let mut groups: BTreeMap<_, Vec<Volume>> = BTreeMap::new();
+    for volume in volumes {
+        let schedule = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref()?.schedule.as_ref());
+        let schedule = schedule.map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()));
+        // A volume without a backup would leave its group without a common moment.
+        let is_alone = volume.stack.is_empty() || volume.last_backup.is_none();
+        let key = (volume.stack.clone(), schedule, is_alone.then(|| volume.name.clone()));
+        groups.entry(key).or_default().push(volume);
+    }
+    groups.into_values().collect()
+}
+
+/// Restores each group of volumes from its newest common moment, or else each volume from its newest backup.
+/// The state does not know the backups that were made after it, so each volume is tried. One that fails does
+/// not keep the others from returning.
 async fn restore_volumes(client: &Client, node: &Node) -> Result<()> {
+    let mut volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
+    volumes.retain(needs_restore);
+    let mut results = Vec::new();
+    for group in group_by_schedule(volumes) {
+        // After a failure, the attempts for the single volumes tell which of them is the cause.
+        let common = if group.len() > 1 { restore_together(client, &group, node).await.ok() } else { None };
+        for volume in group {
+            let result = match common {
+                Some(time) => Ok(time),
+                None => restore_together(client, std::slice::from_ref(&volume), node).await,
+            };
+            if result.is_ok() {
+                print_sentence(&format!("restored volume {} on {}", volume.name, node.name))?;
+            }
+            results.push((volume, result));
+        }
+    }
     let mut failures = Vec::new();
     let mut times: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
-    for volume in into_volumes(client.get(&list_request(Kind::Volume)).await?) {
-        if !needs_restore(&volume) {
-            continue;
-        }
+    for (volume, result) in results {
         let name = &volume.name;
-        match restore_volume(client, name, node).await {
-            Ok(time) => {
-                times.entry(volume.stack.clone()).or_default().extend(time);
-                print_sentence(&format!("restored volume {name} on {}", node.name))?;
-            }
+        match result {
+            Ok(time) => times.entry(volume.stack.clone()).or_default().extend(time),
             Err(failure) if failure.cause.keeps_files => {
                 failures.push(format!("the services of volume {name} wait: {}", failure.message));
             }
@@ -366,10 +393,10 @@ fn explain_failure<'a>(volume: &Volume, failure: &'a Failure) -> &'a str {
     }
 }
 
-/// Restores the newest backup of a volume, and returns its time. The node keeps a directory with files.
-async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<Option<u64>> {
+/// Restores the newest backups of one moment, and returns their time. The node keeps a directory with files.
+async fn restore_together(client: &Client, volumes: &[Volume], node: &Node) -> Result<Option<u64>> {
     let request = VolumeJobRequest {
-        names: vec![name.to_owned()],
+        names: volumes.iter().map(|volume| volume.name.clone()).collect(),
         node: node.name.clone(),
         what: Some(What::RestoreBackup("latest".to_owned())),
         ..VolumeJobRequest::default()
@@ -382,7 +409,32 @@ async fn restore_volume(client: &Client, name: &str, node: &Node) -> Result<Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wharf_proto::v1::BackupResult;
+    use wharf_proto::v1::{BackupPolicy, BackupResult, Schedule, VolumeSpec};
+
+    #[test]
+    fn the_volumes_of_a_stack_with_one_schedule_return_together() {
+        let create = |stack: &str, name: &str, cron: &str| {
+            let schedule = Some(Schedule { cron: cron.to_owned(), ..Schedule::default() });
+            let backup = Some(BackupPolicy { schedule, ..BackupPolicy::default() });
+            Volume {
+                name: name.to_owned(),
+                stack: stack.to_owned(),
+                spec: Some(VolumeSpec { backup, ..VolumeSpec::default() }),
+                last_backup: Some(BackupResult::default()),
+                ..Volume::default()
+            }
+        };
+        let groups = group_by_schedule(vec![
+            create("blog", "posts", "@daily"),
+            create("shop", "db", "@daily"),
+            Volume { last_backup: None, ..create("shop", "new", "@daily") },
+            create("shop", "orders", "@hourly"),
+            create("shop", "uploads", "@daily"),
+        ]);
+        let names = groups.iter().map(|group| Vec::from_iter(group.iter().map(|volume| &*volume.name)));
+        let names = Vec::from_iter(names.map(|names| names.join(" ")));
+        assert_eq!(names, ["posts", "db uploads", "new", "orders"]);
+    }
 
     #[test]
     fn only_a_repository_that_never_existed_means_no_backup() {
