@@ -15,6 +15,7 @@ use wharf_proto::{
     kinds::{CONFIGS, Description, SECRETS},
     v1::{GetRecipientRequest, GetRequest, SopsKey, StoreFileRequest, object},
 };
+use wharf_units::text::escape_value;
 
 /// Runs a subcommand of `wharf secret`.
 ///
@@ -82,7 +83,29 @@ async fn create(client: &Client, kind: FileKind, args: CreateFile) -> Result<()>
         replace: args.replace,
     };
     client.write(request, async |mut api, request| api.store_file(request).await).await?;
-    print_line(&format!("{kind} {} {}", args.name, if args.replace { "updated" } else { "created" }))
+    print_line(&format!("{kind} {} {}", args.name, if args.replace { "updated" } else { "created" }))?;
+    if args.replace {
+        report_earlier_content(client, kind, args.name).await;
+    }
+    Ok(())
+}
+
+/// Names the services that a replaced secret or config has not reached yet.
+async fn report_earlier_content(client: &Client, kind: FileKind, name: String) {
+    let request = GetRequest { names: vec![name], ..list_request(describe(kind).kind) };
+    // An error is ignored, because the command itself was successful.
+    for object in client.get(&request).await.unwrap_or_default() {
+        if let Some(object::Object::File(file)) = object.object
+            && file.versions > 1
+            && !file.used_by.is_empty()
+        {
+            eprintln!(
+                "warning: the new content reaches {} only with the next apply; a restart keeps the earlier \
+                 content, and a rollback returns to it",
+                escape_value(&file.used_by.join(", "))
+            );
+        }
+    }
 }
 
 async fn list_by_name(client: &Client, kind: FileKind, names: Vec<String>, format: Format) -> Result<()> {

@@ -117,6 +117,7 @@ fn only_tasks_can_read_a_secret_and_a_new_secret_replaces_them() {
     let (_, output) = cluster.run_err(&["secret", "create", "own", &file]);
     assert!(output.contains("already"), "{output}");
     cluster.run_ok(&["secret", "create", "own", &file, "--replace"]);
+    check_replaced_secret(&cluster, &image);
     cluster.run_ok(&["secret", "rm", "own"]);
     cluster.run_ok(&["rm", "stack", "vault", "--yes"]);
     wait_until(
@@ -125,6 +126,24 @@ fn only_tasks_can_read_a_secret_and_a_new_secret_replaces_them() {
         || cluster.run_ok(&["secret", "ls", "-o", "name"]),
         String::is_empty,
     );
+}
+
+/// The command that replaces a secret names the services that still have the earlier content.
+fn check_replaced_secret(cluster: &Cluster, image: &str) {
+    cluster.run_ok(&["secret", "create", "key", &cluster.write_file("key", "first")]);
+    cluster.apply(&format!(
+        "name: outer
+services:
+  app: {{image: '{image}', command: [sleep, '1000000'], init: true, secrets: [key]}}
+secrets: {{key: {{external: true}}}}
+"
+    ));
+    let output = cluster.run(&["secret", "create", "key", &cluster.write_file("key", "second"), "--replace"]);
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warning.contains("reaches outer/app only"), "{warning}");
+    cluster.run_ok(&["rm", "stack", "outer", "--yes"]);
+    let remove = || cluster.run(&["secret", "rm", "key"]).status.success();
+    wait_until("no task uses the secret", 60, remove, |is_removed| *is_removed);
 }
 
 /// Returns a stack whose task adds the line `note` to a file in its volume at each start, and prints the
