@@ -60,8 +60,9 @@ fn convert_outage(outage: &Outage) -> v1::PlannedOutage {
             ("it writes data, so it stops before its successor starts, also with order: start-first", "")
         }
         OutageCause::FollowsOthers => {
-            ("its successor has to wait for another task that moves", "deploy.replicas: 2")
+            ("its successor has to wait for another task that moves", "deploy.replicas: 2 in both services")
         }
+        OutageCause::AllFollowOthers => ("its successors have to wait for another service that moves", ""),
     };
     v1::PlannedOutage {
         service: outage.service.to_string(),

@@ -202,6 +202,25 @@ impl<'a> Context<'a> {
         !task.is_final() && task.node.is_some_and(|node| self.is_reachable(node))
     }
 
+    /// Returns whether the node of `task` is in a paced drain.
+    pub(super) fn is_in_paced_drain(&self, task: &Task) -> bool {
+        task.node.and_then(|node| self.state.node(node)).is_some_and(|node| node.is_paced())
+    }
+
+    /// Returns the tasks whose namespaces `task` shares.
+    pub(super) fn list_namespace_owners(&self, task: &Task) -> Vec<&'a Task> {
+        let state = self.state;
+        // The allocation also names the task in which a command with `exec_in` runs.
+        let shares =
+            state.template_of(task).is_some_and(|template| !template.container.shared_namespaces.is_empty());
+        let ids = task
+            .allocation
+            .iter()
+            .filter(|_| shares)
+            .flat_map(|allocation| allocation.namespace_owners.values());
+        ids.filter_map(|id| state.task(*id)).map(|owner| &**owner).collect()
+    }
+
     /// Returns whether `task` has to leave its node sooner or later, because the node is drained, shuts down
     /// or no longer meets the placement rules.
     pub(super) fn must_leave_node(&self, task: &Task) -> bool {

@@ -9,6 +9,9 @@
 //!   or is no longer awaited           -> the caller stops the task, if the budget allows it
 //! ```
 //!
+//! A task that uses the namespaces of another one stops before that owner, and its successor gets a node only
+//! after the owner's. So in a paced drain it waits for the budget alone, and the two move as a pair.
+//!
 //! A drain that is not paced and a machine that shuts down ignore the budget. Their tasks wait for successors
 //! only if the order is `start-first`.
 
@@ -54,12 +57,16 @@ pub(super) fn replace_successor_first(
     }
     // The successor is the most advanced of the remaining tasks.
     let successor: Option<&Task> = remaining.iter().max_by_key(|task| task.status.state).map(|task| &***task);
-    if successor.is_none() && !has_failed_attempt(context, slot, previous, version) {
-        create_successor(context, slot, previous, version, changes);
-        return Some(SlotResult::Replacing);
-    }
-    if wait_for_successor(context, slot, previous, successor, changes) {
-        return Some(SlotResult::Replacing);
+    let follows_owner =
+        context.is_in_paced_drain(previous) && !context.list_namespace_owners(previous).is_empty();
+    if !follows_owner {
+        if successor.is_none() && !has_failed_attempt(context, slot, previous, version) {
+            create_successor(context, slot, previous, version, changes);
+            return Some(SlotResult::Replacing);
+        }
+        if wait_for_successor(context, slot, previous, successor, changes) {
+            return Some(SlotResult::Replacing);
+        }
     }
     let may_stop = !is_paced(context, previous)
         || budget::take_to_stop(context, previous, successor, Change::Move, changes);

@@ -149,6 +149,7 @@ pub(super) fn is_failed_attempt(context: &Context<'_>, previous: &Task, task: &T
 ///
 /// * The scheduler has stopped the previous task, and gives its place to the successor.
 /// * In a drain, its data is on the way to a standby.
+/// * In a drain, the task whose namespaces it will use has yet to move.
 /// * In a drain, a node that could take it is still looking for a new leader.
 fn expects_node(context: &Context<'_>, previous: &Task, successor: &Task) -> bool {
     let state = context.state;
@@ -159,7 +160,6 @@ fn expects_node(context: &Context<'_>, previous: &Task, successor: &Task) -> boo
         && !context.must_leave_node(previous);
     let is_handed_over =
         |name: &str| state.volume(name).is_some_and(|volume| standby::is_being_handed_over(state, volume));
-    let is_drained = previous.node.and_then(|node| state.node(node)).is_some_and(|node| node.is_paced());
     let is_reconnecting = |node: &Node| {
         let since = node.status.since;
         let is_unseen = match node.status.state {
@@ -172,7 +172,22 @@ fn expects_node(context: &Context<'_>, previous: &Task, successor: &Task) -> boo
     };
     let is_delayed = || {
         state.volumes_of(successor).iter().any(|name| is_handed_over(name))
+            || has_moving_owner(context, previous)
             || state.nodes().any(|node| is_reconnecting(node))
     };
-    takes_place || (is_drained && is_delayed())
+    takes_place || (context.is_in_paced_drain(previous) && is_delayed())
+}
+
+/// Returns whether a task whose namespaces `task` has used is still on the drained node, or has a successor
+/// that is on its way. The recursion ends, because an owner gets its node before its users.
+fn has_moving_owner(context: &Context<'_>, task: &Task) -> bool {
+    context.list_namespace_owners(task).into_iter().any(|owner| {
+        let is_on_its_way = |successor: &Task| match successor.status.state {
+            TaskState::Pending => has_moving_owner(context, owner),
+            state => state < TaskState::Running,
+        };
+        let mut tasks = context.state.slot_tasks(owner.service, owner.slot);
+        (owner.is_wanted() && context.is_live(owner))
+            || tasks.any(|other| other.id > owner.id && other.is_wanted() && is_on_its_way(other))
+    })
 }

@@ -8,9 +8,9 @@ use super::{
     reconciliation::ReconciliationBuilder,
     restart,
     rollout::{self, ReconciledSlot},
-    scale_down::choose_surplus_slots,
+    scale_down,
 };
-use crate::model::{DesiredState, Slot};
+use crate::model::Slot;
 use std::{cell::OnceCell, collections::BTreeSet};
 
 /// Reconciles the tasks of a replicated service: `replicas` slots with one task each.
@@ -19,10 +19,7 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     let (leaving, mut slots): (Vec<_>, Vec<_>) = context.slots().partition(SlotTasks::is_leaving);
     let wanted = replicas as usize;
     if slots.len() > wanted {
-        let surplus = choose_surplus_slots(context.state, context.service);
-        for task in slots.extract_if(.., |slot| surplus.contains(&slot.slot)).flat_map(|slot| slot.tasks) {
-            changes.set_desired(task, DesiredState::Remove);
-        }
+        scale_down::remove_surplus_slots(context, &mut slots, changes);
     }
     let missing = wanted - slots.len();
     let taken: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();

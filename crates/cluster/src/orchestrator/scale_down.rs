@@ -6,9 +6,14 @@
 
 mod identity;
 
+use super::{
+    context::{Context, SlotTasks},
+    reconciliation::ReconciliationBuilder,
+    replacement::{self, Prospect},
+};
 use crate::{
     ids::NodeId,
-    model::{DesiredState, Distance, Mode, Node, NodeState, Service, Slot, Task, TaskState},
+    model::{DesiredState, Distance, Mode, Node, NodeState, Service, Slot, StopReason, Task, TaskState},
     ranking::{DeviceFit, Ranking, SpreadTree},
     state::{Candidate, NodeLoad, State, check_placement_rules},
 };
@@ -26,8 +31,13 @@ enum Condition {
     Starting,
     /// The task ran when its node last answered.
     Silent,
-    /// The task serves, but has to leave its node.
-    Leaving,
+    /// The task serves on a node that is drained or shuts down.
+    Drained,
+    /// The task starts in place of one that a drain has stopped. A `Drained` slot that stayed
+    /// instead would have to begin that move anew.
+    Arriving,
+    /// The task serves on a node that does not meet its rules.
+    Misplaced,
     Serving,
     /// The task is the one on its node that another service must be near.
     Needed,
@@ -65,6 +75,31 @@ impl Loads<'_> {
     fn keep(&mut self, replica: &Replica<'_>) {
         if let Some((task, node)) = replica.placed {
             self.get(node.id).unmark_stopping(task.id, task.service);
+        }
+    }
+}
+
+/// Removes the slots by which a service exceeds its number of replicas, and takes them out of `slots`. In a
+/// paced drain, they serve on in place of the remaining slots whose successors are awaited.
+pub(super) fn remove_surplus_slots(
+    context: &Context<'_>,
+    slots: &mut Vec<SlotTasks<'_>>,
+    changes: &mut ReconciliationBuilder,
+) {
+    let chosen = choose_surplus_slots(context.state, context.service);
+    let surplus = Vec::from_iter(slots.extract_if(.., |slot| chosen.contains(&slot.slot)));
+    let replacements = slots.iter().filter_map(|slot| replacement::find(context, slot));
+    let mut gaps =
+        replacements.filter(|open| open.prospect == Prospect::Awaited && !open.previous.is_wanted());
+    for slot in surplus {
+        if slot.wanted().any(|task| replacement::is_serving(context, task) && context.is_in_paced_drain(task))
+            && let Some(gap) = gaps.next()
+        {
+            changes.reconcile_at(context.service.id, gap.next_check);
+            continue;
+        }
+        for task in slot.tasks {
+            changes.set_desired(task, DesiredState::Remove);
         }
     }
 }
@@ -158,12 +193,21 @@ fn rate_task<'a>(service: &Service, loads: &mut Loads<'a>, task: &'a Task) -> Re
     });
     let is_misplaced =
         check_placement_rules(Candidate { template, service: service.id, slot }, node).is_err();
-    let condition = if task.status.state != TaskState::Running || task.status.paused {
+    let is_arriving = || {
+        let previous =
+            state.slot_tasks(service.id, slot).filter(|other| other.status.running.is_some()).last();
+        previous.is_some_and(|previous| previous.stop_reason == Some(StopReason::NodeDrained))
+    };
+    let condition = if task.status.state < TaskState::Running && node.is_schedulable() && is_arriving() {
+        Condition::Arriving
+    } else if task.status.state != TaskState::Running || task.status.paused {
         Condition::Starting
     } else if node.status.state != NodeState::Ready {
         Condition::Silent
-    } else if node.must_release_tasks() || is_misplaced || breaks_affinity {
-        Condition::Leaving
+    } else if node.must_release_tasks() {
+        Condition::Drained
+    } else if is_misplaced || breaks_affinity {
+        Condition::Misplaced
     } else {
         Condition::Serving
     };
@@ -179,7 +223,9 @@ fn keep_by_number<'a>(
     replicas.sort_by_key(|replica| (!identities.has_data(replica.slot), replica.slot));
     let others = replicas.split_off(count.min(replicas.len()));
     // A number alone is not worth an outage.
-    let serves = |replica: &Replica<'_>| replica.condition >= Condition::Leaving;
+    let serves = |replica: &Replica<'_>| {
+        replica.condition >= Condition::Drained && replica.condition != Condition::Arriving
+    };
     if identities.are_only_numbers()
         && !replicas.iter().any(serves)
         && let Some(serving) = others.into_iter().find(serves)

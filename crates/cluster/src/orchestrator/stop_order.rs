@@ -3,7 +3,7 @@
 //! its dependencies only for its grace period. The plugins of a CSI driver stop after its volumes were
 //! unmounted. In a paced drain, global tasks stop last, because they often collect the logs of the others.
 
-use super::{context::Context, reconciliation::ReconciliationBuilder};
+use super::{context::Context, reconciliation::ReconciliationBuilder, replacement};
 use crate::{
     ids::{Millis, NodeId, ServiceId, Timestamp},
     level::Level,
@@ -86,6 +86,10 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
     if has_csi_volumes(context, task) {
         return Some(StopDelay { until: None });
     }
+    let partners = if node.is_paced() { list_partners(context, task) } else { Vec::new() };
+    if !partners.is_empty() {
+        return find_delay(context, partners.into_iter());
+    }
     let dependents = context.state.dependents_of(&context.service.name);
     let stops_last = node.is_paced() && context.service.spec.mode == Mode::Global;
     let others = if stops_last { list_services_before_global(context, node.id) } else { Vec::new() };
@@ -102,6 +106,22 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
         tasks
     });
     find_delay(context, tasks)
+}
+
+/// Returns the replicas that use the namespaces of `task`, if it waits only for these. They stay down until it
+/// has moved, and meanwhile their budget holds back other dependents. Those need no wait if another replica
+/// serves them.
+fn list_partners<'a>(context: &Context<'a>, task: &Task) -> Vec<&'a Arc<Task>> {
+    let Context { state, service, .. } = *context;
+    let dependents = state.dependents_of(&service.name);
+    let replicated = dependents.filter(|dependent| matches!(dependent.spec.mode, Mode::Replicated { .. }));
+    let users: Vec<&Arc<Task>> = replicated
+        .flat_map(|dependent| state.slot_tasks(dependent.id, task.slot))
+        .filter(|other| context.list_namespace_owners(other).iter().any(|owner| owner.id == task.id))
+        .collect();
+    let mut replicas = state.tasks_of(service.id);
+    let is_substitute = |other: &Task| other.slot != task.slot && replacement::is_serving(context, other);
+    if !users.is_empty() && replicas.any(|other| is_substitute(other)) { users } else { Vec::new() }
 }
 
 /// Returns the services on a node whose tasks stop before that of the global service.

@@ -29,8 +29,11 @@ pub enum OutageCause {
     Parallelism,
     /// It writes data, so its tasks stop before their successors start, whatever the order is.
     WritesData,
-    /// Its successor gets a node only after another task has moved, whose namespaces it uses, for example.
+    /// The successor of its only replica gets a node after another task has moved, whose namespaces it uses,
+    /// for example.
     FollowsOthers,
+    /// It has several replicas, but no successor gets a node before all of them have left.
+    AllFollowOthers,
 }
 
 /// Returns the services that serve before and after the drain of `node`, but not all the time. The drain is
@@ -92,12 +95,15 @@ fn find_cause(before: &State, during: &State, service: &Service) -> OutageCause 
     let serving: Vec<&Task> = list_serving(before, service).collect();
     let moves_together = serving.iter().any(|task| before.follows_other_writers(task));
     let is_placed = during.tasks_of(service.id).any(|task| task.is_wanted() && task.node.is_some());
-    if serving.len() > 1 && service.parallelism() > 1 && is_placed && !moves_together {
+    let moves_in_pairs = !service.spec.template.container.shared_namespaces.is_empty();
+    if serving.len() > 1 && service.parallelism() > 1 && (is_placed || moves_in_pairs) && !moves_together {
         OutageCause::Parallelism
     } else if serving.iter().any(|task| service.writes_data(task.template_version)) {
         OutageCause::WritesData
     } else if is_placed {
         OutageCause::StopsFirst
+    } else if serving.len() > 1 {
+        OutageCause::AllFollowOthers
     } else {
         OutageCause::FollowsOthers
     }

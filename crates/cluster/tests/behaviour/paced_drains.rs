@@ -226,6 +226,69 @@ fn a_drain_that_is_not_paced_stops_global_tasks_at_once() {
     assert_eq!((count_on(&world, WEB, 0), count_on(&world, "shop/shipper", 0)), (0, 0));
 }
 
+fn join_network(spec: ServiceSpec, owner: &str) -> ServiceSpec {
+    modify(depend_on(spec, owner), |spec| {
+        spec.template.container.shared_namespaces.network = Some(owner.to_owned());
+    })
+}
+
+#[test]
+fn replicas_that_share_namespaces_move_slot_by_slot() {
+    let services = vec![
+        ("vpn", replicated("vpn:1", 3)),
+        ("web", join_network(replicated("web:1", 3), "vpn")),
+        ("logs", join_network(replicated("logs:1", 3), "web")),
+        // It stops after `logs`, so the first slot must not wait for it.
+        ("proxy", depend_on(global("proxy:1"), "web")),
+    ];
+    let mut world = start(2, 1, services);
+    assert_eq!(list_outages(&world.state, world.node(0)).unwrap(), []);
+    drain(&mut world, 0);
+    let names = ["shop/vpn", WEB, "shop/logs"];
+    while !follow(&world).is_done() {
+        assert!(world.run_round());
+        let running = names.map(|name| world.running(name).len());
+        assert!(running.iter().all(|count| *count >= 2), "{running:?}");
+    }
+    assert_eq!(names.map(|name| count_on(&world, name, 1)), [3; 3]);
+}
+
+#[test]
+fn replicas_that_share_namespaces_do_not_hold_a_drain_without_a_node() {
+    let services =
+        vec![("vpn", replicated("vpn:1", 2)), ("web", join_network(replicated("web:1", 2), "vpn"))];
+    let mut world = start(1, 1, services);
+    drain(&mut world, 0);
+    world.run_for(5_000);
+    assert!(follow(&world).is_done());
+    assert_eq!(list_shortfalls(&world), [(2, 0); 2]);
+}
+
+#[test]
+fn the_plan_names_why_replicas_that_share_namespaces_are_all_down() {
+    for (replicas, cause) in [(1, OutageCause::FollowsOthers), (2, OutageCause::Parallelism)] {
+        let web = modify(replicated("web:1", replicas), |spec| spec.update.parallelism = 2);
+        let vpn = start_first(replicated("vpn:1", replicas));
+        let world = start(2, 1, vec![("vpn", vpn), ("web", join_network(web, "vpn"))]);
+        let outages = list_outages(&world.state, world.node(0)).unwrap();
+        assert_eq!(Vec::from_iter(outages.iter().map(|outage| outage.cause)), [cause]);
+    }
+}
+
+#[test]
+fn scaling_down_in_a_drain_keeps_the_starting_successor_and_a_serving_replica() {
+    let mut world = start(2, 1, vec![("web", replicated("web:1", 3))]);
+    drain(&mut world, 0);
+    while world.running(WEB).len() == 3 {
+        assert!(world.run_round());
+    }
+    let successor = world.tasks(WEB).iter().map(|task| task.id).max().unwrap();
+    world.request(Command::ScaleServices { replicas: vec![(WEB.parse().unwrap(), 1)] }).unwrap();
+    assert_eq!(find_fewest(&mut world), 1);
+    assert_eq!(Vec::from_iter(world.running(WEB).iter().map(|task| task.id)), [successor]);
+    assert!(follow(&world).is_done());
+}
+
 #[test]
 fn the_plan_names_the_services_that_have_no_replica_for_a_moment() {
     let services = vec![
