@@ -149,6 +149,7 @@ pub(super) fn is_failed_attempt(context: &Context<'_>, previous: &Task, task: &T
 ///
 /// * The scheduler has stopped the previous task, and gives its place to the successor.
 /// * In a drain, its data is on the way to a standby.
+/// * In a drain, less important tasks are stopping to make room for it.
 /// * In a drain, the task whose namespaces it will use has yet to move.
 /// * In a drain, a node that could take it is still looking for a new leader.
 fn expects_node(context: &Context<'_>, previous: &Task, successor: &Task) -> bool {
@@ -170,8 +171,10 @@ fn expects_node(context: &Context<'_>, previous: &Task, successor: &Task) -> boo
         };
         is_unseen && node.availability == Availability::Active
     };
+    let claimed = successor.claimed_node.and_then(|node| state.node(node));
     let is_delayed = || {
         state.volumes_of(successor).iter().any(|name| is_handed_over(name))
+            || claimed.is_some_and(|node| node.is_schedulable())
             || has_moving_owner(context, previous)
             || state.nodes().any(|node| is_reconnecting(node))
     };

@@ -108,9 +108,9 @@ pub(super) fn find_drain_delay(context: &Context<'_>, task: &Task) -> Option<Sto
     find_delay(context, tasks)
 }
 
-/// Returns the replicas that use the namespaces of `task`, if it waits only for these. They stay down until it
-/// has moved, and meanwhile their budget holds back other dependents. Those need no wait if another replica
-/// serves them.
+/// Returns the replicas that use the namespaces of `task`, if it waits only for these. They stay down until
+/// it has moved, and meanwhile their budget may hold back other dependents. Those need no wait if another
+/// replica serves them.
 fn list_partners<'a>(context: &Context<'a>, task: &Task) -> Vec<&'a Arc<Task>> {
     let Context { state, service, .. } = *context;
     let dependents = state.dependents_of(&service.name);

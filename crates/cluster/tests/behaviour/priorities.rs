@@ -57,6 +57,23 @@ fn set_slow_stop(world: &mut World, index: usize, is_slow: bool) {
 }
 
 #[test]
+fn a_drain_keeps_its_budget_while_less_important_tasks_make_room() {
+    let mut world = World::at_newest_level(1);
+    deploy(&mut world, "shop", sized(3, 300, 10));
+    world.add_node(4_000_000_000, 1_000);
+    deploy(&mut world, "batch", sized(3, 300, 0));
+    set_slow_stop(&mut world, 1, true);
+    world.request(Command::DrainNode { node: world.node(0) }).unwrap();
+    world.run_for(5_000);
+    assert_eq!((count_running(&world, "shop"), list_victims(&world).len()), (3, 1));
+    set_slow_stop(&mut world, 1, false);
+    while world.run_round() {
+        assert!(count_running(&world, "shop") >= 2);
+    }
+    assert_eq!((count_running(&world, "shop"), count_running(&world, "batch")), (3, 0));
+}
+
+#[test]
 fn an_important_service_survives_the_loss_of_its_node() {
     let mut world = World::at_newest_level(2);
     deploy(&mut world, "shop", sized(1, 600, 10));
