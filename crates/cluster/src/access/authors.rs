@@ -12,7 +12,8 @@
 //! what they call needs a feature level. They do not apply to the specs of admins.
 
 use super::{
-    Action, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege, find_service_owner,
+    Action, Privilege, Refusal, Rights, SocketUpdate, Subject, check_entry, check_privilege,
+    find_service_owner,
     permits::{check_privileges, is_permitted},
     privileges::{list_container_privileges, list_service_privileges},
     routes::{has_limited_routes, is_route_label, limit_routes},
@@ -215,7 +216,7 @@ pub(crate) fn check_late_volume(state: &State, candidate: Candidate<'_>, name: &
     }
 }
 
-/// Checks that the stack still has the permits for the settings that a user has given to a service, before it
+/// Checks that the stack still has the permits for a user's settings that can give root, before the service
 /// gets further work: a run, or more replicas. Its present slots go on without them.
 pub(crate) fn check_late_permits(state: &State, service: &Service) -> Result<(), Refusal> {
     if service.spec.author.is_admin() || state.level() < Level::STORED_AUTHORITY {
@@ -229,6 +230,7 @@ pub(crate) fn check_late_permits(state: &State, service: &Service) -> Result<(),
             privileges.extend(volume.list_privileges(state));
         }
     }
+    privileges.retain(Privilege::can_give_root);
     check_privileges(state, stack, &format!("service {}", service.name), &privileges)
 }
 

@@ -4,8 +4,8 @@
 //! shared namespaces or by `exec_in`. So the check walks over the linked services, and checks each of them.
 
 use super::{
-    Action, Refusal, Rights, Subject, find_service_owner, find_socket_rights, permits::check_privileges,
-    privileges::list_container_privileges,
+    Action, Privilege, Refusal, Rights, Subject, find_service_owner, find_socket_rights,
+    permits::check_privileges, privileges::list_container_privileges,
 };
 use crate::{
     model::{ContainerSpec, Service, ServiceName},
@@ -24,13 +24,24 @@ pub fn check_entry(
     service: &Service,
     container: &ContainerSpec,
 ) -> Result<(), Refusal> {
+    check_gains(state, rights, service, container, |_| true)
+}
+
+/// Like [`check_entry`], but ignores the privileges of the stack's own settings for which `counts` is false.
+pub(super) fn check_gains(
+    state: &State,
+    rights: &Rights,
+    service: &Service,
+    container: &ContainerSpec,
+    counts: fn(&Privilege) -> bool,
+) -> Result<(), Refusal> {
     if rights.is_admin() {
         return Ok(());
     }
     let mut waiting = vec![(service, container)];
     let mut seen = BTreeSet::from([service.id]);
     while let Some((service, container)) = waiting.pop() {
-        check_container(state, rights, service, container)?;
+        check_container(state, rights, service, container, counts)?;
         let stack = &service.name.stack;
         let linked_names = container.shared_namespaces.services().chain(container.exec_in.as_deref());
         let linked = linked_names.filter_map(|name| state.service_named(&ServiceName::new(stack, name)));
@@ -55,12 +66,15 @@ fn check_container(
     rights: &Rights,
     service: &Service,
     container: &ContainerSpec,
+    counts: fn(&Privilege) -> bool,
 ) -> Result<(), Refusal> {
     let name = &service.name;
     let stack = find_service_owner(&service.name, &service.spec);
     rights.check_owner(Action::Exec, stack)?;
     let purpose = format!("entering {name}");
-    check_privileges(state, stack, &purpose, &list_container_privileges(container))?;
+    let mut privileges = list_container_privileges(container);
+    privileges.retain(counts);
+    check_privileges(state, stack, &purpose, &privileges)?;
     // The names in the spec may have placeholders, so the volumes that the tasks really use are checked as
     // well.
     let declared = container.volume_names().map(Cow::Borrowed);
@@ -68,8 +82,11 @@ fn check_container(
         state.tasks_of(service.id).flat_map(|task| state.volumes_of(task)).chain(declared).collect();
     let files = container.files.iter().map(|file| Subject::File(file.kind, &file.source));
     let networks = container.networks.keys().map(|name| Subject::Network(name));
-    let mut subjects = volumes.iter().map(|name| Subject::Volume(name)).chain(files).chain(networks);
-    subjects.try_for_each(|subject| subject.check_access(state, rights, Action::Exec, stack, &purpose))?;
+    for subject in volumes.iter().map(|name| Subject::Volume(name)).chain(files).chain(networks) {
+        if subject.find_owner(state) != Some(stack) || subject.list_privileges(state).iter().any(counts) {
+            subject.check_access(state, rights, Action::Exec, stack, &purpose)?;
+        }
+    }
     match find_socket_rights(state, container) {
         Some(gained) if !rights.includes(&gained) => Err(Refusal::new(format!(
             "you may not enter {name}: it has {gained} through Docker's socket, and you have {rights}"

@@ -4,14 +4,14 @@
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
 //! registries outside of the cluster, need the permit `push:REPOSITORY`.
 //!
-//! That permit is also needed while a service with privileges names the repository without a digest, because
-//! whoever moves the tag chooses its program.
+//! That permit is also needed while a service that could give the user root, or the objects of another stack,
+//! names the repository without a digest, because whoever moves the tag chooses its program.
 //!
 //! The cluster also serves Docker's API, at its "Docker endpoint". All users share the images there, so the
 //! same rules apply to `docker tag` and `docker rmi`.
 
 use super::{
-    Action, Privilege, Refusal, Rights, check_entry, find_service_owner, is_permitted_for,
+    Action, Privilege, Refusal, Rights, containers::check_gains, find_service_owner, is_permitted_for,
     list_service_privileges, mounts_socket,
 };
 use crate::{
@@ -216,9 +216,10 @@ fn check_unpinned_uses(state: &State, rights: &Rights, repository: &str) -> Resu
             return false;
         }
         if rights.allows(Action::Exec, &service.name.stack) {
-            check_entry(state, rights, service, container).is_err()
+            check_gains(state, rights, service, container, Privilege::can_give_root).is_err()
         } else {
-            mounts_socket(container) || !list_service_privileges(&service.spec).is_empty()
+            mounts_socket(container)
+                || list_service_privileges(&service.spec).iter().any(Privilege::can_give_root)
         }
     };
     let Some(service) = state.services().find(|service| is_exposed(service)) else { return Ok(()) };

@@ -61,6 +61,20 @@ pub const PRIVILEGE_KINDS: [(&str, &str, &str); 36] = [
 const HIGH_PRIORITY: &str = "high-priority";
 /// Kinds that name objects of other stacks.
 const OBJECT_KINDS: [&str; 6] = ["network", "volume", "volume-id", "secret", "config", "middleware"];
+/// Other kinds that give no root on a node. They take resources or names that others may need, or reach
+/// servers.
+const KINDS_WITHOUT_ROOT: [&str; 10] = [
+    "device-requests",
+    "priority",
+    HIGH_PRIORITY,
+    "log-driver",
+    "port",
+    "host",
+    CONNECT,
+    "backup",
+    "subnet",
+    "push",
+];
 /// Capabilities that containers have anyway.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
@@ -149,6 +163,11 @@ impl Privilege {
     #[must_use]
     pub fn is_harmless_entry(entry: &str) -> bool {
         entry == "backup:cluster" || entry.strip_prefix("host:").is_some_and(|name| !name.contains('*'))
+    }
+
+    /// Returns whether privileges of this kind can give root on a node.
+    pub(super) fn can_give_root(&self) -> bool {
+        !KINDS_WITHOUT_ROOT.contains(&self.kind) && !OBJECT_KINDS.contains(&self.kind)
     }
 
     /// Checks an entry of a permit.

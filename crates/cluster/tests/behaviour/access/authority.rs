@@ -121,7 +121,10 @@ fn a_user_moves_no_tag_that_a_privileged_step_follows() {
         world
             .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
             .unwrap();
-        deploy(&mut world, "admin", create_with_step(image, privileged));
+        let mut stack = create_with_step(image, privileged);
+        // This needs a permit too, but gives no root.
+        stack.services.get_mut("web").unwrap().template.container.kernel_settings.oom_score_adj = -1;
+        deploy(&mut world, "admin", stack);
         let check = |write| check_image_write(&world.state, &parse_rights(USER), write).is_ok();
         assert_eq!(check(ImageWrite::Repository("shop/migrate")), may_push, "{image} {privileged}");
         assert_eq!(check(ImageWrite::Push("r.test/shop/migrate:1")), may_push);

@@ -342,3 +342,23 @@ fn the_refusal_for_an_own_volume_names_the_permit_of_its_directory() {
         assert!(refusal.ends_with("wharf permit add shop bind:/srv/media"), "{refusal}");
     }
 }
+
+#[test]
+fn a_lost_permit_that_gives_no_root_stops_neither_runs_nor_scaling() {
+    let mut world = World::at_newest_level(1);
+    permit(&mut world, "shop", &["high-priority:5", "priority"]);
+    let prefer = |spec: &mut ServiceSpec| {
+        spec.template.placement.priority = 5;
+        spec.template.container.kernel_settings.oom_score_adj = -1;
+    };
+    let mut cron = modify(job("job:1", 1, 1), prefer);
+    cron.schedule = Some(Schedule { cron: "* * * * *".to_owned(), ..Schedule::default() });
+    let mut stack = create_stack("shop", modify(create_service(|_| {}), prefer));
+    stack.services.insert("cron".to_owned(), cron);
+    deploy(&mut world, USER, stack);
+    permit(&mut world, "shop", &["host-network"]);
+    world.run_for(120_000);
+    let runs = &world.service("shop/cron").executions;
+    assert!(!runs.is_empty() && runs.iter().all(|run| run.state != ExecutionState::Failed), "{runs:?}");
+    assert_eq!(request(&mut world, USER, Command::ScaleServices { replicas: vec![(get_name(), 2)] }), "");
+}
