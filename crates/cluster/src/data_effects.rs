@@ -60,9 +60,10 @@ pub enum EffectKind {
     Deleted,
     /// The new image no longer declares the path of the data, but perhaps `new_target`.
     VolumeMoved { target: Arc<str>, new_target: Option<Arc<str>> },
-    /// A path within the data gets a mount of `cover`, or else the new image declares it. That hides what is
-    /// there.
-    VolumeCovers { target: Arc<str>, cover: Option<DataId> },
+    /// The new image declares a path within the data, and so hides what is there.
+    VolumeCovers { target: Arc<str> },
+    /// A new mount hides a path within the data. It has `cover`, or nothing that outlives the task.
+    MountCovers { target: Arc<str>, cover: Option<DataId> },
     /// The path gets other data, or none that outlives the task.
     OtherData { target: Arc<str>, replacement: Option<DataId> },
     /// The data is mounted at `new_target` instead, where the program may not look.
@@ -105,6 +106,7 @@ impl DataEffect {
             EffectKind::Deleted
                 | EffectKind::VolumeMoved { .. }
                 | EffectKind::VolumeCovers { .. }
+                | EffectKind::MountCovers { .. }
                 | EffectKind::OtherData { .. }
                 | EffectKind::LeftBehind { .. }
                 | EffectKind::OtherNode { .. }

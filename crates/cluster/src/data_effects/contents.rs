@@ -2,9 +2,9 @@
 
 use super::{
     DataEffect, EffectKind,
-    uses::{Comparison, Use, count_most_tasks, list_services},
+    uses::{Comparison, Use, count_most_tasks, list_services, normalize_path},
 };
-use crate::model::{DataId, NoticeKind, Service, ServiceName, Slot};
+use crate::model::{DataId, DataRecord, Mount, MountKind, NoticeKind, Service, ServiceName, Slot};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -168,36 +168,57 @@ fn find_moved_volume(comparison: &Comparison<'_>, past: &Use, found: &Use) -> Op
     let kind = if has_moved {
         EffectKind::VolumeMoved { target: past.target.clone(), new_target: Some(new_paths.next()?) }
     } else {
-        EffectKind::VolumeCovers {
-            target: new_paths.find(|path| is_within(path, &past.target))?,
-            cover: None,
-        }
+        EffectKind::VolumeCovers { target: new_paths.find(|path| is_within(path, &past.target))? }
     };
     Some(DataEffect { is_shown_by_file: false, ..DataEffect::new(&found.service, &past.data, kind) })
 }
 
-/// Returns an effect if a service keeps the data of `past`, but a new mount hides a directory within it. A
-/// record lacks the mounts that were never written, so nothing counts as new after a `down`.
+/// Returns an effect if a service keeps the data of `past`, but a new mount hides a directory within it.
 fn find_covering_mount(comparison: &Comparison<'_>, past: &Use) -> Option<DataEffect> {
-    let earlier = &comparison.before.service_named(&past.service)?.spec.template.container;
     let name = comparison.successors.get(&past.service).unwrap_or(&past.service);
     comparison.find_wanted(name, &past.target, past.slot).filter(|found| found.place == past.place)?;
-    let prefix: Arc<str> = format!("{}/", past.target).into();
-    let later = comparison.wanted.range((name.clone(), prefix.clone(), None)..).map(|(_, used)| used);
-    let mut inner = later.take_while(|used| used.service == *name && used.target.starts_with(&*prefix));
-    let cover = inner.find(|used| {
-        let hidden = format!("{}{}", past.place, &used.target[past.target.len()..]);
-        // A single file is mounted in order to replace the one that is there.
-        let is_file = Path::new(&*used.target).extension().is_some();
-        used.is_in_file
-            && used.is_writable
-            && !is_file
-            && *used.place != *hidden
-            && !earlier.has_mount_at(&used.target)
-            && comparison.list_past_of(&past.service).iter().all(|old| old.target != used.target)
-    })?;
-    let kind = EffectKind::VolumeCovers { target: cover.target.clone(), cover: Some(cover.data.clone()) };
-    Some(DataEffect::new(name, &past.data, kind))
+    let container = &comparison.after.service_named(name)?.spec.template.container;
+    container.list_mounts_within(&past.target).find_map(|mount| {
+        let target = normalize_path(&mount.target);
+        let cover = comparison.find_wanted(name, &target, past.slot);
+        let hidden = format!("{}{}", past.place, target.strip_prefix(&*past.target)?);
+        if cover.is_some_and(|cover| *cover.place == *hidden)
+            || may_have_settings(comparison, mount, cover)
+            || was_covered(comparison, past, &target)
+        {
+            return None;
+        }
+        let kind = EffectKind::MountCovers { target, cover: cover.map(|cover| cover.data.clone()) };
+        Some(DataEffect::new(name, &past.data, kind))
+    })
+}
+
+/// Returns whether a mount looks like settings, which are mounted in order to replace what is there. Only its
+/// node knows whether a path is a single file.
+fn may_have_settings(comparison: &Comparison<'_>, mount: &Mount, cover: Option<&Use>) -> bool {
+    if matches!(mount.kind, MountKind::Tmpfs { .. } | MountKind::Volume { subpath: None, .. }) {
+        return false;
+    }
+    let Some(cover) = cover else { return true };
+    let directory = comparison.after.volume(cover.data.as_str()).and_then(|own| own.spec.directory.as_ref());
+    Path::new(&mount.target).extension().is_some()
+        || directory.is_some_and(|directory| directory.is_file)
+        || (mount.read_only && !comparison.before.may_be_written(&cover.data))
+}
+
+/// Returns whether another mount has kept the service from writing to `target` in the data of `past`.
+fn was_covered(comparison: &Comparison<'_>, past: &Use, target: &str) -> bool {
+    let covers = |path: &str| is_within(target, path) && !is_within(&past.target, path);
+    let has_mount = if let Some(earlier) = comparison.before.service_named(&past.service) {
+        earlier.spec.template.container.mounts.iter().any(|mount| covers(&mount.target))
+    } else {
+        let writers = comparison.before.find_data(&past.data).into_iter().flat_map(DataRecord::list_writers);
+        let last = writers.filter(|writer| Some(writer.task) == past.recorded_task);
+        last.flat_map(|writer| &writer.inner_mounts).any(|path| covers(path))
+    };
+    has_mount
+        || comparison.list_past_of(&past.service).iter().any(|old| covers(&old.target))
+        || comparison.find_declared(&past.image).is_some_and(|paths| paths.iter().any(|path| covers(path)))
 }
 
 fn is_within(path: &str, outer: &str) -> bool {

@@ -14,7 +14,7 @@ impl EffectKind {
         match self {
             EffectKind::Deleted => "deleted",
             EffectKind::VolumeMoved { .. } => "volume-moved",
-            EffectKind::VolumeCovers { .. } => "volume-covers",
+            EffectKind::VolumeCovers { .. } | EffectKind::MountCovers { .. } => "volume-covers",
             EffectKind::OtherData { .. } => "other-data",
             EffectKind::OtherTarget { .. } => "other-target",
             EffectKind::LeftBehind { .. } => "left-behind",
@@ -36,7 +36,8 @@ impl EffectKind {
     pub fn find_target(&self) -> Option<&str> {
         match self {
             EffectKind::VolumeMoved { target, .. }
-            | EffectKind::VolumeCovers { target, .. }
+            | EffectKind::VolumeCovers { target }
+            | EffectKind::MountCovers { target, .. }
             | EffectKind::OtherData { target, .. }
             | EffectKind::OtherTarget { target, .. }
             | EffectKind::LeftBehind { target }
@@ -75,12 +76,16 @@ impl DataEffect {
                 "{behind}, because the new image no longer declares that path; to keep the data, {} there",
                 self.advise_mount(state)
             ),
-            EffectKind::VolumeCovers { cover: Some(cover), .. } => format!(
+            EffectKind::MountCovers { cover: Some(cover), .. } => format!(
                 "a new mount hides what {data} has in {target}, and it {} there; if it needs those files, copy \
                  them first",
                 describe_replacement(state, Some(cover))
             ),
-            EffectKind::VolumeCovers { cover: None, .. } => format!(
+            EffectKind::MountCovers { cover: None, .. } => format!(
+                "a new mount hides what {data} has in {target}, and it starts empty there each time; if it needs \
+                 those files, remove that mount"
+            ),
+            EffectKind::VolumeCovers { .. } => format!(
                 "{behind}, and it starts empty there, because the new image declares that path; to keep the data, \
                  give that subdirectory a mount of its own"
             ),

@@ -98,6 +98,9 @@ pub struct DataWriter {
     /// Part of the volume that was mounted, if it was not all of it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub subpath: Option<Arc<str>>,
+    /// Targets of the task's mounts below `target`. It has written nothing to these parts of the data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inner_mounts: Vec<String>,
     /// Image as in the task's template, so with its digest if that was resolved.
     pub image: Arc<str>,
     /// Id of the task, which may be gone. It orders the writers.

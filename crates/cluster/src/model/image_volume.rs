@@ -78,6 +78,14 @@ impl ContainerSpec {
     pub fn has_mount_at(&self, path: &str) -> bool {
         self.mounts.iter().any(|mount| Path::new(&mount.target) == Path::new(path))
     }
+
+    /// Returns the mounts whose targets are below a path.
+    pub fn list_mounts_within<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a super::Mount> {
+        self.mounts.iter().filter(move |mount| {
+            let target = Path::new(&mount.target);
+            target.starts_with(path) && target != Path::new(path)
+        })
+    }
 }
 
 impl Service {

@@ -199,29 +199,62 @@ fn another_subpath_is_other_data() {
     }
 }
 
+/// Returns a service with `outer` at `/data`, and `inner` at `target`.
+fn nest(outer: &str, inner: &str, target: &str) -> ServiceSpec {
+    let mut mount = create_service("db:1", inner).template.container.mounts.remove(0);
+    target.clone_into(&mut mount.target);
+    let mut spec = create_service("db:1", outer);
+    spec.template.container.mounts.push(mount);
+    spec
+}
+
 #[test]
 fn a_new_mount_within_data_hides_a_part_of_it() {
-    let nest = |outer: &str, inner: &str, target: &str| {
-        let mut mount = create_service("db:1", inner).template.container.mounts.remove(0);
-        target.clone_into(&mut mount.target);
-        let mut spec = create_service("db:1", outer);
-        spec.template.container.mounts.push(mount);
-        spec
-    };
     for (source, other) in SOURCES {
-        let world = start(vec![("db", create_service("db:1", source))]);
-        for name in ["db", "postgres"] {
-            let effects = predict(&world, vec![(name, nest(source, other, "/data/tables"))]);
-            assert_eq!(effects, [format!("{name} volume-covers")], "{source}");
+        let nested = |inner| nest(source, inner, "/data/tables");
+        let read = |inner| modify(nested(inner), |spec| spec.template.container.mounts[1].read_only = true);
+        let in_memory = modify(nested(other), |spec| {
+            let kind = MountKind::Tmpfs { size: None, mode: None, options: Vec::new() };
+            spec.template.container.mounts[1].kind = kind;
+        });
+        for spec in [nested(other), read("shop_other"), in_memory] {
+            let mut plain = start(vec![("db", create_service("db:1", source))]);
+            let mut covered = start(vec![("db", spec.clone())]);
+            for is_down in [false, true] {
+                if is_down {
+                    take_down(&mut plain);
+                    take_down(&mut covered);
+                }
+                for name in ["db", "postgres"] {
+                    let effects = predict(&plain, vec![(name, spec.clone())]);
+                    assert_eq!(effects, [format!("{name} volume-covers")], "{source}, down: {is_down}");
+                }
+                assert_eq!(predict(&covered, vec![("db", spec.clone())]), NONE, "{source}, down: {is_down}");
+            }
         }
-        for target in ["/data/db.conf", "/database"] {
-            assert_eq!(predict(&world, vec![("db", nest(source, other, target))]), NONE, "{source}");
-        }
-        let nested = || vec![("db", nest(source, other, "/data/tables"))];
-        assert_eq!(predict(&start(nested()), nested()), NONE, "{source}");
     }
-    let world = start(vec![("db", create_service("db:1", PATH))]);
-    assert_eq!(predict(&world, vec![("db", nest(PATH, &format!("{PATH}/tables"), "/data/tables"))]), NONE);
+}
+
+#[test]
+fn settings_and_the_same_files_within_data_hide_nothing() {
+    let mut world = start(vec![("db", create_service("db:1", PATH))]);
+    let read = modify(nest(PATH, "/srv/Caddyfile", "/data/Caddyfile"), |spec| {
+        spec.template.container.mounts[1].read_only = true;
+    });
+    let specs = [
+        read,
+        nest(PATH, "/srv/db.conf", "/data/db.conf"),
+        nest(PATH, "/srv/other", "/database"),
+        nest(PATH, "/srv/db/tables", "/data/tables"),
+    ];
+    for is_down in [false, true] {
+        if is_down {
+            take_down(&mut world);
+        }
+        for spec in &specs {
+            assert_eq!(predict(&world, vec![("db", spec.clone())]), NONE, "{spec:?}, down: {is_down}");
+        }
+    }
 }
 
 #[test]

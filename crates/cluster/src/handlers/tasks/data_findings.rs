@@ -133,13 +133,18 @@ impl Reporter<'_> {
         if finding == Some(DataFinding::Unwritten) && self.can_know_unwritten(mount, record) {
             return Some(DataObservation::Unwritten);
         }
+        let container = &self.state.template_of(self.task)?.container;
         let writer = DataWriter {
             service: self.service.name.clone(),
             slot: self.task.slot,
             node: self.report.node,
             target: mount.target.clone(),
             subpath: mount.subpath.clone(),
-            image: self.state.template_of(self.task)?.container.image.as_str().into(),
+            inner_mounts: container
+                .list_mounts_within(&mount.target)
+                .map(|inner| inner.target.clone())
+                .collect(),
+            image: container.image.as_str().into(),
             task: self.task.id,
         };
         Some(DataObservation::Writer { writer, is_written: finding == Some(DataFinding::Written) })
