@@ -42,6 +42,9 @@ pub struct DataFindings {
     pub reported: BTreeMap<String, DataFinding>,
     /// State of the files of each unwritten mount. Any other state is a write.
     pub unwritten: BTreeMap<String, Baseline>,
+    /// Mounts at which the task has started without the files that were written earlier.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub started_empty: BTreeSet<String>,
 }
 
 /// State of files that nobody has written.
@@ -72,6 +75,17 @@ impl DataFindings {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reported.is_empty()
+    }
+
+    /// Returns the findings for a report. Each one repeats an empty start, because a later report replaces
+    /// an unsent one.
+    #[must_use]
+    pub fn list_for_report(&self) -> BTreeMap<String, DataFinding> {
+        let mut findings = self.reported.clone();
+        for target in self.started_empty.iter().filter(|target| !self.has(target, DataFinding::Missing)) {
+            findings.insert(target.clone(), DataFinding::StartedEmpty);
+        }
+        findings
     }
 
     pub(crate) fn has(&self, target: &str, finding: DataFinding) -> bool {

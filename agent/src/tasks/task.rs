@@ -402,7 +402,7 @@ impl Status {
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
             image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
-            data: convert::encode_data_findings(&self.data.reported),
+            data: convert::encode_data_findings(&self.data.list_for_report()),
         }
     }
 }

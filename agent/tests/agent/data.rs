@@ -74,6 +74,27 @@ async fn a_task_waits_for_its_directory_after_a_reboot() {
 }
 
 #[tokio::test]
+async fn a_new_service_reports_once_that_written_files_are_gone() {
+    let disk = tempfile::tempdir().unwrap();
+    let path = disk.path().join("db");
+    fs::create_dir(&path).unwrap();
+    let node = Node::new().await;
+    let first = create_task(1, "db", bind(&path));
+    run(&node, &first).await;
+    fs::write(path.join("rows"), "1").unwrap();
+    wait_for_finding(&node, 1, DataFinding::Written).await;
+    node.assign(&[with_desired_state(&first, "shutdown")]).await;
+    node.wait_for_state(1, TaskState::Shutdown).await;
+
+    fs::remove_dir_all(&path).unwrap();
+    for (task, expected) in [(2, true), (3, false)] {
+        run(&node, &create_task(task, "later", bind(&path))).await;
+        let findings = node.status(task).unwrap().data.list_for_report();
+        assert_eq!(findings.get("/data") == Some(&DataFinding::StartedEmpty), expected, "task {task}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_write_makes_a_mount_written() {
     let settings = tempfile::tempdir().unwrap();
     let file = settings.path().join("app.conf");

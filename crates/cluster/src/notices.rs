@@ -7,7 +7,7 @@ use crate::{
     access::{Action, Rights, find_volume_owner},
     backup::describe_data_without_backup,
     ids::Timestamp,
-    model::{DataId, NoticeId, NoticeKind, PREVIEW_MARK, ServiceName, Volume},
+    model::{DataId, DataRecord, NoticeId, NoticeKind, PREVIEW_MARK, ServiceName, Volume},
     state::{State, VolumeUsers},
 };
 use std::collections::BTreeSet;
@@ -63,6 +63,7 @@ fn list_findings(state: &State, rights: &Rights) -> Vec<Finding> {
         findings.extend(find_ended_backups(state, &users, volume));
         findings.extend(find_bound_service(state, &users, volume));
     }
+    findings.extend(state.list_data().filter_map(|(data, record)| find_empty_start(state, data, record)));
     // A preview is a temporary stack for a Git branch.
     findings.retain(|found| !found.owner.contains(PREVIEW_MARK));
     findings.sort_by_key(|found| found.id.kind);
@@ -113,6 +114,27 @@ fn find_bound_service(state: &State, users: &VolumeUsers<'_>, volume: &Volume) -
         quote_word(&mount.path)
     );
     Some(create_finding(NoticeKind::BoundToNode, volume, users.list_services(&volume.name), text))
+}
+
+/// Finds data whose written files were gone when a service that still exists started. People delete a
+/// directory after `wharf down` in order to begin anew, so its task does not wait.
+fn find_empty_start(state: &State, data: DataId, record: &DataRecord) -> Option<Finding> {
+    let task = record.find_empty_start()?;
+    // Services and tasks get their ids from one counter.
+    let writer = record.list_writers().iter().find(|writer| {
+        writer.task >= task
+            && !writer.is_run()
+            && state.service_named(&writer.service).is_some_and(|service| service.id.0 < task.0)
+    })?;
+    let text = format!(
+        "{} has started empty in {}, because the files that were written to {} were gone; if that was not intended, \
+         stop the service, and put them back",
+        writer.service,
+        quote_word(&writer.target),
+        quote_word(state.find_data_path(&data)?)
+    );
+    let id = NoticeId { kind: NoticeKind::StartedEmpty, data };
+    Some(Finding { id, owner: writer.service.stack.to_string(), users: BTreeSet::new(), text })
 }
 
 fn create_finding(kind: NoticeKind, volume: &Volume, users: BTreeSet<ServiceName>, text: String) -> Finding {

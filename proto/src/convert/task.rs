@@ -97,6 +97,7 @@ pub fn encode_data_findings(findings: &BTreeMap<String, DataFinding>) -> BTreeMa
         DataFinding::Unwritten => v1::DataFinding::Unwritten,
         DataFinding::Written => v1::DataFinding::Written,
         DataFinding::Missing => v1::DataFinding::Missing,
+        DataFinding::StartedEmpty => v1::DataFinding::StartedEmpty,
     };
     findings.iter().map(|(target, finding)| (target.clone(), encode(finding).into())).collect()
 }
@@ -110,6 +111,7 @@ fn parse_data_findings(findings: BTreeMap<String, i32>) -> Result<BTreeMap<Strin
             v1::DataFinding::Unwritten => DataFinding::Unwritten,
             v1::DataFinding::Written => DataFinding::Written,
             v1::DataFinding::Missing => DataFinding::Missing,
+            v1::DataFinding::StartedEmpty => DataFinding::StartedEmpty,
         };
         (target.len() <= MAX_TARGET_LENGTH).then_some((target, finding))
     };

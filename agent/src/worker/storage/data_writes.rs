@@ -205,14 +205,19 @@ impl Runner {
                     slot: task.slot,
                     at: now(),
                 });
+                let is_start = moment == Moment::Start && !task.is_run();
                 let examine = move |memory: &mut Memory| {
                     memory.path.clone_from(&examination.source);
                     if let Some(slot_use) = slot_use {
                         memory.add_use(slot_use);
                     }
-                    examination.examine_path(memory)
+                    (examination.examine_path(memory), is_start && std::mem::take(&mut memory.has_begun_anew))
                 };
-                memory.change(&identify_path(path), examine).await
+                let found = memory.change(&identify_path(path), examine).await;
+                if matches!(found, Some((_, true))) {
+                    self.data.started_empty.insert(target.to_owned());
+                }
+                found.map(|(baseline, _)| baseline)
             }
         };
         // What does not answer in time counts as written, unless another examination follows.

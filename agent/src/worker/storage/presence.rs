@@ -114,6 +114,8 @@ pub(super) struct Memory {
     pub(super) acceptances: Vec<u64>,
     /// Set once a write to the path has been seen.
     pub(super) is_written: bool,
+    /// Set if written files were given up without a command, until a task reports that.
+    pub(super) has_begun_anew: bool,
     /// For a volume of the agent: hash of the files that an image has given it.
     pub(super) image_files: Option<String>,
 }
@@ -239,7 +241,7 @@ impl Memory {
                     return Some(loss);
                 }
                 // The user has removed the services, and then deleted their files to begin anew.
-                self.is_written = false;
+                self.has_begun_anew |= std::mem::take(&mut self.is_written);
                 self.awaits_files = false;
                 self.sighting = None;
                 self.services.clear();

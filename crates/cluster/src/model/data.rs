@@ -81,6 +81,9 @@ pub enum DataFinding {
     Written,
     /// The data that was there is not there, so the task waits.
     Missing,
+    /// The written files were deleted while no service had them, and the task has started without them. What
+    /// it has since counts as written.
+    StartedEmpty,
 }
 
 /// Last task of a slot that has started with a writable mount of data that may be written. (Since feature
@@ -192,6 +195,9 @@ pub struct DataRecord {
     /// Set once a writer has taken the place of an earlier one.
     #[serde(skip_serializing_if = "is_default")]
     has_earlier_writers: bool,
+    /// See [`DataRecord::find_empty_start`].
+    #[serde(skip_serializing_if = "is_default")]
+    empty_start: Option<TaskId>,
     /// Notices about the data that a person has dismissed.
     #[serde(skip_serializing_if = "is_default")]
     dismissed: BTreeSet<NoticeKind>,
@@ -342,6 +348,12 @@ impl DataRecord {
             CopyState::Missing(task) => Some(task),
             CopyState::Present | CopyState::Unwritten | CopyState::Found(_) | CopyState::Vanished => None,
         }
+    }
+
+    /// Returns the last task that has started without files that were written earlier.
+    #[must_use]
+    pub fn find_empty_start(&self) -> Option<TaskId> {
+        self.empty_start
     }
 
     /// Returns whether a person has dismissed this notice about the data.

@@ -14,10 +14,13 @@ pub enum NoticeKind {
     BackupsEnded,
     /// It is at a path that only an image declares, and binds its service to a node.
     BoundToNode,
+    /// Its written files were deleted while no service had them, and a service has started without them.
+    StartedEmpty,
 }
 
 impl NoticeKind {
-    const ALL: [NoticeKind; 3] = [NoticeKind::LeftBehind, NoticeKind::BackupsEnded, NoticeKind::BoundToNode];
+    const ALL: [NoticeKind; 4] =
+        [NoticeKind::LeftBehind, NoticeKind::BackupsEnded, NoticeKind::BoundToNode, NoticeKind::StartedEmpty];
 
     /// Returns the word in ids and JSON.
     #[must_use]
@@ -26,6 +29,7 @@ impl NoticeKind {
             NoticeKind::LeftBehind => "left-behind",
             NoticeKind::BackupsEnded => "backups-ended",
             NoticeKind::BoundToNode => "bound-to-node",
+            NoticeKind::StartedEmpty => "started-empty",
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     world::{World, spec::replicated},
 };
 use wharf_cluster::{
+    access::Rights,
     command::{Command, FoundDirectory, ImageVolumeReport, TaskReport},
     event::Event,
     ids::{NodeId, Timestamp},
@@ -16,6 +17,7 @@ use wharf_cluster::{
         DataFinding, DataId, DataRecord, DirectoryKey, MAX_DATA_WRITERS, Mode, Mount, MountKind, ServiceSpec,
         StackSpec, Task, TaskState, VolumeSpec,
     },
+    notices::list_notices,
     state::apply as apply_event,
 };
 
@@ -126,6 +128,38 @@ fn a_mount_becomes_data_with_its_first_write_and_stays_so() {
         assert!(world.state.may_be_written(&id) && find_record(&world, source).is_written(), "{source}");
         assert_eq!(list_writers(&world, source), ["shop/db /data db:1"]);
         world.recreate_replica();
+    }
+}
+
+#[test]
+fn an_empty_start_after_a_down_is_a_notice_until_its_dismissal_or_the_next_down() {
+    for source in [BOUND, PATH] {
+        let id = format!("started-empty:{source}");
+        let is_shown = |world: &World| {
+            let notices = list_notices(&world.state, &Rights::ADMIN, "shop");
+            notices.into_iter().filter_map(|notice| notice.id).any(|shown| shown.to_string() == id)
+        };
+        let apply_anew = |world: &mut World, finding| {
+            world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+            world.run_for(60_000);
+            apply(world, create_service("db:1", source));
+            let task = world.running(DB)[0].clone();
+            report(world, &task, TaskState::Running, finding);
+            task
+        };
+        let mut world = World::at_newest_level(1);
+        apply(&mut world, create_service("db:1", source));
+        write(&mut world, DB);
+        let task = apply_anew(&mut world, DataFinding::StartedEmpty);
+        assert!(is_shown(&world), "{source}");
+        world.request(Command::DismissNotice { id: id.parse().unwrap() }).unwrap();
+        report(&mut world, &task, TaskState::Running, DataFinding::StartedEmpty);
+        assert!(!is_shown(&world), "{source}: the report only repeats it");
+        apply_anew(&mut world, DataFinding::StartedEmpty);
+        assert!(is_shown(&world), "{source}: it has happened again");
+        world.recreate_replica();
+        apply_anew(&mut world, DataFinding::Written);
+        assert!(!is_shown(&world), "{source}: this service has found its data");
     }
 }
 

@@ -53,7 +53,7 @@ fn derive_events<'a>(state: &'a State, report: &TaskReport, records: &mut Record
         let record = records
             .entry(mount.data.clone())
             .or_insert_with(|| state.find_data(&mount.data).map_or_else(Cow::default, Cow::Borrowed));
-        for find in [Reporter::find_presence, Reporter::find_writes] {
+        for find in [Reporter::find_presence, Reporter::find_empty_start, Reporter::find_writes] {
             let Some(observation) = find(&reporter, &mount, record) else { continue };
             let mut changed = DataRecord::clone(record);
             changed.observe(report.node, &observation);
@@ -118,6 +118,14 @@ impl Reporter<'_> {
         (has_looked_since && (finding.is_some() || has_passed_check)).then_some(DataObservation::Returned)
     }
 
+    /// Returns that the task has started without the earlier files, unless the record has that already.
+    fn find_empty_start(&self, mount: &DataMount, record: &DataRecord) -> Option<DataObservation> {
+        let is_new = record.find_empty_start() < Some(self.task.id);
+        let is_writer = mount.is_writable && !self.service.is_run();
+        (is_new && is_writer && self.find_finding(mount) == Some(DataFinding::StartedEmpty))
+            .then_some(DataObservation::StartedEmpty(self.task.id))
+    }
+
     /// Returns that the task is a writer, or that there is nothing written.
     fn find_writes(&self, mount: &DataMount, record: &DataRecord) -> Option<DataObservation> {
         let finding = self.find_finding(mount);
@@ -147,7 +155,8 @@ impl Reporter<'_> {
             image: container.image.as_str().into(),
             task: self.task.id,
         };
-        Some(DataObservation::Writer { writer, is_written: finding == Some(DataFinding::Written) })
+        let is_written = matches!(finding, Some(DataFinding::Written | DataFinding::StartedEmpty));
+        Some(DataObservation::Writer { writer, is_written })
     }
 
     /// Returns whether the node can know that nothing has written the data. It knows its own volumes. In a

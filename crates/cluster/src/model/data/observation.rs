@@ -12,6 +12,8 @@ pub enum DataObservation {
     Found(Timestamp),
     /// The missing data is back.
     Returned,
+    /// This task has started without the written files, which were deleted while no service had them.
+    StartedEmpty(TaskId),
     /// A task has started with the data, and nothing has been written.
     Unwritten,
     /// A task has started with a writable mount of data that is written, or may be.
@@ -69,6 +71,12 @@ impl DataRecord {
         };
         self.change_copy(node, |copy| copy.state = next);
         self.is_written |= matches!(observation, DataObservation::Found(_));
+        if let DataObservation::StartedEmpty(task) = observation
+            && self.empty_start < Some(*task)
+        {
+            self.empty_start = Some(*task);
+            self.dismissed.remove(&NoticeKind::StartedEmpty);
+        }
         if let DataObservation::Writer { writer, is_written } = observation {
             self.is_written |= is_written;
             self.add_writer(writer);
