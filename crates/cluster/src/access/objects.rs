@@ -68,6 +68,15 @@ impl<'a> Subject<'a> {
         self.find_owner(state)
     }
 
+    /// Returns whether this is a volume that only a node has listed, and whose name fits `stack`. It may fit
+    /// others too: `shop_eu_data` can be of `shop` or `shop_eu`. Only an admin can tell.
+    fn may_be_left_by(self, state: &State, stack: &str) -> bool {
+        let Subject::Volume(name) = self else { return false };
+        state.volume(name).is_some_and(|volume| volume.found)
+            && name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
+            && find_service_mounting(state, name).is_none_or(|service| *service.name.stack == *stack)
+    }
+
     fn get_kind_and_name(self) -> (&'static str, &'a str) {
         match self {
             Subject::Volume(name) => ("volume", name),
@@ -104,6 +113,10 @@ impl<'a> Subject<'a> {
     pub(super) fn check_creation(self, state: &State, rights: &Rights, stack: &str) -> Result<(), Refusal> {
         rights.check_creation(stack)?;
         if let Some(owner) = self.find_owner_for_use(state) {
+            if !rights.allows(Action::Deploy, owner) && self.may_be_left_by(state, stack) {
+                let purpose = "data that a node has listed may be another stack's, so using it";
+                return check_privileges(state, stack, purpose, &[self.to_privilege()]);
+            }
             return rights.check_owner(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0));
         }
         let name = self.get_kind_and_name().1;

@@ -164,7 +164,7 @@ fn create_with_volume(stack: &str, volume: &str) -> StackSpec {
 
 #[test]
 fn a_name_that_a_node_lists_blocks_no_first_apply() {
-    for (is_trusted, name, is_allowed) in [
+    for (is_trusted, name, is_clear) in [
         (false, "shop_data", true),
         (false, "shop_db_data", true),
         (true, "shop_data", true),
@@ -179,9 +179,14 @@ fn a_name_that_a_node_lists_blocks_no_first_apply() {
         assert_eq!(world.state.volume(name).is_some(), is_trusted);
         // The last name may be that of data which a stack `shop_eu` has left.
         let refusal = request(&mut world, USER, apply(create_with_volume("shop", name)));
-        assert_eq!(refusal.is_empty(), is_allowed, "{name}: {refusal}");
+        assert_eq!(refusal.is_empty(), is_clear, "{name}: {refusal}");
+        if !is_clear {
+            assert!(refusal.ends_with("wharf permit add shop volume:shop_eu_data"), "{refusal}");
+            permit(&mut world, "shop", &["volume:shop_eu_data"]);
+            deploy(&mut world, USER, create_with_volume("shop", name));
+        }
         world.run_for(60_000);
-        assert_eq!(is_allowed, world.state.stack("shop").is_some() && world.running("shop/web").len() == 1);
+        assert_eq!(world.running("shop/web").len(), 1, "{name}");
     }
 }
 
