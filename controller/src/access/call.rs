@@ -169,7 +169,8 @@ impl Call {
         self.propose_audited(request, command).await.map_err(|error| self.confine_error(error))
     }
 
-    fn confine_error(&self, error: Status) -> Status {
+    /// Returns an error as this client may read it.
+    pub(crate) fn confine_error(&self, error: Status) -> Status {
         self.to_requester().confine_error(&self.published.state(), error)
     }
 

@@ -56,6 +56,14 @@ services:
     };
     wait_for_victims(&cluster, 1);
 
+    let context = cluster.path("victim.json");
+    cluster.run_line(&format!("user add victim --role view:batch --context-file {context}"));
+    cluster.run_line(&format!("context add {context} --name victim"));
+    for kind in ["tasks", "services", "events"] {
+        let shown = cluster.run_line(&format!("--context victim get {kind} -o json"));
+        assert!(shown.contains("by <of another stack>") && !shown.contains("shop/web"), "{shown}");
+    }
+
     {
         let docker = cluster.docker_as("user");
         let update = |option: &'static str, value: &'static str| {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::core::Core;
 use wharf_cluster::{
-    access::{Action, Rights, Subject, is_permitted_for},
+    access::{Action, Rights, Subject, hide_foreign_names, is_permitted_for},
     model::{FileKind, ServiceName},
     state::{Record, State},
 };
@@ -43,7 +43,7 @@ impl View for v1::Event {
                     || is_permitted_for(state, rights, Action::Read, &subject.to_privilege())
             }
         };
-        match self.kind() {
+        let may_read = match self.kind() {
             Some(Kind::Node | Kind::Controller) => true,
             Some(Kind::Service | Kind::Task) if !self.stack.is_empty() => {
                 rights.allows(Action::Read, &self.stack)
@@ -58,7 +58,11 @@ impl View for v1::Event {
             Some(Kind::Secret) => is_object_visible(Subject::File(FileKind::Secret, name)),
             Some(Kind::Config) => is_object_visible(Subject::File(FileKind::Config, name)),
             _ => false,
+        };
+        if may_read {
+            self.message = hide_foreign_names(state, rights, &self.message);
         }
+        may_read
     }
 }
 

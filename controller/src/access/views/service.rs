@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{core::Core, leader::offload::map_in_parallel};
 use wharf_cluster::{
-    access::{Action, Rights, find_service_owner},
+    access::{Action, Rights, find_service_owner, hide_foreign_names},
     canary::awaits_promotion,
     current_tasks::CurrentTasks,
     dependency,
@@ -65,10 +65,18 @@ impl View for v1::Service {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let stack = find_owner_by_id(state, &self.id);
+        if !rights.allows(Action::Read, stack) {
+            return false;
+        }
+        let of_rollout = self.rollout.iter_mut().map(|rollout| &mut rollout.message);
+        let of_runs = self.runs.iter_mut().map(|run| &mut run.message);
+        for reason in self.unplaced.values_mut().chain(of_rollout).chain(of_runs).chain([&mut self.waiting]) {
+            *reason = hide_foreign_names(state, rights, reason);
+        }
         if !rights.allows(Action::ReadValues, stack) {
             redact_service(self, rights.allows_password_labels(stack));
         }
-        rights.allows(Action::Read, stack)
+        true
     }
 
     fn add_affected(event: &Event, state: &State, affected: &mut Affected) {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::core::Core;
 use wharf_cluster::{
-    access::{Action, Rights},
+    access::{Action, Rights, hide_foreign_names},
     event::Event,
     ids::TaskId,
     model::{self, CONTAINER_NAME_LABEL, DesiredState, Service, Slot, TaskState},
@@ -45,6 +45,10 @@ impl View for v1::Task {
 
     fn restrict(&mut self, state: &State, rights: &Rights) -> bool {
         let stack = find_owner_by_id(state, &self.service_id);
+        if !rights.allows(Action::Read, stack) {
+            return false;
+        }
+        self.message = hide_foreign_names(state, rights, &self.message);
         // Only `listed`, the container's settings for `docker ps`, can contain secret values.
         if let Some(listed) = &mut self.listed
             && !rights.allows(Action::ReadValues, stack)
@@ -55,7 +59,7 @@ impl View for v1::Task {
                 redact_container(container, shows_hashes);
             }
         }
-        rights.allows(Action::Read, stack)
+        true
     }
 
     fn add_affected(event: &Event, state: &State, affected: &mut Affected) {

@@ -11,7 +11,7 @@ use crate::{
     access::{Call, refuse},
     core::Core,
 };
-use wharf_cluster::access::{Action, Rights};
+use wharf_cluster::access::{Action, Rights, hide_foreign_names};
 use wharf_problems::{list_notices, select_problems};
 use wharf_proto::v1::{
     ListProblemsRequest, Problems,
@@ -50,8 +50,12 @@ impl ProblemApi for ProblemService {
         self.0.read_latest().await?;
         let stack = request.get_ref().stack.clone();
         let all = collect_problems(&self.0, request.into_inner()).await?;
-        let problems = select_problems(&all.problems, call.rights(), &stack);
-        let notices = list_notices(&self.0.published.state(), call.rights(), &stack);
+        let state = self.0.published.state();
+        let mut problems = select_problems(&all.problems, call.rights(), &stack);
+        for problem in &mut problems {
+            problem.reason = hide_foreign_names(&state, call.rights(), &problem.reason);
+        }
+        let notices = list_notices(&state, call.rights(), &stack);
         // Older clients and scripts read the notice without an id from a field of its own.
         let summary = notices.iter().find(|notice| notice.id.is_empty());
         let without_backup = summary.map(|notice| notice.text.clone()).unwrap_or_default();

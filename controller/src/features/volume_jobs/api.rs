@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
 use tonic::Status;
 
 use super::{MAX_VOLUMES, RunningJobs, describe_job_kind, run_request};
@@ -26,7 +26,7 @@ use crate::{
     leader::dispatcher::{Sessions, require_sessions},
 };
 use wharf_cluster::{
-    access::{Action, Refusal, Subject, check_backup_policy, find_service_owner},
+    access::{Action, Refusal, Subject, check_backup_policy, find_service_owner, hide_foreign_names},
     backup::{check_path_permit, list_nodes_with_restic},
     command::Command,
     directories::{CopiedVolumes, list_companions, select_copied_volumes},
@@ -73,8 +73,26 @@ pub(crate) async fn move_volume(
         client.running.hold(sessions.reserve_stream(node, &call.to_holder())?);
     }
     let mover = VolumeMover { core: core.clone(), sessions, name: request.name, to, request_id, client };
-    mover.start().await.map_err(|error| call.to_requester().confine_error(&state, error))?;
-    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+    mover.start().await.map_err(|error| call.confine_error(error))?;
+    Ok(confine_stream(call, stream, |progress| &mut progress.note))
+}
+
+/// Returns the messages of a job as its client may read them. They name the tasks that use a volume, which
+/// may be those of other stacks.
+fn confine_stream<T: Send + 'static>(
+    call: &Call,
+    messages: mpsc::UnboundedReceiver<Result<T, Status>>,
+    get_note: fn(&mut T) -> &mut String,
+) -> ResponseStream<T> {
+    let call = call.clone();
+    Box::pin(UnboundedReceiverStream::new(messages).map(move |message| match message {
+        Ok(mut progress) => {
+            let note = get_note(&mut progress);
+            *note = hide_foreign_names(&call.published.state(), call.rights(), note);
+            Ok(progress)
+        }
+        Err(error) => Err(call.confine_error(error)),
+    }))
 }
 
 /// Fails if a move would separate a volume from its companions, so that their services would find no node.
@@ -138,7 +156,7 @@ pub(crate) async fn move_task(
     } else {
         tokio::spawn(mover.run(to));
     }
-    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+    Ok(confine_stream(call, stream, |progress| &mut progress.note))
 }
 
 /// Starts a job with snapshots or backups. The returned stream shows the progress.
@@ -152,13 +170,17 @@ pub(crate) async fn start_job(
     match &request.what {
         Some(What::ListJobs(_)) => {
             call.rights().check_anywhere(Action::Read).map_err(refuse)?;
-            let jobs = core
+            let mut jobs: Vec<_> = core
                 .extension::<RunningJobs>()
                 .list(call.rights())
                 .iter()
                 .map(|job| job.describe())
                 .collect();
-            let ended_jobs = core.extension::<RunningJobs>().list_ended(call.rights());
+            let mut ended_jobs = core.extension::<RunningJobs>().list_ended(call.rights());
+            let steps = jobs.iter_mut().map(|job| &mut job.step);
+            for text in steps.chain(ended_jobs.iter_mut().map(|job| &mut job.failure)) {
+                *text = hide_foreign_names(&core.published.state(), call.rights(), text);
+            }
             return Ok(Box::pin(tokio_stream::once(Ok(VolumeJobProgress { jobs, ended_jobs, ..complete }))));
         }
         Some(What::CancelJob(id)) => {
@@ -197,7 +219,7 @@ pub(crate) async fn start_job(
     }
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(run_request(job, volumes, request));
-    Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+    Ok(confine_stream(call, stream, |progress| &mut progress.note))
 }
 
 /// Checks the client's permissions for a job, and records the decision in the audit log.

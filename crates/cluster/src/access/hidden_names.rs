@@ -1,4 +1,4 @@
-//! Keeps the objects of other stacks out of the rejections that a user gets.
+//! Keeps the objects of other stacks out of the rejections, reasons and notes that a user gets.
 //!
 //! The state machine does not know its caller, and its rejections are replicated, so they name whatever is in
 //! the way: the services that use a network, or the one that has a port. The leader replaces those names when
@@ -14,6 +14,9 @@ use crate::{
 /// caller with these rights may not see.
 #[must_use]
 pub fn hide_foreign_names(state: &State, rights: &Rights, text: &str) -> String {
+    if rights.is_admin() || text.is_empty() {
+        return text.to_owned();
+    }
     let mut words = Vec::new();
     let mut previous = "";
     for word in text.split(' ') {
