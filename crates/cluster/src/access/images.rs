@@ -4,15 +4,16 @@
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
 //! registries outside of the cluster, need the permit `push:REPOSITORY`.
 //!
-//! That permit is also needed while a service that could give the user root, or the objects of another stack,
-//! names the repository without a digest, because whoever moves the tag chooses its program.
+//! That permit is also needed while a service that could give the user root names the repository without a
+//! digest, because whoever moves the tag chooses its program. In the user's own stacks, a service that uses
+//! the objects of others counts too.
 //!
 //! The cluster also serves Docker's API, at its "Docker endpoint". All users share the images there, so the
 //! same rules apply to `docker tag` and `docker rmi`.
 
 use super::{
-    Action, Privilege, Refusal, Rights, containers::check_gains, find_service_owner, is_permitted_for,
-    list_service_privileges, mounts_socket,
+    Action, Privilege, Refusal, Rights, Subject, containers::check_gains, find_service_owner,
+    is_permitted_for, list_service_privileges, mounts_socket,
 };
 use crate::{
     model::{DOCKER_HUB, RUN_STACK, Service, explicit_registry, image_registry},
@@ -218,8 +219,11 @@ fn check_unpinned_uses(state: &State, rights: &Rights, repository: &str) -> Resu
         if rights.allows(Action::Exec, &service.name.stack) {
             check_gains(state, rights, service, container, Privilege::can_give_root).is_err()
         } else {
-            mounts_socket(container)
-                || list_service_privileges(&service.spec).iter().any(Privilege::can_give_root)
+            let mut privileges = list_service_privileges(&service.spec);
+            for name in container.volume_names() {
+                privileges.extend(Subject::Volume(name).list_privileges(state));
+            }
+            mounts_socket(container) || privileges.iter().any(Privilege::can_give_root)
         }
     };
     let Some(service) = state.services().find(|service| is_exposed(service)) else { return Ok(()) };

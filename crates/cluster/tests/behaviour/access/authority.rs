@@ -133,6 +133,25 @@ fn a_user_moves_no_tag_that_a_privileged_step_follows() {
 }
 
 #[test]
+fn a_user_moves_no_tag_that_another_stack_runs_on_a_directory_of_a_node() {
+    let mut world = World::at_newest_level(1);
+    let (host, cache) = ("r.test".to_owned(), Some(true));
+    world
+        .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
+        .unwrap();
+    let service = create_service(|container| {
+        "r.test/shop/tool:1".clone_into(&mut container.image);
+        container.mounts = vec![volume_mount("infra_etc")];
+    });
+    let mut stack = create_stack("infra", service);
+    let directory = create_volume(&[("type", "none"), ("o", "bind"), ("device", "/etc")]);
+    stack.volumes.insert("infra_etc".to_owned(), directory);
+    deploy(&mut world, "admin", stack);
+    let write = ImageWrite::Repository("shop/tool");
+    assert!(check_image_write(&world.state, &parse_rights(USER), write).is_err());
+}
+
+#[test]
 fn a_client_that_pins_no_steps_keeps_their_digests() {
     let mut world = World::at_newest_level(1);
     deploy(&mut world, "admin", create_with_step("migrate:1@sha256:a", true));
