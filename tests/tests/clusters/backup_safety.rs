@@ -63,6 +63,7 @@ fn a_volume_on_a_nearly_full_disk_is_saved_while_its_programs_run() {
     let size = disk.blocks_available() * disk.fragment_size() - (3 << 20);
     let mut random = io::Read::take(fs::File::open("/dev/urandom").expect("open a file"), size);
     io::copy(&mut random, &mut &orders).expect("fill the disk");
+    cluster.expect_refusal("volume backup shop_data", "programs: run");
     cluster.run_line("volume backup shop_data --programs run");
 }
 

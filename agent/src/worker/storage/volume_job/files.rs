@@ -200,7 +200,15 @@ impl JobFiles {
     /// Creates the directory of the copy, if the disk has room for this number of bytes.
     pub(super) fn create_directory(&mut self, bytes: u64, purpose: Purpose) -> io::Result<PathBuf> {
         let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
-        check_free_space(copy.directory(), bytes)?;
+        // The backup of a directory in place always needs a copy.
+        let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
+        check_free_space(copy.directory(), bytes).map_err(|error| {
+            if purpose == Purpose::Saving && !is_in_place {
+                io::Error::other(format!("{error}; a backup with \"programs: run\" needs no copy"))
+            } else {
+                error
+            }
+        })?;
         if self.has_limit && purpose == Purpose::Data {
             // A directory has to be prepared for a limit while it is empty. The next task sets the limit
             // itself.
