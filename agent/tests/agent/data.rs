@@ -86,6 +86,8 @@ async fn a_new_service_reports_once_that_written_files_are_gone() {
     node.assign(&[with_desired_state(&first, "shutdown")]).await;
     node.wait_for_state(1, TaskState::Shutdown).await;
 
+    // The node looks at the path once more, in the background.
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     fs::remove_dir_all(&path).unwrap();
     for (task, expected) in [(2, true), (3, false)] {
         run(&node, &create_task(task, "later", bind(&path))).await;

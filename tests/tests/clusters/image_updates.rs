@@ -145,6 +145,25 @@ fn labels_count_after_an_admin_has_chosen_them(cluster: &Cluster) {
     cluster.run_line("image updates --watchtower-labels off");
 }
 
+#[test]
+fn a_failed_update_of_a_database_names_its_backup_before_the_earlier_image() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    for content in ["one", "bad"] {
+        import_busybox(&cluster, content);
+    }
+    for name in ["web:stable", "db:1.0-ls9", "old:1"] {
+        publish(&cluster, "one", name);
+    }
+    fs::create_dir(cluster.path("backups")).expect("a directory can be created");
+    cluster.apply(&create_stack(&cluster));
+    cluster.run_line("exec shop/db touch /data/rows");
+    publish(&cluster, "bad", "db:1.1-ls10");
+    let restore = "volume restore shop_data --backup latest";
+    let has_restore = |status: &String| status.contains(restore);
+    let status = wait_until("the backup is named", 120, || cluster.read_status("shop"), has_restore);
+    assert!(status.find(restore) < status.find("rollout undo shop/db --to"), "{status}");
+}
+
 fn an_update_follows_a_backup(cluster: &Cluster) {
     publish(cluster, "bad", "db:2.0-ls11");
     publish(cluster, "two", "db:1.1-ls10");

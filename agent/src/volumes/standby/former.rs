@@ -370,6 +370,14 @@ impl Standbys {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_received_copy_is_not_dated_by_a_clock_that_was_ahead() {
+        let now = crate::tasks::task::now();
+        let round = wharf_cluster::standby::name_round(now.plus_millis(3_600_000), &[], 1);
+        let record = Record { copy: Some(round), copied_at: Some(now), copy_epoch: 1, ..Record::default() };
+        assert_eq!(record.find_copy_time(), Some(now));
+    }
+
     #[tokio::test]
     async fn a_saved_copy_outlives_its_store_until_it_is_superseded() {
         let directory = tempfile::tempdir().unwrap();
