@@ -51,7 +51,7 @@ pub enum LossKind {
         standby: Option<NodeId>,
         /// Nodes with other or older data of the volume.
         others: BTreeSet<NodeId>,
-        /// True if the node is ready, so that the data can still be moved.
+        /// True if the data is of a kind that can be moved, and its node is still ready for that.
         can_move: bool,
         /// Last good backup.
         backup: Option<BackupResult>,
@@ -174,10 +174,12 @@ fn judge_copies(state: &State, volume: &Volume, node: &Node) -> Vec<LossKind> {
         let complete = || elsewhere.iter().filter(|copy| copy.role != CopyRole::Snapshot);
         let standby = complete().find(|copy| is_home && copy.role == CopyRole::Standby);
         let others = complete().map(|copy| copy.node.id).chain(homes.iter().copied());
+        // Nodes copy only what their agents keep: no device, no storage of a plugin, no path of the user.
+        let is_portable = volume.spec.is_directory() && volume.find_origin().is_none();
         kinds.push(LossKind::Data {
             standby: standby.map(|copy| copy.node.id),
             others: others.filter(|id| *id != node.id).collect(),
-            can_move: is_home && node.status.state == NodeState::Ready,
+            can_move: is_portable && is_home && node.status.state == NodeState::Ready,
             backup: volume.backups.last_good.clone(),
         });
     }

@@ -4,6 +4,8 @@
 use std::{fs, process::Command};
 use wharf_tests::{Cluster, Docker, Options, Terminal, import_busybox, wait_for, wait_until};
 
+use crate::refusal_advice::follow;
+
 /// Starts a cluster with one node, and returns the name of an image in its registry.
 fn start_cluster() -> (Cluster, String) {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
@@ -291,8 +293,9 @@ fn mount_a_directory_read_only(cluster: &Cluster, docker: &Docker, image: &str) 
 
 /// Checks that the clean-up of a node removes only what its own users have created.
 fn prune_a_node(cluster: &Cluster, docker: &Docker, image: &str) {
-    cluster.run_ok(&["registry", "set", &cluster.registry_address(), "--cache"]);
     let admin = cluster.docker();
+    let (_, refused) = admin.run_err(&["pull", image]);
+    follow(cluster, &refused, "wharf registry set", &[("HOST:PORT", &cluster.registry_address())]);
     for docker in [docker, &admin] {
         docker.run_ok(&["run", "--rm", "-v", "cache:/cache", image, "true"]);
         docker.run_ok(&["run", "--name", "done", image, "true"]);
@@ -306,11 +309,27 @@ fn prune_a_node(cluster: &Cluster, docker: &Docker, image: &str) {
     assert_eq!(admin.run_ok(&["volume", "ls", "-q"]), "cache");
     for name in ["lan", "lab"] {
         let (_, refused) = docker.run_err(&["network", "rm", name]);
-        assert!(refused.contains(&format!("wharf network rm {name}")), "{refused}");
-        admin.run_ok(&["network", "rm", name]);
+        follow(cluster, &refused, "wharf network rm", &[]);
+        admin.run_err(&["network", "inspect", name]);
     }
     let (_, refused) = docker.run_err(&["volume", "rm", "cache"]);
-    assert!(refused.contains("wharf volume rm cache"), "{refused}");
+    follow(cluster, &refused, "wharf volume rm", &[]);
+    let list_volumes = || admin.run_ok(&["volume", "ls", "-q"]);
+    wait_until("the volume is gone", 30, list_volumes, String::is_empty);
+    // `wharf network create ingress` would change the cluster's own network, so it must not be advised.
+    let (_, refused) = docker.run_err(&["network", "create", "ingress"]);
+    assert!(refused.contains("choose another name"), "{refused}");
+
+    // The refusal of a taken name has the id of the container to remove.
+    let create = ["create", "--name", "taken", image, "true"];
+    for docker in [docker, &admin] {
+        docker.run_ok(&create);
+        let (_, refused) = docker.run_err(&create);
+        let id = refused.split("by container \"").nth(1).and_then(|rest| rest.split('"').next());
+        docker.run_ok(&["rm", id.expect(&refused)]);
+        docker.run_ok(&create);
+        docker.run_ok(&["rm", "taken"]);
+    }
 }
 
 #[test]

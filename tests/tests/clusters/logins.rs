@@ -41,7 +41,12 @@ fn people_and_programs_log_in() {
 }
 
 fn a_code_works_once(cluster: &Cluster) {
-    let code = cluster.write_file("code", &admin(cluster, "user add ann --role deploy:shop --expires 10d"));
+    let code = admin(cluster, "user add ann --role deploy:shop --expires 10d");
+    // These refusals leave the code valid for the login that they advise.
+    let misled = Machine::new(cluster, "laptop");
+    misled.expect_failure(&format!("auth login {code}"), "run wharf auth login without the secret");
+    misled.with("WHARF_TOKEN", &code).expect_failure("get stacks", "give the code to wharf auth login");
+    let code = cluster.write_file("code", &code);
     let machines = ["laptop", "desktop"].map(|name| Machine::new(cluster, name));
     let started = machines.each_ref().map(|machine| {
         machine
@@ -201,11 +206,15 @@ fn logins_follow_the_provider(cluster: &Cluster, provider: &Process) {
     });
     server.expect_failure("auth whoami", "removed");
 
-    let alice = Machine::new(cluster, "alice");
-    let advice = "run: wharf auth login --context real-alice";
+    let alice = Machine::new(cluster, "alice").with("BROWSER", &find_script("browser.py"));
+    let login = "auth login --context real-alice";
+    let advice = format!("run: wharf {login}");
     wait_for("the short login expires", 60, || {
-        combine(&alice.run("get stacks")).contains(advice).then_some(())
+        combine(&alice.run("get stacks")).contains(&advice).then_some(())
     });
+    admin(cluster, "auth provider set real --lifetime 1h");
+    alice.expect(login, "in context real-alice");
+    alice.expect("auth can-i exec shop", "yes");
 }
 
 /// The provider dates its tokens back, so they are like tokens that somebody has kept.

@@ -8,7 +8,7 @@ use wharf_tests::{Cluster, GitRepository, GitServer, Options, import_busybox, wa
 use crate::{encrypted_files::find_tool, problems::run_command};
 
 /// Placeholders in advice, each with the value that the user chooses.
-type Choices<'a> = &'a [(&'a str, &'a str)];
+pub(crate) type Choices<'a> = &'a [(&'a str, &'a str)];
 
 fn start_cluster() -> Cluster {
     Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() })
@@ -16,7 +16,7 @@ fn start_cluster() -> Cluster {
 
 /// Runs the command in `text` that begins with `start`, as it is printed.
 #[track_caller]
-fn follow(cluster: &Cluster, text: &str, start: &str, choices: Choices<'_>) {
+pub(crate) fn follow(cluster: &Cluster, text: &str, start: &str, choices: Choices<'_>) {
     let position = text.find(start).unwrap_or_else(|| panic!("no advice {start}: {text}"));
     let printed = text[position..].split([';', ')', '`', '"', '\n']).next().unwrap_or_default();
     let words = printed.trim_end_matches('.').split_whitespace().map(|word| {
@@ -72,6 +72,18 @@ fn a_refused_command_succeeds_after_its_advice() {
     cluster.wait_for_output("get nodes a1", &["drained"]);
 }
 
+#[test]
+fn a_node_loses_no_data_after_the_advised_move() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 2, ..Options::default() });
+    cluster.run_line("volume create data --node a1");
+    cluster.run_line(&format!("run --rm -v data:/data {} touch /data/file", import_busybox(&cluster, "1")));
+    // `wharf` asks for consent instead, so only Docker's clients get this refusal.
+    let docker = cluster.docker();
+    let remove = || docker.run_err(&["node", "rm", "a1"]).1;
+    follow(&cluster, &remove(), "wharf volume move", &[("NODE", "a2")]);
+    wait_until("only its agent keeps the node", 60, remove, |refusal| refusal.contains("node a1 is ready"));
+}
+
 /// Commits a submodule whose repository does not exist.
 fn commit_missing_submodule(repository: &GitRepository) {
     let commit = repository.git(&["rev-parse", "HEAD"]);
@@ -100,14 +112,24 @@ fn a_refused_commit_is_deployed_after_its_advice() {
         ("Dockerfile", &format!("FROM {image}\nRUN true\n")),
     ]);
 
+    let write_profile = |profile: &str| write_project(&format!("image: '{image}', profiles: [{profile}]"));
+    let with_profile = server.create("profile");
+    with_profile.commit(&[("compose.yaml", &write_profile("live"))]);
+
     let registry = cluster.registry_address();
-    let choices =
-        [("BRANCH", "main"), ("DIRECTORY", "app"), ("FILE", "stack.yaml"), ("HOST", registry.as_str())];
+    let choices = [
+        ("BRANCH", "main"),
+        ("DIRECTORY", "app"),
+        ("FILE", "stack.yaml"),
+        ("HOST", registry.as_str()),
+        ("PROFILE", "live"),
+    ];
     for (name, options, advice) in [
         ("branch", " --branch absent", "wharf source set branch --branch"),
         ("file", "", "wharf source set file --directory"),
         ("submodule", "", "wharf source set submodule --submodules"),
         ("built", "", "wharf registry set"),
+        ("profile", "", "wharf source set profile --profile"),
     ] {
         let (url, token) = (server.http_url(name), server.token_file());
         cluster.run_line(&format!("source add {name} {url} --token-file {token} --detach{options}"));
@@ -118,4 +140,10 @@ fn a_refused_commit_is_deployed_after_its_advice() {
         cluster.wait_for_output("get services -o name", &[&service]);
         cluster.wait_for_running(&service, 1, 60);
     }
+
+    // A source never removes its last service.
+    with_profile.commit(&[("compose.yaml", &write_profile("retired"))]);
+    let refusal = cluster.wait_for_exit("source deploy profile", 1, &["no active services"]);
+    follow(&cluster, &refusal, "wharf down", &[]);
+    assert!(!cluster.run_line("get services -o name").contains("profile/web"));
 }

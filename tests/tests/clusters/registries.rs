@@ -93,6 +93,13 @@ fn only_nodes_that_need_a_registry_receive_its_password() {
     cluster.wait_for_running("private/main", 1, 10);
     let (code, error) = cluster.run_err(&["logout", host]);
     assert!(code == 4 && error.contains("not logged in"), "{error}");
+
+    // The advised login. The options answer its questions.
+    let output =
+        cluster.run_with_input(&["login", host, "-u", "ann", "--password-stdin"], PASSWORD.as_bytes());
+    assert!(output.status.success(), "{output:?}");
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
+    cluster.wait_for_running("late/main", 1, 60);
 }
 
 #[test]

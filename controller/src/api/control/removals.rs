@@ -91,7 +91,9 @@ fn describe_refusal(node: &str, losses: &[v1::Loss], now: Timestamp) -> String {
     }
     let mut advice = String::new();
     if let Some(loss) = losses.iter().find(|loss| loss.can_move) {
-        let command = CommandLine::wharf(["volume", "move", loss.name.as_str(), "--to", "NODE"]);
+        // A volume with a standby can move only there.
+        let target = if loss.standby.is_empty() { "NODE" } else { loss.standby.as_str() };
+        let command = CommandLine::wharf(["volume", "move", loss.name.as_str(), "--to", target]);
         advice = format!("the node is ready, so its volumes can move first: {command}; ");
     }
     format!(

@@ -132,7 +132,8 @@ impl ProjectRequest {
         })?;
         if stack.spec.services.is_empty() {
             return Err(AttemptError::Permanent(format!(
-                "the commit has no services; to remove the stack: wharf down {name}"
+                "the commit has no active services; to activate a profile: wharf source set {source} --profile \
+                 PROFILE; to remove the stack: wharf down {name}"
             )));
         }
         if let Some(project) = &stack.spec.project {

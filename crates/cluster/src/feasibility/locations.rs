@@ -291,11 +291,17 @@ impl<'a> Locations<'a> {
                 self.check_unknown_nodes(name)?;
                 self.check_group(volume, node)
             }
-            [owner] if !self.state.is_credible_about_volume(owner, name) => Err(Reason::Volume(format!(
-                "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start empty on \
-                 another node: wharf volume use {name} --node NODE)",
-                owner.name
-            ))),
+            [owner] if !self.state.is_credible_about_volume(owner, name) => {
+                // A restored state believes each node's copies, so it refuses an empty start beside them.
+                let is_advised = self.state.level() >= Level::CLIENT_UPGRADE_ADVICE;
+                let force =
+                    if is_advised { " --force; upgrade the client if it lacks that option" } else { "" };
+                Err(Reason::Volume(format!(
+                    "only {}, which is not trusted, reports data of volume {name} (to use that data, or to start \
+                     empty on another node: wharf volume use {name} --node NODE{force})",
+                    owner.name
+                )))
+            }
             [owner] if owner.id == node.id => Ok(()),
             [owner] => Err(self.describe_location(name, [owner.id].into_iter())),
             _ => Err(Reason::Volume(format!(

@@ -2,8 +2,10 @@
 //!
 //! * `services`, `volumes`, `settings`: the causes
 //! * `client`: the commands that `wharf` sends for a remedy
+//! * `placement`: does the same for the reasons why a task gets no node
 
 mod client;
+mod placement;
 mod services;
 mod settings;
 mod volumes;

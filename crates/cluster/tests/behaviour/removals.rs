@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    model::VolumeCopy,
+    model::{VolumeCopy, VolumeSpec},
     removal::{Evacuation, LossKind, Removal, list_losses},
 };
 
@@ -133,4 +133,22 @@ fn the_index_of_users_agrees_with_the_search() {
     compare(&world);
     world.run_until_idle();
     compare(&world);
+}
+
+#[test]
+fn a_move_is_advised_only_if_it_is_accepted() {
+    let bind = [("type", "none"), ("o", "bind"), ("device", "/srv/db")];
+    for options in [&[][..], &bind[..]] {
+        let mut world = World::at_newest_level(2);
+        let (home, other) = (world.node(0), world.node(1));
+        let is_plain = options.is_empty();
+        let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let spec = VolumeSpec { options, ..VolumeSpec::default() };
+        world.request(Command::CreateVolume { name: DATA.to_owned(), spec, node: Some(home) }).unwrap();
+        report_volumes(&mut world, home, &[DATA]);
+        report_volumes(&mut world, other, &[]);
+        let is_advised = matches!(judge_node(&world, home)[..], [LossKind::Data { can_move: true, .. }]);
+        let moved = world.request(Command::MoveVolume { name: DATA.to_owned(), to: other });
+        assert_eq!((is_advised, moved.is_ok()), (is_plain, is_plain));
+    }
 }

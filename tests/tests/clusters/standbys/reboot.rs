@@ -1,6 +1,7 @@
 //! The machine with the only controller and the standby reboots or crashes.
 
 use super::{COUNTER, TIMEOUT, Trial, find_index};
+use crate::refusal_advice::follow;
 use nix::sys::signal::Signal;
 use std::fs;
 use wharf_tests::{import_busybox, wait_for, wait_until};
@@ -46,17 +47,31 @@ fn a_third_node_lets_a_writer_outlive_the_crash_of_its_standby_and_the_only_cont
     trial.expect_no_stop(&task, "without the controller and the standby");
 }
 
-#[test]
-fn the_third_node_of_a_lease_is_removed_only_while_the_writer_answers() {
+/// Starts a volume whose lease a third node renews. Returns its writer, and the command that removes that
+/// node.
+fn start_with_third_node() -> (Trial, String, String) {
     let trial = Trial::start(3, &[]);
     trial.apply(COUNTER, &import_busybox(&trial.cluster, "1"), "{x-wharf-standby: {}}");
     let read = || trial.wait_for_problem("standby-limited");
     wait_until("the volume has an arbiter", TIMEOUT, read, |status| status.contains("renews"));
     let (writer, standby) = trial.wait_for_copy();
     let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != writer && *node != standby).unwrap();
-    let removal = format!("node rm {third} --force --yes");
-
     trial.cluster.allow_error("this node was removed from the cluster");
+    (trial, writer, format!("node rm {third} --force --yes"))
+}
+
+#[test]
+fn the_third_node_of_a_lease_is_removed_after_a_writer_that_is_off() {
+    let (mut trial, writer, removal) = start_with_third_node();
+    trial.cluster.cut_power(find_index(&writer));
+    let (_, refusal) = trial.cluster.run_err(&Vec::from_iter(removal.split(' ')));
+    follow(&trial.cluster, &refusal, &format!("wharf node rm {writer}"), &[]);
+    trial.cluster.run_line(&removal);
+}
+
+#[test]
+fn the_third_node_of_a_lease_is_removed_only_while_the_writer_answers() {
+    let (trial, writer, removal) = start_with_third_node();
     let agent = trial.cluster.agent(find_index(&writer)).unwrap();
     agent.signal(Signal::SIGSTOP);
     trial.cluster.expect_refusal(&removal, &format!("wharf node rm {writer}"));

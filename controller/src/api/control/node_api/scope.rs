@@ -412,9 +412,14 @@ fn no_node_error() -> Status {
 /// Fails unless a new network connects only containers of the same node.
 pub(super) fn check_new_network(request: &CreateNetworkRequest) -> Result<(), Status> {
     let spec = convert_network_spec(request.spec.clone().unwrap_or_default())?;
-    if spec.driver != NetworkDriver::Bridge || request.name == INGRESS_NETWORK {
+    if request.name == INGRESS_NETWORK {
         return Err(Status::permission_denied(format!(
-            "a node may only create networks with driver bridge; to create one for the cluster: wharf network create {}",
+            "network {INGRESS_NETWORK} is reserved for ports that are published on every node: choose another name"
+        )));
+    }
+    if spec.driver != NetworkDriver::Bridge {
+        return Err(Status::permission_denied(format!(
+            "a node may only create networks with driver bridge; to create one for the cluster: wharf network create {} --attachable",
             quote_word(&request.name)
         )));
     }
