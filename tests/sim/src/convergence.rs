@@ -146,14 +146,17 @@ impl World {
     }
 }
 
-/// Returns whether a job's rollout waits for its run: a task has not ended, or no node has got one.
+/// Returns whether a job's rollout waits for its run: a task has not ended, or no node can get one.
 fn awaits_run(state: &State, service: &Service) -> bool {
     let tasks =
         || state.tasks_of(service.id).filter(|task| task.template_version == service.template_version);
+    let lacks_node = service.spec.mode.is_global()
+        && find_eligible_nodes(state, service).is_empty()
+        && tasks().all(|task| task.status.state == TaskState::Shutdown);
     state.level() >= wharf_cluster::level::Level::EIGHTH
         && service.spec.mode.is_job()
         && !service.spec.has_runs()
-        && (tasks().next().is_none() || tasks().any(|task| !task.is_final()))
+        && (lacks_node || tasks().next().is_none() || tasks().any(|task| !task.is_final()))
 }
 
 /// Checks that a service has no unfinished work.
@@ -161,9 +164,10 @@ fn check_service(state: &State, service: &Service) -> CheckResult {
     let name = &service.name;
     ensure(!service.removing, || format!("{name} was not removed"))?;
     let is_rolling_out = service.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active());
-    // A rollout waits while no node can run its tasks.
+    // A rollout waits while no node can run its tasks, or another service still has their data.
     let lacks_node = !service.unplaced.is_empty() || lacks_matching_node(state, service);
-    ensure(!is_rolling_out || lacks_node || awaits_run(state, service), || {
+    let lacks_data = state.tasks_of(service.id).any(|task| awaits_data(state, task));
+    ensure(!is_rolling_out || lacks_node || lacks_data || awaits_run(state, service), || {
         format!("{name} has an active rollout: {:?}", service.rollout)
     })?;
     let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
@@ -212,7 +216,15 @@ fn check_task(state: &State, service: &Service, task: &Task) -> CheckResult {
         format!("task {id} does not meet the requirements of its node")
     })?;
     ensure(!node.must_release_tasks(), || format!("task {id} is on a node that is drained or shuts down"))?;
-    ensure(task.status.state == TaskState::Running, || format!("task {id} is {}", task.status.state))
+    ensure(task.status.state == TaskState::Running || awaits_data(state, task), || {
+        format!("task {id} is {}", task.status.state)
+    })
+}
+
+/// Returns whether a prepared task takes its data over from a service whose update cannot go on. It must not
+/// run beside that writer, and the writer must not stop without a successor.
+fn awaits_data(state: &State, task: &Task) -> bool {
+    task.is_wanted() && task.status.state == TaskState::Ready && state.find_held_writer(task).is_some()
 }
 
 /// Checks that a service has the tasks that its mode requires.
@@ -242,15 +254,18 @@ fn check_mode(state: &State, service: &Service, slots: &BTreeMap<Slot, Vec<&Task
         }),
         Mode::ReplicatedJob { completions, .. } => (1..=completions).try_for_each(|number| {
             let tasks = slots.get(&Slot::Replica(number)).map_or(&[][..], Vec::as_slice);
-            // Tasks that wait for resources delay the others.
-            let is_waiting = !service.unplaced.is_empty();
+            // Tasks that wait for resources or data delay the others.
+            let is_waiting = !service.unplaced.is_empty()
+                || state.tasks_of(service.id).any(|task| awaits_data(state, task));
             ensure(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), || {
                 format!("{name}.{number} is not done")
             })
         }),
         Mode::GlobalJob => find_eligible_nodes(state, service).into_iter().try_for_each(|id| {
             let tasks = slots.get(&Slot::Node(id)).map_or(&[][..], Vec::as_slice);
-            let is_waiting = tasks.iter().any(|task| task.is_wanted() && task.node.is_none());
+            let is_waiting = tasks
+                .iter()
+                .any(|task| (task.is_wanted() && task.node.is_none()) || awaits_data(state, task));
             ensure(is_waiting || has_completed(tasks) || may_stay_empty(service, tasks), || {
                 format!("{name} is not done on {id}")
             })

@@ -188,6 +188,11 @@ impl State {
                 "waits for node {node_name}, which is down but may still run the previous task {name} on the same data; if \
                  the machine is off: wharf node down {node_name}"
             )
+        } else if self.find_held_writer(task).is_some() {
+            format!(
+                "waits until {name} on {node_name} has left its data, but the update of that service cannot \
+                 go on"
+            )
         } else {
             format!("waits until the previous task {name} on {node_name} has ended")
         })

@@ -9,7 +9,8 @@ use crate::{
     },
 };
 use wharf_cluster::{
-    model::{Availability, FailureAction, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task},
+    model::{Availability, FailureAction, Mode, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task},
+    orchestrator::Scope,
     scheduler::explain_no_eligible_node,
 };
 
@@ -148,4 +149,20 @@ fn a_version_to_which_no_rollback_is_possible_gets_no_new_replica() {
     world.apply("other", vec![("web", published)]).unwrap();
     scale(&mut world, 2);
     assert_eq!(find_version(&world, 2), Some(2));
+}
+
+#[test]
+fn a_global_job_that_loses_its_only_node_to_a_drain_runs_when_the_node_is_back() {
+    let create = |image| modify(global(image), |spec| spec.mode = Mode::GlobalJob);
+    let mut world = World::at_newest_level(1);
+    world.apply("shop", vec![("web", create("job:1"))]).unwrap();
+    world.run_for(60_000);
+    world.apply("shop", vec![("web", create("job:2"))]).unwrap();
+    world.orchestrate(&Scope::All);
+    set_availability(&mut world, 0, Availability::Drained);
+    world.run_for(60_000);
+    assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Open));
+    set_availability(&mut world, 0, Availability::Active);
+    world.run_for(60_000);
+    assert_eq!(find_last_outcome(&world), Some(ReleaseOutcome::Good));
 }

@@ -121,15 +121,39 @@ fn a_dependent_that_gives_up_a_shared_volume_serves_until_its_dependency_is_upda
 
 #[test]
 fn services_that_swap_their_volumes_both_start() {
-    let create = |first, second| vec![("a", create_writer(first, 1)), ("b", create_writer(second, 1))];
-    let mut world = start_shop(create("shop_one", "shop_two"));
-    let old = ["shop/a", "shop/b"].map(|service| world.running(service)[0].id);
-    ignore_stops(&mut world, false);
-    world.apply("shop", create("shop_two", "shop_one")).unwrap();
-    world.run_for(MINUTE);
-    for service in ["shop/a", "shop/b"] {
-        assert!(!old.contains(&world.running(service)[0].id), "{service} is not updated");
+    for replicas in [1, 3] {
+        let create = |first, second| {
+            vec![("a", create_writer(first, replicas)), ("b", create_writer(second, replicas))]
+        };
+        let mut world = start_shop(create("shop_one", "shop_two"));
+        ignore_stops(&mut world, false);
+        world.apply("shop", create("shop_two", "shop_one")).unwrap();
+        world.run_for(MINUTE);
+        for service in ["shop/a", "shop/b"] {
+            let versions = Vec::from_iter(world.running(service).iter().map(|task| task.template_version));
+            assert_eq!(
+                versions,
+                vec![world.service(service).template_version; replicas as usize],
+                "{service}"
+            );
+        }
     }
+}
+
+#[test]
+fn a_task_says_that_it_waits_for_a_writer_whose_update_lacks_a_node() {
+    let mut world = start_shop(vec![("web", create_writer("shop_data", 1))]);
+    ignore_stops(&mut world, false);
+    let large = modify(replicated("web:2", 1), |spec| spec.template.resources.reservations.memory = 2_000);
+    world.apply("shop", vec![("web", large), ("db", create_writer("shop_data", 1))]).unwrap();
+    world.run_for(MINUTE);
+    assert_eq!(
+        world.state.explain_wait(&world.tasks("shop/db")[0]).unwrap(),
+        "waits until shop/web.1 on node-1 has left its data, but the update of that service cannot go on"
+    );
+    world.add_node(4_000_000_000, 4_000);
+    world.run_for(MINUTE);
+    assert_eq!(world.running("shop/db").len(), 1);
 }
 
 #[test]

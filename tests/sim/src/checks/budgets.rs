@@ -161,6 +161,7 @@ fn can_wait(state: &State, service: &Service, task: &Task) -> bool {
         && !is_excluded
         && is_of_use
         && !stops_with_others
+        && !state.is_swapping_data(service)
         && !service.spec.mode.is_job()
         && !service.is_canary(task)
 }

@@ -97,7 +97,10 @@ pub fn check_batches(state: &State, commands: &[Command], now: Timestamp) -> Che
         let config = service.active_update_config();
         // The number of canaries follows their share.
         let is_limited = !service.runs_canary() && config.parallelism > 0 && config.has_chosen_monitor();
-        if !is_limited || !matches!(service.spec.mode, Mode::Replicated { .. }) {
+        if !is_limited
+            || !matches!(service.spec.mode, Mode::Replicated { .. })
+            || state.is_swapping_data(service)
+        {
             continue;
         }
         let monitored = state.slots_of(id).filter(|(_, tasks)| {
