@@ -55,7 +55,10 @@ fn start_with_third_node() -> (Trial, String, String) {
     let read = || trial.wait_for_problem("standby-limited");
     wait_until("the volume has an arbiter", TIMEOUT, read, |status| status.contains("renews"));
     let (writer, standby) = trial.wait_for_copy();
-    let third = ["a1", "a2", "a3"].into_iter().find(|node| *node != writer && *node != standby).unwrap();
+    let third = ["a1", "a2", "a3"]
+        .into_iter()
+        .find(|node| *node != writer && *node != standby)
+        .expect("a third node");
     trial.cluster.allow_error("this node was removed from the cluster");
     (trial, writer, format!("node rm {third} --force --yes"))
 }
