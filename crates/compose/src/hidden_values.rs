@@ -5,6 +5,7 @@
 //! variables back in place of their values, whichever parser has made them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use wharf_cluster::model::replace_marks;
 use wharf_units::text::escape_value;
 
 use crate::interpolate::Variables;
@@ -160,7 +161,8 @@ fn list_changed_parts(scalar: &Replacement, message: &str) -> Vec<Occurrence> {
     fn split(text: &str) -> impl Iterator<Item = &str> {
         text.split(|c: char| !c.is_alphanumeric())
     }
-    let result = scalar.result.to_lowercase();
+    // The mark of an encrypted value has only the name of its variable.
+    let result = replace_marks(&scalar.result, |_| Some(" ".to_owned())).to_lowercase();
     let words = BTreeSet::from_iter(split(&result));
     let quoted = list_quotations(message).into_iter().flat_map(split);
     let shown = quoted.chain(split(message).filter(|word| may_be_password(word)));
