@@ -50,10 +50,12 @@ pub(super) fn execute(world: &mut World, remedy: &CommandLine) {
 fn use_volume(world: &mut World, name: &str, node: NodeId, options: &[&str]) {
     let snapshot = if let ["--snapshot", snapshot] = options { *snapshot } else { "" };
     let is_forced = options == ["--force"];
-    let volume = world.state.volume(name).unwrap();
-    world.state.check_copy_choice(volume, node, snapshot, is_forced, world.now).unwrap();
-    if !is_forced {
-        world.state.check_failover_needed(volume, node).unwrap();
+    // A restored cluster may not know the volume.
+    if let Some(volume) = world.state.volume(name) {
+        world.state.check_copy_choice(volume, node, snapshot, is_forced, world.now).unwrap();
+        if !is_forced {
+            world.state.check_failover_needed(volume, node).unwrap();
+        }
     }
     let name = name.to_owned();
     if snapshot.is_empty() {
