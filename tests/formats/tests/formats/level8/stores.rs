@@ -1,6 +1,7 @@
 //! The sparse stores of a writer and its standby, with their former copies.
 
 use crate::fixtures::{TIMEOUT, unpack, wait_for_file};
+use serde_json::Value;
 use std::path::PathBuf;
 use wharf_tests::{Cluster, Options, wait_until};
 
@@ -25,13 +26,17 @@ fn locate_volumes(cluster: &Cluster, agent: usize) -> PathBuf {
     cluster.agent_dirs(agent).1.join("volumes")
 }
 
-/// Waits until the cluster lists a snapshot as a former copy.
-fn wait_for_former_copy(cluster: &Cluster, node: &str, snapshot: &str) {
+/// Waits until the cluster lists a former copy whose name begins with `start`, and returns the name.
+fn wait_for_former_copy(cluster: &Cluster, node: &str, start: &str) -> String {
     let list = || cluster.read_json(&["get", "volumes", "shop_ledger"])[0]["all_copies"].take();
-    wait_until(&format!("{node} has the former copy {snapshot}"), TIMEOUT, list, |copies| {
-        let mut copies = copies.as_array().expect("a list of copies").iter();
-        copies.any(|copy| copy["node"] == node && copy["role"] == "former" && copy["snapshot"] == snapshot)
-    });
+    let find = |copies: &Value| {
+        let copies = copies.as_array().expect("a list of copies").iter();
+        let former = copies.filter(|copy| copy["node"] == node && copy["role"] == "former");
+        let mut names = former.filter_map(|copy| copy["snapshot"].as_str());
+        names.find(|name| name.starts_with(start)).map(str::to_owned)
+    };
+    let what = format!("{node} has the former copy {start}");
+    find(&wait_until(&what, TIMEOUT, list, |copies| find(copies).is_some())).expect("the copy is listed")
 }
 
 /// Starts the volume from a former copy, and checks its data.
@@ -50,8 +55,9 @@ fn a_writer_and_its_standby_give_their_data_and_the_writes_that_a_failover_has_l
     // The leader knows no node with data of the volume, so the standby keeps its copy as a former one.
     cluster.kill_agent(0);
     cluster.start_controller(0);
-    wait_for_former_copy(&cluster, "a2", STANDBY_COPY);
-    let file = format!("shop_ledger/snapshots/{STANDBY_COPY}/_data/file");
+    // The writer may have sent another round, which gives the name another end.
+    let copy = wait_for_former_copy(&cluster, "a2", "standby-31-");
+    let file = format!("shop_ledger/snapshots/{copy}/_data/file");
     wait_for_file(&locate_volumes(&cluster, 1).join(file), "latest\n");
 
     cluster.start_agent(0);
