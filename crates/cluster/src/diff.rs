@@ -26,12 +26,16 @@ use wharf_routes::labels::LIMITED_LABEL;
 /// specs are equal; replicated commands rely on that.
 #[must_use]
 pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
-    let collect = |spec| {
+    let collect = |spec: &ServiceSpec| {
         let mut settings = collect_settings(stack, spec, Notation::Exact);
         settings.remove(ports::SETTING);
         settings
     };
-    let mut found = diff_settings(&collect(from), &collect(to));
+    let mut rebuilt = from.clone();
+    let new_builds = take_step_builds(&mut rebuilt, to);
+    let mut found = diff_settings(&collect(&rebuilt), &collect(to));
+    let place = found.partition_point(|difference| difference.setting.as_str() <= "pre_start");
+    found.splice(place..place, new_builds);
     let place = found.partition_point(|difference| difference.setting.as_str() < ports::SETTING);
     found.splice(
         place..place,
@@ -44,6 +48,28 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
     // `collect_settings` leaves out some options, so a change of only these is reported in general terms.
     if found.is_empty() && from != to {
         found.push(Difference::new("options", DifferenceKind::Changed));
+    }
+    found
+}
+
+/// Gives the steps of `pre_start` in `from` the digests that their tags have in `to`, and returns these
+/// changes. They get lines of their own, because the other values of steps may be passwords, and are hidden.
+fn take_step_builds(from: &mut ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
+    let steps = to.template.container.hooks.pre_start.iter().enumerate();
+    let wanted = Vec::from_iter(steps.filter_map(|(index, step)| Some((index, step.image.as_deref()?))));
+    let mut found = Vec::new();
+    for (index, image) in &wanted {
+        let setting = format!("pre_start[{index}].image");
+        let present =
+            from.template.container.hooks.pre_start.iter_mut().filter_map(|step| step.image.as_mut());
+        for old in present.filter(|old| wanted.iter().all(|(_, kept)| *kept != old.as_str())) {
+            let difference = diff_images(&setting, old, image);
+            if difference.kind == DifferenceKind::NewBuild {
+                found.push(difference);
+                (*image).clone_into(old);
+                break;
+            }
+        }
     }
     found
 }
@@ -87,16 +113,16 @@ fn diff_setting(name: &str, before: Option<&Setting>, after: Option<&Setting>) -
         }
         (before, after) if is_list(before) || is_list(after) => diff_lists(name, items(before), items(after)),
         (Some(Setting::Text(before)), Some(Setting::Text(after))) if name == "image" => {
-            vec![diff_images(before, after)]
+            vec![diff_images(name, before, after)]
         }
         (before, after) => Vec::from_iter(diff_texts(name, &format_setting(before), &format_setting(after))),
     }
 }
 
 /// Returns the change of an image, without its digest. If only the digest differs, it is another build.
-fn diff_images(before: &str, after: &str) -> Difference {
+fn diff_images(setting: &str, before: &str, after: &str) -> Difference {
     let name = |image: &str| Some(image.split_once('@').map_or(image, |(name, _)| name).to_owned());
-    let difference = Difference::between("image", name(before), name(after));
+    let difference = Difference::between(setting, name(before), name(after));
     if difference.before == difference.after {
         Difference { kind: DifferenceKind::NewBuild, ..difference }
     } else {

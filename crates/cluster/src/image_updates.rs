@@ -114,6 +114,14 @@ fn find_active_policy(state: &State, service: &Service) -> Option<ImagePolicy> {
     if service.removing { None } else { find_policy(state, &service.spec) }
 }
 
+/// Returns the services that get the new images which the checks of `service` find, without a person.
+pub(crate) fn list_updated_services<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+    if find_active_policy(state, service).is_none_or(|policy| policy.report_only) {
+        return Vec::new();
+    }
+    [service].into_iter().chain(list_companions(state, service)).collect()
+}
+
 /// Returns the state of a service; `None` if it follows no images.
 #[must_use]
 pub fn assess(state: &State, service: &Service, now: Timestamp) -> Option<Assessment> {

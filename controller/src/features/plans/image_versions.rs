@@ -67,7 +67,7 @@ pub(super) async fn name_builds(reader: &dyn ImageReader, moved: &[MovedTag], ch
     });
     let mut builds = BTreeMap::from_iter(builds);
     for change in changes {
-        let mut settings = change.settings.iter_mut();
+        let mut settings = change.settings.iter_mut().filter(|difference| difference.setting == "image");
         if let Some(image) = settings.find(|setting| setting.read_kind() == DifferenceKind::NewBuild) {
             image.builds = builds.remove(&change.service);
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use wharf_cluster::{
-    access::{Rights, check_privilege, list_service_privileges},
+    access::{Rights, check_privilege, describe_exposed_images, list_service_privileges},
     command::Command,
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
@@ -35,8 +35,8 @@ fn describe_steps(spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-/// Returns notes about new steps with privileges, a new Docker socket, a new schedule, and a new restart
-/// after exit code 0.
+/// Returns notes about new images and steps with privileges, a new Docker socket, a new schedule, and a new
+/// restart after exit code 0.
 pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timestamp) -> Vec<PlannedNote> {
     let mut notes = Vec::new();
     for (name, wanted) in &spec.services {
@@ -44,6 +44,9 @@ pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timest
         let known = state.service_named(&name).map(|service| &*service.spec);
         if has_unlimited_socket(wanted) && !known.is_some_and(has_unlimited_socket) {
             notes.push(PlannedNote::warning(NoteKind::Access, &name, SOCKET_WARNING));
+        }
+        for text in describe_exposed_images(state, &name, &wanted.template.container) {
+            notes.push(PlannedNote::warning(NoteKind::Access, &name, wharf_units::text::escape_value(&text)));
         }
         if let Some(text) =
             describe_steps(wanted).filter(|text| known.and_then(describe_steps).as_ref() != Some(text))

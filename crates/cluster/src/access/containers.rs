@@ -38,10 +38,21 @@ pub(super) fn check_gains(
     if rights.is_admin() {
         return Ok(());
     }
+    let mut reachable = list_reachable(state, service, container).into_iter();
+    reachable.try_for_each(|(service, container)| check_container(state, rights, service, container, counts))
+}
+
+/// Returns a container of a service, and the containers that are linked to it.
+pub(super) fn list_reachable<'a>(
+    state: &'a State,
+    service: &'a Service,
+    container: &'a ContainerSpec,
+) -> Vec<(&'a Service, &'a ContainerSpec)> {
+    let mut reachable = Vec::new();
     let mut waiting = vec![(service, container)];
     let mut seen = BTreeSet::from([service.id]);
     while let Some((service, container)) = waiting.pop() {
-        check_container(state, rights, service, container, counts)?;
+        reachable.push((service, container));
         let stack = &service.name.stack;
         let linked_names = container.shared_namespaces.services().chain(container.exec_in.as_deref());
         let linked = linked_names.filter_map(|name| state.service_named(&ServiceName::new(stack, name)));
@@ -52,7 +63,7 @@ pub(super) fn check_gains(
             waiting.push((other, &other.spec.template.container));
         }
     }
-    Ok(())
+    reachable
 }
 
 fn joins_namespace_of(service: &Service, owner: &Service) -> bool {

@@ -4,19 +4,19 @@
 //! `shop`. A user who may deploy that stack may write the repository. Other repositories, and pushes to
 //! registries outside of the cluster, need the permit `push:REPOSITORY`.
 //!
-//! That permit is also needed while a service that could give the user root names the repository without a
-//! digest, because whoever moves the tag chooses its program. In the user's own stacks, a service that uses
-//! the objects of others counts too.
+//! That permit is also needed while a service that could give the user root follows a tag of the repository
+//! (`followed_tags.rs`).
 //!
 //! The cluster also serves Docker's API, at its "Docker endpoint". All users share the images there, so the
 //! same rules apply to `docker tag` and `docker rmi`.
 
 use super::{
-    Action, Privilege, Refusal, Rights, Subject, containers::check_gains, find_service_owner,
-    is_permitted_for, list_service_privileges, mounts_socket,
+    Action, Privilege, Refusal, Rights, find_service_owner,
+    followed_tags::{Following, find_follower},
+    is_permitted_for,
 };
 use crate::{
-    model::{DOCKER_HUB, RUN_STACK, Service, explicit_registry, image_registry},
+    model::{DOCKER_HUB, RUN_STACK, explicit_registry, image_registry},
     state::State,
 };
 use std::net::IpAddr;
@@ -187,12 +187,12 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
             )));
         }
         Some((stack, _)) if rights.allows(Action::Deploy, stack) => {
-            return check_unpinned_uses(state, rights, repository);
+            return check_followers(state, rights, repository);
         }
         Some((stack, _)) => format!("that needs the role deploy:{stack}"),
         None => match find_flat_owner(state, rights, repository) {
             Some(stack) if rights.allows(Action::Deploy, stack) => {
-                return check_unpinned_uses(state, rights, repository);
+                return check_followers(state, rights, repository);
             }
             Some(stack) => format!("that needs the role deploy:{stack}"),
             None => "its name must begin with a stack that you may deploy, as in STACK/NAME or STACK-NAME"
@@ -204,29 +204,21 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
-/// Checks that a new image in the user's own repository would not run with more rights than the user has. A
-/// run is left out, because it has got its image once and for all.
-fn check_unpinned_uses(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
-    let follows_tag = |image: &str| {
+/// Checks that a new image in the user's own repository would not run with more rights than the user has.
+fn check_followers(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
+    let is_written = |image: &str| {
         let (host, name) = split_name(image);
-        !image.contains('@') && name == repository && is_own_registry(state, host)
+        name == repository && is_own_registry(state, host)
     };
-    let is_exposed = |service: &Service| {
-        let container = &service.spec.template.container;
-        if service.is_run() || !container.list_images().any(follows_tag) {
-            return false;
-        }
-        if rights.allows(Action::Exec, &service.name.stack) {
-            check_gains(state, rights, service, container, Privilege::can_give_root).is_err()
-        } else {
-            let mut privileges = list_service_privileges(&service.spec);
-            for name in container.volume_names() {
-                privileges.extend(Subject::Volume(name).list_privileges(state));
-            }
-            mounts_socket(container) || privileges.iter().any(Privilege::can_give_root)
-        }
+    let Some((service, following)) = find_follower(state, rights, &is_written) else { return Ok(()) };
+    let (how, remedy) = match following {
+        Following::Unpinned => ("", "an admin's apply with --resolve-image always pins that image"),
+        Following::Updates => (
+            " by automatic updates",
+            "an admin can remove its x-wharf-update, or the label that turns them on",
+        ),
+        Following::Source => (" through its Git source", "push to another repository"),
     };
-    let Some(service) = state.services().find(|service| is_exposed(service)) else { return Ok(()) };
     let service = if rights.allows(Action::Read, &service.name.stack) {
         format!("service {}", service.name)
     } else {
@@ -234,8 +226,8 @@ fn check_unpinned_uses(state: &State, rights: &Rights, repository: &str) -> Resu
     };
     check_permit(state, rights, repository).map_err(|advice| {
         Refusal::new(format!(
-            "you may not write {repository}: {service} has more rights than you, and follows one of its tags; an \
-             admin's apply with --resolve-image always pins that image, or {advice}"
+            "you may not write {repository}: {service} has more rights than you, and follows one of its \
+             tags{how}; {remedy}, or {advice}"
         ))
     })
 }

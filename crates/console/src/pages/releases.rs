@@ -171,7 +171,7 @@ fn summarize(release: &Release, builds: &Builds) -> String {
 fn render_change(change: &ReleaseService, builds: &Builds) -> Markup {
     let digest = shorten_image_digest(&change.image);
     let describe = |difference: &Difference| {
-        if difference.read_kind() == DifferenceKind::NewBuild {
+        if difference.setting == "image" && difference.read_kind() == DifferenceKind::NewBuild {
             format!("image: {}", describe_images(&change.earlier_image, &change.image, builds))
         } else {
             difference.to_string()

@@ -1,18 +1,25 @@
 //! Each object that acts later knows who has asked for it, and a user learns nothing about other stacks.
 
 use super::{
-    apply,
+    add_user, apply,
     authors::{USER, deploy, request},
     create_service, create_stack, create_volume, parse_rights, permit, refuse,
 };
 use crate::world::{World, spec::volume_mount};
 use std::sync::Arc;
 use wharf_cluster::{
-    access::{ImageWrite, Privilege, check_authorship, check_image_write, hide_foreign_names},
+    access::{
+        ImageWrite, Privilege, check_authorship, check_image_write, describe_exposed_images,
+        hide_foreign_names,
+    },
     backup::check_scheduled_path,
-    command::Command,
+    command::{Command, SourceChange},
+    diff::{Disclosure, diff_specs},
     level::Level,
-    model::{Author, BackupPolicy, FileSpec, Hook, Schedule, ServiceName, StackSpec, VolumeSpec},
+    model::{
+        Author, BackupPolicy, FileSpec, Hook, ImagePolicy, Schedule, ServiceName, ServiceSpec, Source,
+        StackSpec, VolumeSpec,
+    },
 };
 
 fn create_web(image: &str) -> StackSpec {
@@ -109,6 +116,15 @@ fn create_with_step(image: &str, privileged: bool) -> StackSpec {
     create_stack("shop", create_service(|container| container.hooks.pre_start = vec![step]))
 }
 
+fn create_world_with_registry() -> World {
+    let mut world = World::at_newest_level(1);
+    let (host, cache) = ("r.test".to_owned(), Some(true));
+    world
+        .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
+        .unwrap();
+    world
+}
+
 #[test]
 fn a_user_moves_no_tag_that_a_privileged_step_follows() {
     for (image, privileged, may_push) in [
@@ -116,11 +132,7 @@ fn a_user_moves_no_tag_that_a_privileged_step_follows() {
         ("r.test/shop/migrate:1@sha256:a", true, true),
         ("r.test/shop/migrate:1", false, true),
     ] {
-        let mut world = World::at_newest_level(1);
-        let (host, cache) = ("r.test".to_owned(), Some(true));
-        world
-            .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
-            .unwrap();
+        let mut world = create_world_with_registry();
         let mut stack = create_with_step(image, privileged);
         // This needs a permit too, but gives no root.
         stack.services.get_mut("web").unwrap().template.container.kernel_settings.oom_score_adj = -1;
@@ -134,11 +146,7 @@ fn a_user_moves_no_tag_that_a_privileged_step_follows() {
 
 #[test]
 fn a_user_moves_no_tag_that_another_stack_runs_on_a_directory_of_a_node() {
-    let mut world = World::at_newest_level(1);
-    let (host, cache) = ("r.test".to_owned(), Some(true));
-    world
-        .propose(Command::SetRegistry { host, mirrors: None, plain_http: None, default: None, cache })
-        .unwrap();
+    let mut world = create_world_with_registry();
     let service = create_service(|container| {
         "r.test/shop/tool:1".clone_into(&mut container.image);
         container.mounts = vec![volume_mount("infra_etc")];
@@ -149,6 +157,86 @@ fn a_user_moves_no_tag_that_another_stack_runs_on_a_directory_of_a_node() {
     deploy(&mut world, "admin", stack);
     let write = ImageWrite::Repository("shop/tool");
     assert!(check_image_write(&world.state, &parse_rights(USER), write).is_err());
+}
+
+/// Returns a service with a pinned image of the user's repository, which a step runs too.
+fn create_pinned(privileged: bool) -> ServiceSpec {
+    create_service(|container| {
+        "r.test/shop/web:1@sha256:a".clone_into(&mut container.image);
+        container.hooks.pre_start = vec![Hook { privileged, ..Hook::default() }];
+    })
+}
+
+/// Returns why the user may not push that image, or an empty text.
+fn refuse_push(world: &World) -> String {
+    let checked = check_image_write(&world.state, &parse_rights(USER), ImageWrite::Repository("shop/web"));
+    checked.err().map(|refusal| refusal.0).unwrap_or_default()
+}
+
+#[test]
+fn a_user_moves_no_tag_that_automatic_updates_run_as_root() {
+    let cases = [(true, false, false), (true, true, true), (false, false, true)];
+    for (privileged, report_only, may_push) in cases {
+        let mut world = create_world_with_registry();
+        let image_policy = Some(Box::new(ImagePolicy { report_only, ..ImagePolicy::default() }));
+        let service = ServiceSpec { image_policy, ..create_pinned(privileged) };
+        deploy(&mut world, "admin", create_stack("shop", service));
+        let refusal = refuse_push(&world);
+        assert_eq!(refusal.is_empty(), may_push, "{privileged} {report_only}: {refusal}");
+        if !may_push {
+            assert!(refusal.contains("x-wharf-update") && refusal.ends_with("push:shop/web"), "{refusal}");
+            for entry in ["push:shop/web", "privileged"] {
+                permit(&mut world, "shop", &[entry]);
+                assert_eq!(refuse_push(&world), "", "{entry}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_user_moves_the_tag_of_updates_that_are_blocked() {
+    let mut world = create_world_with_registry();
+    permit(&mut world, "shop", &["privileged"]);
+    let service = ServiceSpec { image_policy: Some(Box::default()), ..create_pinned(true) };
+    deploy(&mut world, USER, create_stack("shop", service));
+    permit(&mut world, "shop", &["host:shop.test"]);
+    assert_eq!(refuse_push(&world), "");
+}
+
+#[test]
+fn a_user_moves_no_tag_that_an_admins_source_runs_as_root() {
+    for (privileged, is_built, may_push) in [(true, false, false), (true, true, true), (false, false, true)] {
+        let mut world = create_world_with_registry();
+        let mut service = create_pinned(privileged);
+        service.rollback_hints.is_built = is_built;
+        deploy(&mut world, "admin", create_stack("shop", service));
+        assert_eq!(refuse_push(&world), "");
+        let source = Box::new(Source { name: "shop".into(), ..Source::default() });
+        world.propose(Command::from(SourceChange::Set { source })).unwrap();
+        assert_eq!(refuse_push(&world).is_empty(), may_push, "{privileged} {is_built}");
+    }
+}
+
+#[test]
+fn a_plan_shows_the_moved_tag_of_a_step_and_warns_if_users_may_push_it() {
+    let create = |digest: &str| create_with_step(&format!("r.test/shop/step:1@sha256:{digest}"), true);
+    let mut world = create_world_with_registry();
+    deploy(&mut world, "admin", create("a"));
+    let differences = diff_specs("shop", &create("a").services["web"], &create("b").services["web"]);
+    let lines = differences.into_iter().map(|found| found.disclose(Disclosure::Harmless).to_string());
+    assert_eq!(Vec::from_iter(lines), ["pre_start[0].image: another build of r.test/shop/step:1"]);
+
+    let warn = |world: &World, digest: &str| {
+        let (name, stack) = (ServiceName::new("shop", "web"), create(digest));
+        describe_exposed_images(&world.state, &name, &stack.services["web"].template.container).concat()
+    };
+    add_user(&mut world, "bob", "deploy:blog", &[]);
+    assert_eq!(warn(&world, "b"), "");
+    add_user(&mut world, "ann", USER, &[]);
+    assert!(warn(&world, "b").starts_with("it runs a new image of r.test/shop/step:1 with privileged, and"));
+    assert_eq!(warn(&world, "a"), "");
+    permit(&mut world, "shop", &["privileged"]);
+    assert_eq!(warn(&world, "b"), "");
 }
 
 #[test]
