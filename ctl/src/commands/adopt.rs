@@ -28,7 +28,7 @@ use crate::{
     output::{advise_wharf, print_line},
 };
 use records::{Adoption, Stage};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use wharf_adopt::Choices;
 use wharf_cluster::model::NodeState;
 use wharf_proto::v1::{Kind, Node, adoption_request::Step};
@@ -76,15 +76,25 @@ pub(super) async fn run(client: &Client, args: &Adopt, given_timeout: Option<Dur
     let surveyed = Vec::from_iter(nodes.iter().filter(is_surveyed));
     let survey = survey::read(client, &surveyed, nodes.len(), &known, silence.as_deref()).await?;
     let choices = Choices { projects, volumes: args.volumes.iter().cloned().collect() };
-    let proposal = proposal::create(client, &survey, &choices, &known).await?;
-    proposal.print()?;
-    if args.plan || proposal.plan.groups.is_empty() {
-        return Ok(());
-    }
-    confirm("Stop these containers in Docker, and run them on Wharf?", args.yes).await?;
+    // Docker's ids of the images that their registries name, but do not deliver.
+    let mut withheld = BTreeSet::new();
+    let proposal = loop {
+        let mut proposal = proposal::create(client, &survey, &choices, &known, &withheld).await?;
+        proposal.print()?;
+        if args.plan || proposal.plan.groups.is_empty() {
+            return Ok(());
+        }
+        confirm("Stop these containers in Docker, and run them on Wharf?", args.yes).await?;
+        let Some(image) = preparation::bring_images(client, &mut proposal, &withheld).await? else {
+            break proposal;
+        };
+        // The copy gets another name, and so the stack may get other files than the user has agreed to.
+        eprintln!("warning: cannot pull {}; planning again with Docker's copy", escape_value(&image.name));
+        withheld.insert(image.id);
+    };
 
     let kept_files = proposal.describe_files();
-    let adoptions = preparation::prepare(client, &survey, proposal, &known).await?;
+    let adoptions = preparation::prepare(client, &survey, &proposal, &known).await?;
     take_over_all(client, &adoptions, wait_timeout).await?;
     kept_files.iter().try_for_each(|line| print_line(line))?;
     print_line("Docker keeps its stopped containers and its data; to go back: wharf adopt --undo")

@@ -4,6 +4,7 @@
 mod generated;
 mod goal;
 mod interruptions;
+mod rate_limit;
 mod server;
 mod swarm;
 

@@ -48,6 +48,8 @@ pub(super) struct Finder<'a> {
     ids: BTreeMap<String, BTreeSet<String>>,
     /// Images of earlier adoptions.
     taken: Vec<TakenImage>,
+    /// Docker's ids of the images whose pull has failed.
+    withheld: &'a BTreeSet<String>,
 }
 
 impl<'a> Finder<'a> {
@@ -56,6 +58,7 @@ impl<'a> Finder<'a> {
         registries: &'a Registries,
         plan: &Plan,
         adoptions: &[Adoption],
+        withheld: &'a BTreeSet<String>,
     ) -> Result<Self> {
         let services: Vec<Service> = client.list(&list_request(Kind::Service)).await?;
         let mut ids: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -64,14 +67,22 @@ impl<'a> Finder<'a> {
             ids.entry(format_with_tag(&image.name)).or_default().insert(image.id.clone());
         }
         let taken = adoptions.iter().flat_map(|adoption| adoption.intent.images.clone()).collect();
-        Ok(Finder { client, registries, used: services.iter().map(service_image).collect(), ids, taken })
+        Ok(Finder {
+            client,
+            registries,
+            used: services.iter().map(service_image).collect(),
+            ids,
+            taken,
+            withheld,
+        })
     }
 
     /// Prefers the registry from which Docker has pulled the image, so that the service can follow its tag.
     pub(super) async fn find(&self, image: &Image) -> Result<Source> {
-        let mut is_only_in_docker = true;
+        let is_withheld = self.withheld.contains(&image.id);
+        let mut is_only_in_docker = !is_withheld;
         let given_digest = ImageParts::split(&image.name).digest;
-        if let Some(digest) = image.digest.as_deref().or(given_digest) {
+        if let Some(digest) = image.digest.as_deref().or(given_digest).filter(|_| !is_withheld) {
             let full_name = self.registries.resolve_image(self.client, &image.name).await?;
             let name = strip_digest(&full_name).to_owned();
             match resolve(self.client, &format!("{name}@{digest}")).await {

@@ -17,7 +17,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use wharf_adopt::{Group, Proxy, Stack, Survey};
+use wharf_adopt::{Group, Image, Proxy, Stack, Survey};
 use wharf_client::images::list_images;
 use wharf_cluster::model::ImageParts;
 use wharf_proto::v1::{
@@ -27,28 +27,42 @@ use wharf_proto::v1::{
 
 const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 
+/// Pins the stacks to their images, and pulls these. Returns an image that its registry does not deliver, as
+/// at a rate limit, unless it is among the `withheld` ones already.
+pub(super) async fn bring_images(
+    client: &Client,
+    proposal: &mut Proposal,
+    withheld: &BTreeSet<String>,
+) -> Result<Option<Image>> {
+    for stack in proposal.stacks.values_mut() {
+        let TriedStack { spec, project, sources, .. } = &mut *stack;
+        images::pin_stack(client, &proposal.registries, spec, project, sources).await.map_err(advise)?;
+        if let Some(image) = pull_images(client, stack, withheld).await.map_err(advise)? {
+            return Ok(Some(image));
+        }
+    }
+    Ok(None)
+}
+
+fn advise(failure: Failure) -> Failure {
+    Failure { message: format!("{}\nDocker's containers were not stopped", failure.message), ..failure }
+}
+
 /// Prepares all groups, so that no refusal comes after one of them has stopped. `known` are the adoptions
 /// that the nodes had before.
 pub(super) async fn prepare(
     client: &Client,
     survey: &Survey,
-    mut proposal: Proposal,
+    proposal: &Proposal,
     known: &[Adoption],
 ) -> Result<Vec<Adoption>> {
-    let advise = |failure: Failure| Failure {
-        message: format!("{}\nDocker's containers were not stopped", failure.message),
-        ..failure
-    };
-    for stack in proposal.stacks.values_mut() {
-        let TriedStack { spec, project, sources, .. } = &mut *stack;
-        images::pin_stack(client, &proposal.registries, spec, project, sources).await.map_err(advise)?;
-        pull_images(client, stack).await.map_err(advise)?;
+    for stack in proposal.stacks.values() {
         if let KeptFiles::New { directory, files } = &stack.kept {
             files::write(directory, files).map_err(advise)?;
         }
     }
     let groups = &proposal.plan.groups;
-    let adoptions = Vec::from_iter(groups.iter().map(|group| create_adoption(survey, &proposal, group)));
+    let adoptions = Vec::from_iter(groups.iter().map(|group| create_adoption(survey, proposal, group)));
     // An interrupted attempt may have had other groups, whose records would stay behind.
     for earlier in known.iter().filter(|earlier| earlier.stage() == Stage::Copying) {
         let overlaps = |adoption: &Adoption| {
@@ -79,24 +93,39 @@ async fn discard(client: &Client, adoption: &Adoption) -> Result<()> {
     way_back::give_back(client, &present, /* wait_timeout */ Duration::ZERO).await
 }
 
-/// Pulls the images now, so that their download is no part of the outage.
-async fn pull_images(client: &Client, stack: &TriedStack) -> Result<()> {
+/// Pulls the images now, so that their download is no part of the outage. Returns what [`bring_images`] does.
+async fn pull_images(
+    client: &Client,
+    stack: &TriedStack,
+    withheld: &BTreeSet<String>,
+) -> Result<Option<Image>> {
     let mut spec = stack.spec.clone();
     let mut wanted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    // Docker's copies that could replace these images.
+    let mut copies: BTreeMap<String, &Image> = BTreeMap::new();
     for image in list_images(&mut spec) {
+        let source = stack.sources.get(image.service);
         // The cluster has planned without the data, which will hold a task where its container is now.
-        let present = stack.sources.get(image.service).map(|source| &source.image.node);
+        let present = source.map(|source| &source.image.node);
         let planned = stack.nodes.get(&format!("{}/{}", stack.spec.name, image.service));
         let targets = wanted.entry(image.container.image.clone()).or_default();
         targets.extend(planned.into_iter().flatten().chain(present).cloned());
-    }
-    for (image, targets) in wanted {
-        // No nodes would mean all.
-        if !targets.is_empty() {
-            nodes::pull(client, &Vec::from_iter(targets), &image, /* prints_digests */ false).await?;
+        if let Some(source) = source
+            && source.digest.is_some()
+            && !withheld.contains(&source.image.id)
+        {
+            copies.insert(image.container.image.clone(), &source.image);
         }
     }
-    Ok(())
+    // No nodes would mean all.
+    for (image, targets) in wanted.into_iter().filter(|(_, targets)| !targets.is_empty()) {
+        let pulled = nodes::pull(client, &Vec::from_iter(targets), &image, /* prints_digests */ false).await;
+        match (pulled, copies.remove(&image)) {
+            (Err(failure), Some(copy)) if failure.exit_code != UNREACHABLE => return Ok(Some(copy.clone())),
+            (pulled, _) => pulled?,
+        }
+    }
+    Ok(None)
 }
 
 async fn begin(client: &Client, adoptions: &[Adoption], groups: &[Group]) -> Result<()> {

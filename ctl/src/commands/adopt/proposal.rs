@@ -70,12 +70,13 @@ struct Trial<'a> {
     networks: &'a BTreeSet<String>,
 }
 
-/// Plans the adoption.
+/// Plans the adoption. The images whose ids are `withheld` are taken from Docker.
 pub(super) async fn create(
     client: &Client,
     survey: &Survey,
     choices: &Choices,
     adoptions: &[Adoption],
+    withheld: &BTreeSet<String>,
 ) -> Result<Proposal> {
     let registries = Registries::fetch(client).await?;
     let networks: Vec<Network> = client.list(&list_request(Kind::Network)).await?;
@@ -85,7 +86,7 @@ pub(super) async fn create(
     plan.refusals.extend(taken);
     let mut stacks = BTreeMap::new();
     if plan.refusals.is_empty() {
-        let finder = Finder::new(client, &registries, &plan, adoptions).await?;
+        let finder = Finder::new(client, &registries, &plan, adoptions, withheld).await?;
         let trial = Trial { client, survey, finder, networks: &networks };
         for group in &mut plan.groups {
             match trial.try_group(group).await {
