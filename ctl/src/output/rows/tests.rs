@@ -209,7 +209,7 @@ a1    ready  active        3      10.0.0.1
 ";
     assert_eq!(render(object::Object::Node(node.clone()), false), expected);
     let wide = render(object::Object::Node(node), true);
-    assert!(wide.contains("  2     4GiB    linux/amd64  "), "{wide}");
+    assert!(wide.contains("  2     4GiB    0%             0%               linux/amd64  "), "{wide}");
     assert!(wide.contains("disk=ssd"), "{wide}");
     let with_trouble = |trouble: &str, shutting_down| {
         let description =
