@@ -165,9 +165,10 @@ impl<'a> Reader<'a> {
                 || (c == ':' && format == Format::Raw)
         };
         if text.is_empty() || !text.chars().all(is_valid) {
+            // The text may be a secret: a value after a forgotten `=`, or a further line of a key.
             return Err(LineError {
                 line,
-                message: format!("{text:?} is not a valid variable name"),
+                message: "the line does not begin with a valid variable name".to_owned(),
                 hint: Some("write NAME=VALUE, or start a comment with #"),
             });
         }

@@ -68,6 +68,15 @@ fn the_rest_of_a_password_after_a_dollar_sign_is_not_shown() {
 }
 
 #[test]
+fn an_invalid_line_of_an_env_file_is_not_shown() {
+    for text in ["PW qzxwvk!\n", "KEY=first\n+qzxw/vk==\n"] {
+        let files = Files::new([("compose.yaml", "services: {web: {image: web}}"), (".env", text)]);
+        let Err(errors) = load_all(&files, &["compose.yaml"]) else { panic!("{text} is accepted") };
+        assert!(errors.contains("valid variable name") && !errors.contains(SECRET), "{errors}");
+    }
+}
+
+#[test]
 fn a_message_names_the_variable_and_keeps_its_own_words() {
     let ports = list_diagnostics(SETTINGS[0], "web");
     assert!(ports.contains("services.web.ports") && ports.contains("is not shown"), "{ports}");
