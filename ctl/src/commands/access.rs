@@ -9,7 +9,7 @@ pub(super) mod permits;
 mod providers;
 pub(super) mod quotas;
 mod records;
-mod rights;
+pub(super) mod rights;
 mod tokens;
 pub(super) mod users;
 

@@ -14,7 +14,7 @@ use wharf_proto::{
 };
 
 /// Returns the description of an account and its parsed roles. An empty `account` stands for the caller.
-async fn request_rights(client: &Client, account: &str) -> Result<(GetRightsResponse, Rights)> {
+pub(crate) async fn request_rights(client: &Client, account: &str) -> Result<(GetRightsResponse, Rights)> {
     let request = &GetRightsRequest { account: account.to_owned(), list_missing_permits: false };
     let response = client
         .call(|mut api| async move { api.get_rights(request.clone()).await.map_err(explain_old_version) })

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     cli::Doctor,
     client::Client,
+    commands::access::rights::request_rights,
     failure::{Failure, Result},
     login::GlobalOptions,
     output::{advise_wharf, print_line, time::now_millis},
@@ -157,23 +158,7 @@ impl Report {
         findings.extend(members.nodes.iter().flat_map(super::programs::check_needed_programs));
         self.add(findings, Some(success))?;
         self.check_registries(client).await?;
-
-        let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
-        if nodes.len() > MAX_TESTED_NODES {
-            // Test the nodes that have joined last.
-            nodes.sort_by_key(|node| Reverse(node.joined));
-            nodes.truncate(MAX_TESTED_NODES);
-        }
-        match probe::test_network(client, &nodes).await {
-            Ok(outcome) => {
-                let success = outcome.describe_success();
-                self.add(outcome.findings, success)?;
-            }
-            Err(failure) => self.add(
-                vec![Finding::problem("the test of the network has failed", &failure.message)],
-                /* success */ None,
-            )?,
-        }
+        self.check_network(client, members).await?;
 
         for line in super::open_ports::describe_open_ports(client).await? {
             print_line(&line)?;
@@ -191,6 +176,32 @@ impl Report {
         let state = serde_json::json!({"controllers": members.controllers, "nodes": nodes});
         self.files.push(("cluster.json".to_owned(), format!("{state:#}\n")));
         Ok(())
+    }
+
+    async fn check_network(&mut self, client: &Client, members: &Members) -> Result<()> {
+        // Controllers of version 0.1 do not know the request, and have only admins.
+        if request_rights(client, "").await.is_ok_and(|(_, rights)| !rights.is_admin()) {
+            let skipped = Finding::warning("the network", "it was not tested, because that needs an admin");
+            return self.add(vec![skipped], /* success */ None);
+        }
+        let mut nodes: Vec<&Node> = members.nodes.iter().filter(|node| probe::can_test(node)).collect();
+        if nodes.len() > MAX_TESTED_NODES {
+            // Test the nodes that have joined last.
+            nodes.sort_by_key(|node| Reverse(node.joined));
+            nodes.truncate(MAX_TESTED_NODES);
+        }
+        match probe::test_network(client, &nodes).await {
+            Ok(outcome) => {
+                let success = outcome.describe_success();
+                self.add(outcome.findings, success)
+            }
+            Err(failure) => {
+                // Each node that has failed has a line of its own.
+                let lines = failure.message.lines().map(|line| line.trim_start_matches("error: "));
+                let findings = lines.map(|line| Finding::problem("the test of the network has failed", line));
+                self.add(findings.collect(), /* success */ None)
+            }
+        }
     }
 
     /// Checks the cluster's own registries, and the registry of the context.
