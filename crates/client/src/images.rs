@@ -26,6 +26,7 @@ use wharf_proto::{
         node_images_reply::Reply, node_images_request::What,
     },
 };
+use wharf_units::text::quote_word;
 
 /// Longest wait for a registry. A slow name server can take 5 seconds for it, and again for its token server.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -381,9 +382,10 @@ pub async fn pin_images(
                 let kept = current.find(service, &image);
                 container.image = kept.cloned().unwrap_or_else(|| format!("{image}@{digest}"));
                 let message = format!(
-                    "the registry {} does not answer, and what the cluster's cache remembers of {image} may be \
-                     outdated; apply again when the registry is back",
-                    image_registry(&image)
+                    "what the cluster's cache remembers of {image} may be outdated, because the registry \
+                     {registry} has not confirmed it. If it is down or at its rate limit, apply again later. If \
+                     it refuses access, run: wharf login {registry}",
+                    registry = quote_word(image_registry(&image))
                 );
                 problems.push(ImageProblem {
                     service: service.to_owned(),

@@ -79,7 +79,7 @@ pub async fn pin_step_images(
                 *image = format!("{tag}@{}", resolved.digest);
                 None
             }
-            Ok(_) => Some("its registry does not answer"),
+            Ok(_) => Some("its registry has not confirmed it"),
             Err(unresolved) => Some(unresolved.message.as_str()),
         };
         if let Some(cause) = cause {

@@ -29,6 +29,8 @@ services:
     );
     cluster.apply(&stack);
     check_refusal(&cluster, &stack, &image);
+    let report = String::from_utf8_lossy(&cluster.run(&["--context", "ann", "doctor"]).stdout).into_owned();
+    assert!(report.contains("needs an admin") && !report.contains("network has failed"), "{report}");
     check_offer(&cluster, &stack);
 
     cluster.kill_controller(0);
@@ -69,6 +71,9 @@ fn check_offer(cluster: &Cluster, stack: &str) {
     cluster.run_line("auth token reset ci");
     let messages = read_messages(cluster, "auth token rm ci");
     assert!(messages.contains("remove the rules for 192.0.2.0/24"), "{messages}");
+
+    let messages = read_messages(cluster, "auth token add open --role view:shop");
+    assert!(messages.contains("That replaces the token"), "{messages}");
 
     cluster.run_line("auth token add old --role view:shop --allow 198.51.100.0/24 --expires 2s");
     std::thread::sleep(Duration::from_secs(2));

@@ -41,6 +41,11 @@ pub enum Subject<'a> {
     File(FileKind, &'a str),
 }
 
+/// Names a stack only if the user may see it.
+fn describe_stack(rights: &Rights, stack: &str) -> String {
+    if rights.allows(Action::Read, stack) { format!("stack {stack}") } else { "another stack".to_owned() }
+}
+
 impl<'a> Subject<'a> {
     /// Returns the stack of the object, or `None` if it does not exist.
     #[must_use]
@@ -117,6 +122,11 @@ impl<'a> Subject<'a> {
                 let purpose = "data that a node has listed may be another stack's, so using it";
                 return check_privileges(state, stack, purpose, &[self.to_privilege()]);
             }
+            // The state stores some refusals, so their text depends on the level.
+            if !rights.allows(Action::Deploy, owner) && state.level() >= Level::STORED_AUTHORITY {
+                let owner = describe_stack(rights, owner);
+                return Err(self.explain(&format!("the name is taken by {owner}: choose another one")));
+            }
             return rights.check_owner(Action::Deploy, owner).map_err(|refusal| self.explain(&refusal.0));
         }
         let name = self.get_kind_and_name().1;
@@ -127,11 +137,7 @@ impl<'a> Subject<'a> {
         }
         let claimed = self.find_claimant(state, rights).filter(|other| !rights.allows(Action::Deploy, other));
         if let Some(other) = claimed {
-            let other = if rights.allows(Action::Read, other) {
-                format!("stack {other}")
-            } else {
-                "another stack".to_owned()
-            };
+            let other = describe_stack(rights, other);
             return Err(self.explain(&format!("the name is reserved for {other}: choose another one")));
         }
         // A stack that does not exist yet will also name its objects `STACK_NAME`. So a name with an

@@ -107,7 +107,9 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
             working.map(|release| release.number).collect()
         }
     };
-    let mut refusal = format!("stack {name} has no earlier good release; to choose another one: {command}");
+    let mut refusal = format!(
+        "stack {name} has no earlier good release with other services; to choose another one: {command}"
+    );
     for number in candidates {
         let later = stack.releases.iter().map(|release| release.number);
         let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();

@@ -39,7 +39,10 @@ pub enum RegistryError {
     RateLimited { registry: String, detail: String },
     /// The TLS handshake fails: one side does not trust the other's certificate, or the registry does not
     /// support TLS.
-    #[error("cannot establish a TLS connection to registry {registry}: {cause}{}", find_tls_advice(cause))]
+    #[error(
+        "cannot establish a TLS connection to registry {registry}: {cause}{}",
+        find_tls_advice(registry, cause)
+    )]
     Tls { registry: String, cause: String },
     /// The registry returned an error status.
     #[error("registry {registry} returned status {status}{}", format_detail(.detail))]
@@ -60,6 +63,9 @@ pub enum RegistryError {
     /// The manifest is invalid.
     #[error("image {name}: {cause}")]
     BadManifest { name: String, cause: ManifestError },
+    /// The image exists, but only for other platforms.
+    #[error("image {name} does not support {wanted}, only {available}")]
+    MissingPlatform { name: String, wanted: String, available: String },
     /// The registry violated the protocol.
     #[error("registry {registry} violated the protocol: {what}")]
     Protocol { registry: String, what: String },
@@ -93,6 +99,7 @@ impl RegistryError {
         match self {
             RegistryError::NotFound { .. }
             | RegistryError::Unauthorized { .. }
+            | RegistryError::MissingPlatform { .. }
             | RegistryError::BadManifest { .. } => true,
             // With status 408 (timeout) or 429 (too many requests), a later request may succeed.
             RegistryError::Refused { status, .. } => {
@@ -129,10 +136,12 @@ const TLS_PROBLEMS: [(&str, &str); 5] = [
 /// TLS error when the server responds with plain HTTP.
 pub(super) const NO_TLS: &str = "received corrupt message";
 
-fn find_tls_advice(cause: &str) -> String {
+fn find_tls_advice(registry: &str, cause: &str) -> String {
     // On a machine without CA certificates, the cause itself has the advice.
     let advice = TLS_PROBLEMS.iter().find(|(error_text, _)| cause.contains(error_text));
-    advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default()
+    advice
+        .map(|(_, advice)| format!("; {}", advice.replace("HOST:PORT", &quote_word(registry))))
+        .unwrap_or_default()
 }
 
 /// Failure of one attempt.

@@ -87,9 +87,8 @@ impl RegistryClient {
         let platforms = search.available_platforms();
         let Some((RawManifest { descriptor, .. }, manifest)) = found else {
             let platforms: Vec<String> = platforms.iter().map(ToString::to_string).collect();
-            let platforms = platforms.join(", ");
-            let cause = format!("it does not support {platform}, only {platforms}");
-            return Err(manifest_error(ManifestError::Malformed(cause)));
+            let (wanted, available) = (platform.to_string(), platforms.join(", "));
+            return Err(RegistryError::MissingPlatform { name: name.familiar(), wanted, available });
         };
         let bytes = self.fetch_small_blob(name, &manifest.config, credentials).await?;
         let config =

@@ -188,6 +188,7 @@ async fn reports_a_registry_without_tls() {
     let images = Images::open(new_options(&directory)).unwrap();
     let error = images.pull(&name, &amd64(), &PullOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("the registry does not seem to support TLS"), "{error}");
+    assert!(error.to_string().ends_with(&format!("set 0.0.0.0:{port} --plain-http")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

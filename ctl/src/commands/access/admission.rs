@@ -26,14 +26,19 @@ pub(super) fn replace_addresses(account: &mut Account, allow: &[AddressRange]) -
     std::mem::replace(&mut account.addresses, allow.iter().map(ToString::to_string).collect())
 }
 
-/// Lets in a new account. `change` is the command that gives it addresses later. Failures are only warnings,
-/// because a script must keep the secret that has just been printed.
-pub(super) async fn admit(client: &Client, name: &str, admission: &Admission, change: &[&str]) {
+/// Lets in a new account. Failures are only warnings, because a script must keep the secret that has just
+/// been printed.
+pub(super) async fn admit(client: &Client, name: &str, admission: &Admission, kind: AccountKind) {
     if admission.allow.is_empty() {
+        let (change, effect): (&[&str], &str) = if kind == AccountKind::Token {
+            (&["auth", "token", "reset"], "That replaces the token, so do it before you store this one.\n")
+        } else {
+            (&["user", "set"], "")
+        };
         let command = advise(&CommandLine::wharf(change.iter().copied()).args([name, "--allow", "ADDRESS"]));
         eprintln!(
             "If the controllers have firewalls, admit the address of {name}: {command}\n\
-             For changing addresses, --allow everybody is safe: the port requires a certificate or a login."
+             {effect}For changing addresses, --allow everybody is safe: the port requires a certificate or a login."
         );
     }
     update_firewalls(client, &admission.allow, &[]).await;

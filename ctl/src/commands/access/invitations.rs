@@ -38,7 +38,7 @@ pub(super) async fn add_user(
     let mut user = create_account(AccountKind::User, roles);
     replace_addresses(&mut user, &admission.allow);
     invite(client, record, user, invitation).await?;
-    admit(client, &name, admission, &["user", "set"]).await;
+    admit(client, &name, admission, AccountKind::User).await;
     for warning in warnings {
         eprintln!("warning: {warning}");
     }

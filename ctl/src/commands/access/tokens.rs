@@ -43,7 +43,7 @@ pub(super) async fn run(client: &Client, command: AccessTokenCommand) -> Result<
             )
             .await?;
             print_token(&token, &end)?;
-            admit(client, &name, &admission, &["auth", "token", "reset"]).await;
+            admit(client, &name, &admission, AccountKind::Token).await;
             Ok(())
         }
         AccessTokenCommand::Reset { name, expires, allow } => {

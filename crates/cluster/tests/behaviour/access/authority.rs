@@ -315,6 +315,8 @@ fn refusals_name_no_objects_of_other_stacks() {
 
     assert!(refuse(&world, &remove("bank_missing")).contains("another stack"));
     assert_eq!(refuse(&world, &remove("shop_missing")), "");
+    let clash = refuse(&world, &apply(create_with_volume("shop", "shop_private")));
+    assert_eq!(clash, "volume shop_private: the name is taken by another stack: choose another one");
 
     let pattern = create_service(|container| container.mounts = vec![volume_mount("shop_{{.Task.Slot}}")]);
     for command in
