@@ -207,12 +207,16 @@ impl<'a> Context<'a> {
         task.node.and_then(|node| self.state.node(node)).is_some_and(|node| node.is_paced())
     }
 
+    /// Returns whether `task` uses namespaces of another service.
+    pub(super) fn shares_namespaces(&self, task: &Task) -> bool {
+        self.state.template_of(task).is_some_and(|template| !template.container.shared_namespaces.is_empty())
+    }
+
     /// Returns the tasks whose namespaces `task` shares.
     pub(super) fn list_namespace_owners(&self, task: &Task) -> Vec<&'a Task> {
         let state = self.state;
         // The allocation also names the task in which a command with `exec_in` runs.
-        let shares =
-            state.template_of(task).is_some_and(|template| !template.container.shared_namespaces.is_empty());
+        let shares = self.shares_namespaces(task);
         let ids = task
             .allocation
             .iter()

@@ -64,11 +64,17 @@ pub(super) fn find<'a>(context: &Context<'_>, slot: &SlotTasks<'a>) -> Option<Re
     // A canary that writes no data runs beside the task of its slot, and replaces nothing.
     let is_beside = |task: &Task| service.is_canary(task) && !service.writes_data(task.template_version);
     let tasks = || slot.tasks.iter().copied().map(|task| &**task).filter(|task| !is_beside(task));
-    let previous = tasks()
-        .rfind(|task| is_serving(context, task))
-        .or_else(|| tasks().rfind(|task| task.status.running.is_some()).filter(|task| has_made_way(task)))?;
+    let previous = tasks().rfind(|task| is_serving(context, task)).or_else(|| {
+        tasks().rfind(|task| task.status.running.is_some()).filter(|task| has_made_way(context, task))
+    })?;
     let later = || tasks().filter(|task| task.id > previous.id);
-    let is_attempt = |task: &Task| task.is_wanted() || is_failed_attempt(context, previous, task);
+    // Such successors are stopped each time that their owner fails, which must not renew the deadline.
+    let follows_owner = !previous.is_wanted() && context.shares_namespaces(previous);
+    let is_attempt = |task: &Task| {
+        task.is_wanted()
+            || is_failed_attempt(context, previous, task)
+            || (follows_owner && task.created >= previous.stopping)
+    };
     let awaits_restart = |task: &Task| {
         slot.unreplaced().any(|ended| ended.id == task.id) && (!previous.is_wanted() || is_attempt(task))
     };
@@ -120,13 +126,19 @@ pub(super) fn find<'a>(context: &Context<'_>, slot: &SlotTasks<'a>) -> Option<Re
 }
 
 /// Returns whether a task was stopped for a planned change, and its slot stays.
-fn has_made_way(task: &Task) -> bool {
+fn has_made_way(context: &Context<'_>, task: &Task) -> bool {
     use StopReason::{Misplaced, NodeDrained, Rebalanced, Restarted, RolledBack, Surplus, Updated};
     task.desired == DesiredState::Shutdown
-        && matches!(
-            task.stop_reason,
-            Some(Updated | RolledBack | Restarted | NodeDrained | Misplaced | Rebalanced | Surplus)
-        )
+        && match task.stop_reason {
+            Some(Updated | RolledBack | Restarted | NodeDrained | Misplaced | Rebalanced | Surplus) => true,
+            Some(StopReason::NamespacesLost) => has_owner_made_way(context, task),
+            _ => false,
+        }
+}
+
+/// Returns whether a planned change has stopped a task whose namespaces `task` uses.
+pub(super) fn has_owner_made_way(context: &Context<'_>, task: &Task) -> bool {
+    context.list_namespace_owners(task).into_iter().any(|owner| has_made_way(context, owner))
 }
 
 /// Returns whether a later task of the slot has failed during the present attempt to replace `previous`.

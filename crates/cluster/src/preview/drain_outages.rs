@@ -87,7 +87,15 @@ fn list_outages_at_once(state: &State, node: NodeId, plan: &DrainPlan) -> Vec<Ou
         };
         if list_serving(state, service).all(stops_first) {
             let writes_data = service.writes_data(service.template_version);
-            let cause = if writes_data { OutageCause::WritesData } else { OutageCause::StopsFirst };
+            let cause = if writes_data {
+                OutageCause::WritesData
+            } else if service.spec.template.container.shared_namespaces.is_empty() {
+                OutageCause::StopsFirst
+            } else if matches!(service.spec.mode, Mode::Replicated { replicas: 1 }) {
+                OutageCause::FollowsOthers
+            } else {
+                OutageCause::AllFollowOthers
+            };
             outages.push(Outage { service: service.name.clone(), cause });
         }
     }

@@ -100,7 +100,7 @@ fn find_cause(before: &State, during: &State, service: &Service) -> OutageCause 
         OutageCause::Parallelism
     } else if serving.iter().any(|task| service.writes_data(task.template_version)) {
         OutageCause::WritesData
-    } else if is_placed {
+    } else if is_placed && !moves_in_pairs {
         OutageCause::StopsFirst
     } else if serving.len() > 1 {
         OutageCause::AllFollowOthers

@@ -18,6 +18,33 @@ impl State {
             .filter_map(|(_, name)| self.service_named(name))
     }
 
+    /// Returns the services whose namespaces `service` joins.
+    pub(crate) fn list_namespace_services(&self, service: &Service) -> Vec<&Service> {
+        let names = service.spec.template.container.shared_namespaces.services();
+        let owners =
+            names.filter_map(|name| self.service_named(&ServiceName::new(&service.name.stack, name)));
+        owners.map(|owner| &**owner).collect()
+    }
+
+    /// Returns the services whose replicas use the namespaces of `service`, directly or through each other.
+    pub(crate) fn list_namespace_users(&self, service: &Service) -> Vec<&Service> {
+        let mut users: Vec<&Service> = Vec::new();
+        let mut unexamined = vec![service];
+        while let Some(owner) = unexamined.pop() {
+            for user in self.dependents_of(&owner.name).map(|user| &**user) {
+                let has_replicas = !user.removing && !user.is_run() && !user.spec.mode.is_job();
+                if has_replicas
+                    && self.list_namespace_services(user).iter().any(|other| other.id == owner.id)
+                    && users.iter().all(|known| known.id != user.id)
+                {
+                    users.push(user);
+                    unexamined.push(user);
+                }
+            }
+        }
+        users
+    }
+
     /// Adds the dependencies of the service `name` to the index.
     pub(super) fn add_dependencies(&mut self, name: &ServiceName, spec: &ServiceSpec) {
         self.dependents.extend(list_dependency_keys(name, spec));

@@ -106,10 +106,20 @@ impl ReconcileQueue {
         self.needs_scheduling
     }
 
+    /// Adds the service of a task, and those whose namespaces it uses, which may wait for its budget.
     pub(crate) fn add_service_of(&mut self, state: &State, id: TaskId) {
-        if let Some(task) = state.task(id) {
-            self.services.insert(task.service);
+        let Some(task) = state.task(id) else { return };
+        self.services.insert(task.service);
+        let Some(service) = state.service(task.service) else { return };
+        let mut unexamined = state.list_namespace_services(service);
+        let mut owners = BTreeSet::new();
+        while let Some(owner) = unexamined.pop() {
+            if owners.insert(owner.id) {
+                self.needs_scheduling |= !owner.unplaced.is_empty();
+                unexamined.extend(state.list_namespace_services(owner));
+            }
         }
+        self.services.extend(owners);
     }
 
     /// Adds the services that may wait for data which a task of the service `id` leaves.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use wharf_cluster::{
     command::Command,
     ids::Millis,
-    model::{Availability, Condition, Dependency, ServiceSpec, StackSpec, Task, VolumeSpec},
+    model::{Availability, Condition, Dependency, Order, ServiceSpec, StackSpec, Task, VolumeSpec},
     orchestrator::{DrainProgress, follow_drain},
     preview::{OutageCause, list_outages},
 };
@@ -251,6 +251,76 @@ fn replicas_that_share_namespaces_move_slot_by_slot() {
         assert!(running.iter().all(|count| *count >= 2), "{running:?}");
     }
     assert_eq!(names.map(|name| count_on(&world, name, 1)), [3; 3]);
+}
+
+fn pair_with_web(vpn: ServiceSpec) -> Vec<(&'static str, ServiceSpec)> {
+    vec![("vpn", vpn), ("web", join_network(create_web("web:1", 2), "vpn"))]
+}
+
+/// Runs the cluster for a minute. Returns the lowest number of serving replicas of `web`.
+fn find_fewest_in_a_minute(world: &mut World) -> usize {
+    let mut fewest = usize::MAX;
+    for _ in 0..60 {
+        fewest = fewest.min(find_fewest(world));
+        world.now = world.now.plus_millis(1_000);
+    }
+    fewest
+}
+
+#[test]
+fn an_update_keeps_the_budget_of_those_that_use_its_namespaces() {
+    for order in [Order::StopFirst, Order::StartFirst] {
+        for parallelism in [1, 2] {
+            let create = |image| {
+                modify(replicated(image, 2), |spec| {
+                    spec.update.order = order;
+                    spec.update.parallelism = parallelism;
+                })
+            };
+            let mut world = start(2, 2, pair_with_web(create("vpn:1")));
+            world.apply("shop", pair_with_web(create("vpn:2"))).unwrap();
+            assert_eq!(find_fewest_in_a_minute(&mut world), 1, "{order:?}, {parallelism}");
+            assert_eq!(world.running_images("shop/vpn"), ["vpn:2"; 2]);
+            assert_eq!(world.running(WEB).len(), 2);
+        }
+    }
+}
+
+#[test]
+fn a_drain_and_an_update_of_the_namespaces_share_the_budget() {
+    for order in [Order::StopFirst, Order::StartFirst] {
+        let create = |image| pair_with_web(modify(replicated(image, 2), |spec| spec.update.order = order));
+        for (drains_first, rounds) in (0..12).flat_map(|rounds| [(true, rounds), (false, rounds)]) {
+            let mut world = start(4, 2, create("vpn:1"));
+            for drains in [drains_first, !drains_first] {
+                if drains {
+                    drain(&mut world, 1);
+                } else {
+                    world.apply("shop", create("vpn:2")).unwrap();
+                }
+                for _ in 0..rounds {
+                    world.run_round();
+                    assert!(!world.running(WEB).is_empty(), "{order:?}, {drains_first}, {rounds}");
+                }
+            }
+            assert!(find_fewest_in_a_minute(&mut world) > 0, "{order:?}, {drains_first}, {rounds}");
+            assert_eq!(world.running_images("shop/vpn"), ["vpn:2"; 2]);
+            assert_eq!((world.running(WEB).len(), count_on(&world, WEB, 1)), (2, 0));
+        }
+    }
+}
+
+#[test]
+fn an_owner_that_keeps_failing_holds_a_drain_only_until_the_deadlines() {
+    let mut world = World::at_newest_level(1);
+    world.failing = false;
+    world.apply("shop", pair_with_web(create_web("failing:1", 2))).unwrap();
+    world.run_until_idle();
+    world.failing = true;
+    world.add_node(4_000_000_000, 1_000);
+    drain(&mut world, 0);
+    world.run_for(3 * DEADLINE);
+    assert!(follow(&world).is_done(), "{:?}", follow(&world));
 }
 
 #[test]

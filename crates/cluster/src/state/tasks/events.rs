@@ -246,13 +246,12 @@ impl Domain for Tasks {
                 queue.needs_scheduling = true;
                 queue.add_namespace_users(state, *id);
             }
-            Event::TaskPlaced { id, .. } => {
+            // On a drained node, the slot's previous task may be waiting for this successor. The successor
+            // has now found a node or none, so the service has to decide again.
+            Event::TaskPending { id } | Event::TaskPlaced { id, .. } => {
                 queue.add_service_of(state, *id);
                 queue.add_namespace_users(state, *id);
             }
-            // On a drained node, the slot's previous task may be waiting for this successor. The successor
-            // has now found no node, so the service has to decide again.
-            Event::TaskPending { id } => queue.add_service_of(state, *id),
             // These events can change where tasks may be placed.
             Event::TaskDisconnected { .. } | Event::TaskMoving { moving: None, .. } => {
                 queue.needs_scheduling = true;
