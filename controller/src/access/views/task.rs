@@ -336,7 +336,11 @@ fn has_unplaced_successor(state: &State, task: &model::Task) -> bool {
 
 /// Returns the previous task in this task's slot, if it did not end normally.
 fn find_failed_predecessor<'a>(state: &'a State, task: &model::Task) -> Option<&'a model::Task> {
-    let previous = state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id).last()?;
+    // A task that has moved during its restart delay has passed the delay on.
+    let has_passed_delay =
+        |other: &model::Task| task.hold_until.is_some() && other.hold_until == task.hold_until;
+    let earlier = state.slot_tasks(task.service, task.slot).filter(|other| other.id < task.id);
+    let previous = earlier.filter(|other| !has_passed_delay(other)).last()?;
     let has_failed =
         matches!(previous.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Orphaned);
     has_failed.then_some(&**previous)

@@ -44,7 +44,9 @@ pub(super) fn replace_successor_first(
 ) -> Option<SlotResult> {
     let (staying, leaving_now): (Vec<_>, Vec<_>) =
         leaving.iter().copied().partition(|task| awaits_successor(context, task));
-    let previous = *staying.last()?;
+    let Some(&previous) = staying.last() else {
+        return drop_unfit_successors(context, leaving, remaining, changes);
+    };
     let version = context.successor_version(previous);
     // The other leaving tasks cannot bridge the time until the successor runs, so they go at once.
     let unfit = remaining.iter().copied().filter(|task| is_unfit_successor(context, task, version));
@@ -71,6 +73,26 @@ pub(super) fn replace_successor_first(
     let may_stop = !is_paced(context, previous)
         || budget::take_to_stop(context, previous, successor, Change::Move, changes);
     (!may_stop).then_some(SlotResult::Replacing)
+}
+
+/// Frees the slot for a successor that can run, if a serving replica has to leave its node at once.
+fn drop_unfit_successors(
+    context: &Context<'_>,
+    leaving: &[&Arc<Task>],
+    remaining: &[&Arc<Task>],
+    changes: &mut ReconciliationBuilder,
+) -> Option<SlotResult> {
+    let state = context.state;
+    let is_released = |task: &Task| {
+        task.node.and_then(|node| state.node(node)).is_some_and(|node| node.must_release_tasks())
+            && matches!(context.service.spec.mode, Mode::Replicated { .. })
+            && replacement::is_serving(context, task)
+            && !state.is_single_attempt(task)
+    };
+    let version = context.successor_version(leaving.iter().find(|task| is_released(task))?);
+    let unfit = remaining.iter().find(|task| is_unfit_successor(context, task, version))?;
+    lost_tasks::release_slot(context, unfit, changes);
+    Some(SlotResult::Replacing)
 }
 
 /// Returns whether a task of an update would leave the slot empty, although a task of `version` could fill

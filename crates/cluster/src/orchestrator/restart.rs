@@ -93,10 +93,18 @@ fn replace_leaving_tasks(
     let version = context.successor_version(oldest);
     if remaining.is_empty() && !context.has_had_last_attempt(slot, version) {
         // If the task was still waiting for its restart delay, the successor waits for the rest of it.
-        let hold_until = oldest.hold_until.filter(|until| *until > context.now);
+        let hold_until =
+            oldest.hold_until.filter(|until| *until > context.now && !is_return(context, oldest, version));
         let start = choose_delayed_start(context, slot, hold_until);
         changes.create_task(context.service.id, slot.slot, version, start);
     }
+}
+
+/// Returns whether the slot of `previous` returns to the last good version, which has not earned its delay.
+fn is_return(context: &Context<'_>, previous: &Task, version: u64) -> bool {
+    !context.service.has_equivalent_templates(previous.template_version, version)
+        && context.is_update_held()
+        && context.find_good_version(previous.slot) == Some(version)
 }
 
 /// Returns whether a node is down, has left or shuts down.
@@ -124,6 +132,7 @@ pub(super) fn replace_ended_task(
     }
     let start_time = match first_ended {
         Some(ended) => match next_start_time(context, slot, ended) {
+            Some(_) if is_return(context, ended, version) => context.now,
             Some(time) => time,
             None => return SlotResult::Finished,
         },

@@ -8,10 +8,10 @@ use super::{
 use crate::{
     command::Command,
     ids::{NodeId, ServiceId},
-    model::{Availability, Service, ServiceName, TaskState},
+    model::{Availability, Service, ServiceName, Task, TaskState},
     state::{Rejection, State},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Reason why a task with the restart condition `none` has no successor.
 pub(super) const NO_SECOND_START: &str = "its restart policy allows no second start";
@@ -77,7 +77,12 @@ fn find_impact(after: &State, service: &Service, node: NodeId) -> Option<DrainIm
         .tasks_of(service.id)
         .filter(|task| task.is_wanted() && task.status.state == TaskState::Running)
         .count();
-    let unplaced = after.tasks_of(service.id).filter(|task| task.is_wanted() && task.node.is_none()).count();
+    // The task of an update may wait for a node beside one that serves.
+    let count_unplaced = |tasks: Vec<&Arc<Task>>| {
+        let mut wanted = tasks.into_iter().filter(|task| task.is_wanted()).peekable();
+        usize::from(wanted.peek().is_some() && wanted.all(|task| task.node.is_none()))
+    };
+    let unplaced: usize = after.slots_of(service.id).map(|(_, tasks)| count_unplaced(tasks)).sum();
     // These tasks may start only once, and the drain has stopped them before they ended.
     let interrupted = after
         .tasks_of(service.id)

@@ -9,8 +9,10 @@ use crate::{
     },
 };
 use wharf_cluster::{
+    command::Command,
     model::{Availability, FailureAction, Mode, Order, PortMode, ReleaseOutcome, ServiceSpec, Slot, Task},
     orchestrator::Scope,
+    preview::{Fate, plan_drain, preview_drain},
     scheduler::explain_no_eligible_node,
 };
 
@@ -114,6 +116,34 @@ fn new_and_moved_replicas_of_a_paused_update_get_the_last_good_version() {
     world.run_for(600_000);
     assert_eq!(world.running_images(WEB), ["web:1"; 6]);
     assert!(world.service(WEB).is_paused());
+}
+
+#[test]
+fn the_last_good_version_does_not_wait_for_the_restart_delay_of_the_failed_one() {
+    let mut world = pause_update(replicated("web:1", 3), replicated("failing:2", 3));
+    world.run_for(600_000);
+    let waiting = world.tasks(WEB).into_iter().find(|task| task.is_wanted() && task.hold_until.is_some());
+    let node = waiting.unwrap().node.unwrap();
+    world.request(Command::DrainNode { node }).unwrap();
+    world.run_for(1_000);
+    assert_eq!(world.running_images(WEB), ["web:1"; 3]);
+}
+
+#[test]
+fn a_drain_after_an_edit_that_no_node_matches_moves_the_replicas_as_planned() {
+    for is_paced in [true, false] {
+        let mut world = World::at_newest_level(2);
+        deploy(&mut world, replicated("web:1", 2));
+        deploy(&mut world, constrain(replicated("web:1", 2), "node.labels.disk==sdd"));
+        let node = world.running(WEB)[0].node.unwrap();
+        let plan = plan_drain(&world.state, node, /* moves_volumes */ false).unwrap();
+        assert!(matches!(plan.tasks[0].fate, Fate::Restarts(_)), "{plan:?}");
+        assert_eq!(preview_drain(&world.state, node).unwrap(), []);
+        let at_once = Command::SetAvailability { node, availability: Availability::Drained };
+        world.request(if is_paced { Command::DrainNode { node } } else { at_once }).unwrap();
+        world.run_for(60_000);
+        assert_eq!(world.running(WEB).iter().filter(|task| task.node != Some(node)).count(), 2);
+    }
 }
 
 #[test]
