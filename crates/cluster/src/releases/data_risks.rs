@@ -11,7 +11,10 @@ use crate::{
     handlers::derive_rollback,
     model::{DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Stack, has_same_digest},
     planted_bugs::{self, Bug},
-    state::{State, dependency::is_one_shot},
+    state::{
+        State,
+        dependency::{has_finished, is_one_shot},
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -209,6 +212,10 @@ impl<'a> Check<'a> {
                 let name = if is_known { other.to_string() } else { "a service of another stack".to_owned() };
                 self.is_second_writer(effect, other).then_some((RiskKind::SecondWriter(name), None))?
             }
+            EffectKind::AnotherImage { before, after } if self.is_tool_of_server(effect, before, after) => {
+                let converter = strip_digest(before).to_owned();
+                (RiskKind::EarlierImage { converter, earlier: after.to_string() }, None)
+            }
             EffectKind::AnotherImage { .. } => self.find_conversion(effect)?,
             _ if effect.cuts_off() => self.find_left_data(effect)?,
             // The earlier release had as many tasks, and a rollback ends no backup and no standby.
@@ -245,6 +252,22 @@ impl<'a> Check<'a> {
         });
         let earlier = since.last().map_or(present, |(_, change)| change.before.as_deref());
         earlier.is_none_or(|earlier| !writes(other, earlier))
+    }
+
+    /// Returns whether a job would leave the image `present` of a server that goes on writing the same data.
+    /// The rollback does not run the job, but its schedule or a restart does. A job that has not completed
+    /// has to return, because others may wait for it.
+    fn is_tool_of_server(&self, effect: &DataEffect, present: &str, earlier: &str) -> bool {
+        let is_its_server = |server: &Writer<'_>| {
+            server.data.contains_key(&effect.data)
+                && !server.spec.rollback_hints.is_built
+                && !is_other_image(get_image(server.spec), present)
+        };
+        let job = self.state.service_named(&effect.service);
+        job.is_some_and(|job| job.spec.has_runs() || has_finished(self.state, job))
+            && !self.restored.contains_key(&*effect.service.service)
+            && is_other_image(present, earlier)
+            && self.restored.values().any(is_its_server)
     }
 
     /// Returns the risk of an earlier image, with the service that has the data under another name.

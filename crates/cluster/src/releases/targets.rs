@@ -81,7 +81,13 @@ impl<'a> Scope<'a> {
         let changes = Vec::from_iter(self.stack.list_changes(name));
         let count = changes.iter().rposition(|(release, _)| self.releases.contains(&release.number));
         let mut target = Target { spec: service.map(|service| (*service.spec).clone()), ..Target::default() };
+        // The oldest version so far that no release has taken back, with the release that has made it.
+        let mut lasting: Option<(Target, u64)> = None;
+        let mut undone: BTreeSet<u64> = BTreeSet::new();
         for (release, change) in changes.into_iter().take(count.map_or(0, |position| position + 1)) {
+            if !undone.contains(&release.number) && release.origin != ReleaseOrigin::Restart {
+                lasting = Some((target.clone(), release.number));
+            }
             if !self.releases.contains(&release.number) {
                 // A restart changes no setting, so there is nothing to keep.
                 if release.origin == ReleaseOrigin::Restart {
@@ -91,11 +97,17 @@ impl<'a> Scope<'a> {
                 break;
             }
             if let Some(limit) = limit.filter(|limit| release.number <= limit.release) {
-                // "It stays" alone would sound as if it ran.
-                let prefix = if target.spec.is_none() { "its removal cannot be undone: " } else { "" };
-                target.obstacle = Some(format!("{prefix}{}", limit.reason));
-                break;
+                // A return that ends halfway must not bring back a version that was rolled back.
+                let (reached, number) = lasting.unwrap_or((target, release.number));
+                // "It stays" alone would sound as if it ran, and did not change.
+                let prefix = match &reached.spec {
+                    None => "its removal cannot be undone: ".to_owned(),
+                    Some(spec) if service.is_some_and(|service| *service.spec == *spec) => String::new(),
+                    Some(_) => format!("it can return only as far as release {number}: "),
+                };
+                return Target { obstacle: Some(format!("{prefix}{}", limit.reason)), ..reached };
             }
+            undone.extend(&release.undoes);
             target.spec = revert(target.spec.as_ref(), change);
             target.had_completed = change.had_completed;
             target.reverted = Some(release.number);

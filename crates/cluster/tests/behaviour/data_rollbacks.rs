@@ -5,7 +5,7 @@ use crate::{
     dependencies::add_dependency,
     world::{
         World,
-        spec::{modify, replicated, volume_mount},
+        spec::{job, modify, replicated, volume_mount},
     },
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -131,7 +131,43 @@ fn an_undo_behind_a_rename_and_an_upgrade_leaves_the_database_and_those_who_call
         undo(&mut world, Some(1));
         assert_eq!(describe(&world), "postgres=pg:17 web=a:2 x=a:1", "{source}");
         assert_eq!(Vec::from_iter(list_kept(&world).into_keys()), ["db", "postgres", "web"]);
+        assert!(list_kept(&world)["web"].starts_with("it can return only as far as release 2: "));
     }
+}
+
+#[test]
+fn a_completed_job_stays_with_the_database_whose_image_it_has() {
+    // The digest makes two names one image, and the name lets the job complete.
+    for (tool, expected) in [("job@sha256:17", "job@sha256:17"), ("job@sha256:other", "job@sha256:16")] {
+        let create_stack = |db: &str, tool: &str, web: &str| {
+            let db = create_writer(db, "shop_one");
+            let mounts = db.template.container.mounts.clone();
+            let tool = modify(job(tool, 1, 0), |spec| spec.template.container.mounts = mounts);
+            let web = add_dependency(create_server(web), "tool", Condition::Completed);
+            vec![("db", db), ("tool", add_dependency(tool, "db", Condition::Started)), ("web", web)]
+        };
+        let mut world = create_world(DataFinding::Written);
+        apply(&mut world, create_stack("pg@sha256:16", "job@sha256:16", "web:1"));
+        apply(&mut world, create_stack("pg@sha256:17", tool, "failing:2"));
+        assert_eq!(describe(&world), format!("db=pg@sha256:17 tool={expected} web=web:1"));
+    }
+}
+
+#[test]
+fn an_undo_that_ends_halfway_brings_back_no_version_that_was_rolled_back() {
+    let mut world = create_world(DataFinding::Written);
+    for (name, image, web, other) in [
+        ("db", "pg:16", "web:1", "x:1"),
+        ("postgres", "pg:16", "failing:2", "x:1"),
+        ("postgres", "pg:17", "web:3", "x:3"),
+    ] {
+        let web = add_dependency(create_server(web), name, Condition::Started);
+        let db = create_writer(image, "shop_one");
+        apply(&mut world, vec![(name, db), ("web", web), ("x", create_server(other))]);
+    }
+    let (_, rollback) = plan_stack_undo(&world.state, "shop", Some(1)).unwrap();
+    assert_eq!(rollback.spec.services["web"].template.container.image, "web:3");
+    assert_eq!(rollback.kept["web"], "its earlier version needs db, which cannot return");
 }
 
 #[test]
