@@ -10,7 +10,7 @@
 //! * `writers`: who writes the data, and with which image
 //! * `copies`: backups, standbys and deletions
 //! * `elsewhere`: data under another stack's name, or on another node
-//! * `ownerless`: found or restored volumes with the earlier name of a service
+//! * `ownerless`: found or restored volumes that no service gets
 //! * `text`: the words for an effect
 
 mod contents;
@@ -73,6 +73,10 @@ pub enum EffectKind {
     /// Tasks leave what they have written to their image's `VOLUME` on their nodes. It is in no volume yet,
     /// so the effect's data is the pattern of the names that it gets.
     LeftOnNodes,
+    /// The replicas of a new service start without what earlier ones have left at their image's `VOLUME`.
+    LeftByReplicas { target: Arc<str> },
+    /// The image's `VOLUME` gets its earlier volume back, in place of files that have not outlived a task.
+    EarlierData { target: Arc<str> },
     /// A task starts on `node`, which does not have the directory's data.
     OtherNode { target: Arc<str>, node: Arc<str> },
     /// A new stack starts empty, while a stack of another name has written data for the same mount.
@@ -135,6 +139,7 @@ pub fn list_data_effects(
     effects.extend(copies::list_effects(&comparison));
     effects.extend(elsewhere::list_other_stacks(&comparison));
     effects.extend(ownerless::list_effects(&comparison));
+    effects.extend(ownerless::list_left_by_replicas(&comparison));
     effects.sort_by(|first, second| first.kind.cmp(&second.kind).then_with(|| first.cmp(second)));
     effects.dedup();
     effects

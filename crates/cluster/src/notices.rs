@@ -50,7 +50,7 @@ pub(crate) fn has_notice(state: &State, id: &NoticeId) -> bool {
 struct Finding {
     id: NoticeId,
     owner: String,
-    /// Services that mount the data, which may be of other stacks.
+    /// Services that mount the data or may miss it, which may be of other stacks.
     users: BTreeSet<ServiceName>,
     text: String,
 }

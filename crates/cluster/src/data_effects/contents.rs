@@ -42,6 +42,7 @@ impl<'a> LaterUses<'a> {
 
 pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
     let mut effects = list_unkept_writes(comparison);
+    effects.extend(comparison.wanted.values().filter_map(|used| find_earlier_data(comparison, used)));
     if comparison.past.is_empty() {
         return effects;
     }
@@ -262,6 +263,17 @@ fn find_left_data<'a>(
     let record = comparison.before.find_data(&past.data);
     let is_given_up = record.is_some_and(|record| record.is_dismissed(NoticeKind::LeftBehind));
     effect.filter(|effect| !(is_given_up && matches!(effect.kind, EffectKind::OtherData { .. })))
+}
+
+/// Returns an effect if the volume of an image's path comes back, because the path is no longer disposable or
+/// covered. If data has covered it, the effect on that data tells.
+fn find_earlier_data(comparison: &Comparison<'_>, used: &Use) -> Option<DataEffect> {
+    let previous = comparison.before.service_named(&used.service).filter(|_| !used.is_in_file)?;
+    let comes_back = !previous.spec.template.container.keeps_image_path(&used.target)
+        && comparison.list_past_of(&used.service).iter().all(|past| past.target != used.target)
+        && comparison.before.may_be_written(&used.data);
+    let kind = EffectKind::EarlierData { target: used.target.clone() };
+    comes_back.then(|| DataEffect::new(&used.service, &used.data, kind))
 }
 
 /// Returns the effects on what replicas have written to their image's paths. That data is in no volume.

@@ -12,7 +12,7 @@ use crate::{
     ids::TaskId,
     model::{DataId, ImageVolumeScope, Service, ServiceName, Volume, format_slot_volume_name},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the images whose paths decide about such data.
 pub(super) fn list_deciding_images(comparison: &Comparison<'_>) -> BTreeSet<String> {
@@ -61,6 +61,28 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         }
     }
     effects
+}
+
+/// Returns an effect for each path at which the replicas of a new service have left volumes, as after a
+/// `down`. No slot takes them, because each would then be bound to its node.
+pub(super) fn list_left_by_replicas(comparison: &Comparison<'_>) -> Vec<DataEffect> {
+    let after = comparison.after;
+    let mut effects = BTreeMap::new();
+    let prefix = format!("{}_", comparison.stack);
+    for volume in after.list_volumes_with_prefix(&prefix).filter(|volume| volume.found && !volume.removing) {
+        let Some((service, path, _)) = after.parse_image_volume_name(&volume.name) else { continue };
+        if *service.name.stack == *comparison.stack
+            && comparison.before.service_named(&service.name).is_none()
+            && after.find_image_volume_scope(service) == ImageVolumeScope::Node
+            && service.spec.template.container.keeps_image_path(&path)
+            && after.services_using_volume(&volume.name).is_empty()
+        {
+            let kind = EffectKind::LeftByReplicas { target: path.as_str().into() };
+            let effect = DataEffect::new(&service.name, &DataId::Volume(volume.name.clone()), kind);
+            effects.entry((service.id, path)).or_insert(effect);
+        }
+    }
+    effects.into_values().collect()
 }
 
 /// Returns a name without the id of a task, which a volume gets if its usual name is taken.

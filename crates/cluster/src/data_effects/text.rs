@@ -15,10 +15,10 @@ impl EffectKind {
             EffectKind::Deleted => "deleted",
             EffectKind::VolumeMoved { .. } => "volume-moved",
             EffectKind::VolumeCovers { .. } | EffectKind::MountCovers { .. } => "volume-covers",
-            EffectKind::OtherData { .. } => "other-data",
+            EffectKind::OtherData { .. } | EffectKind::EarlierData { .. } => "other-data",
             EffectKind::OtherTarget { .. } => "other-target",
             EffectKind::LeftBehind { .. } => "left-behind",
-            EffectKind::LeftOnNodes => "left-on-nodes",
+            EffectKind::LeftOnNodes | EffectKind::LeftByReplicas { .. } => "left-on-nodes",
             EffectKind::OtherNode { .. } => "other-node",
             EffectKind::OtherStack { .. } => "other-stack",
             EffectKind::BackupEnds => "backup-ends",
@@ -41,6 +41,8 @@ impl EffectKind {
             | EffectKind::OtherData { target, .. }
             | EffectKind::OtherTarget { target, .. }
             | EffectKind::LeftBehind { target }
+            | EffectKind::LeftByReplicas { target }
+            | EffectKind::EarlierData { target }
             | EffectKind::OtherNode { target, .. }
             | EffectKind::OtherStack { target, .. }
             | EffectKind::UnreadImage { target } => Some(target),
@@ -111,6 +113,14 @@ impl DataEffect {
                 "what its tasks have written to a VOLUME of their image stays behind on their nodes"
                     .to_owned()
             }
+            EffectKind::LeftByReplicas { .. } => format!(
+                "its tasks start without what earlier ones have left in {target}, such as {data}; to give each \
+                 slot its data, add {target} to the service's volumes"
+            ),
+            EffectKind::EarlierData { .. } => format!(
+                "it gets the older data of {data} in {target}, and not the files that it has there now; to start \
+                 with the image's files, delete that volume first"
+            ),
             EffectKind::OtherNode { node, .. } => {
                 let homes = state.find_data(&self.data).into_iter().flat_map(DataRecord::list_named_homes);
                 let homes = Vec::from_iter(homes.map(|(_, name)| &**name)).join(", ");

@@ -6,7 +6,7 @@ use crate::{
     access::{Action, Rights, find_volume_owner},
     ids::Timestamp,
     model::{
-        DataId, DataRecord, DataWriter, ImageParts, NoticeId, NoticeKind, PREVIEW_MARK, Slot,
+        DataId, DataRecord, DataWriter, ImageParts, NoticeId, NoticeKind, PREVIEW_MARK, Slot, Volume,
         expand::has_placeholder,
     },
     state::{State, VolumeUsers},
@@ -36,20 +36,44 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>, rights: &Rights) -> V
                 || state.find_data_path(&data).is_some_and(|path| paths.covers(Path::new(path)))
                 || (volume.is_none() && may_expand_to_its_path(state, writer))
         };
-        let is_disposable = || {
-            let service = state.service_named(&writer.service);
-            volume.is_some_and(|volume| volume.image_mount.is_some())
-                && service
-                    .is_some_and(|service| service.spec.template.container.is_disposable(&writer.target))
-        };
-        if is_data && goes_on && !is_disposable() && state.may_be_written(&data) && !is_mounted() {
+        if is_data && goes_on && state.may_be_written(&data) && !is_mounted() {
             let owner = volume.map_or(&*writer.service.stack, |volume| find_volume_owner(volume)).to_owned();
             let text = describe(state, &data, record, writer, rights);
             let id = NoticeId { kind: NoticeKind::LeftBehind, data };
             findings.push(Finding { id, owner, users: BTreeSet::new(), text });
         }
     }
+    findings.extend(state.volumes().filter_map(|volume| find_left_by_replica(state, users, volume)));
     findings
+}
+
+/// Finds what a replica has left at its image's `VOLUME`. That was no volume while it was written, so it has
+/// no writer, and only its name tells of its stack.
+fn find_left_by_replica(state: &State, users: &VolumeUsers<'_>, volume: &Volume) -> Option<Finding> {
+    if !volume.found || volume.removing || volume.data.find_last_writer().is_some() {
+        return None;
+    }
+    let name = &volume.name;
+    let (start, slot) = name.rsplit_once('-')?;
+    // A node adds the id of the task if the name is taken.
+    let slot: u32 = slot.split_once('.').map_or(slot, |(number, _)| number).parse().ok()?;
+    let (stack, _) = start.rmatch_indices('_').map(|(at, _)| start.split_at(at)).find(|(stack, rest)| {
+        rest.matches('_').count() > 1 && !stack.contains(PREVIEW_MARK) && state.stack(stack).is_some()
+    })?;
+    let node = &state.nodes_with_relevant_data(name).next()?.name;
+    // Superseded data is a problem.
+    if !users.list_services(name).is_empty() || state.find_superseding_volume(volume).is_some() {
+        return None;
+    }
+    Some(Finding {
+        id: NoticeId { kind: NoticeKind::LeftBehind, data: DataId::Volume(name.clone()) },
+        owner: find_volume_owner(volume).to_owned(),
+        users: state.services_of(stack).map(|service| service.name.clone()).collect(),
+        text: format!(
+            "volume {name} on {node} has data that no service mounts any more (a task of stack {stack} had it in \
+             slot {slot}); mount it again, unless it can go"
+        ),
+    })
 }
 
 fn describe(

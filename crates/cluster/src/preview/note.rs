@@ -53,9 +53,10 @@ impl Severity {
                 });
                 if is_update { Severity::Note } else { Severity::Warning }
             }
-            EffectKind::MoreTasks { .. } | EffectKind::UnreadImage { .. } | EffectKind::LeftOnNodes => {
-                Severity::Warning
-            }
+            EffectKind::MoreTasks { .. }
+            | EffectKind::UnreadImage { .. }
+            | EffectKind::LeftOnNodes
+            | EffectKind::LeftByReplicas { .. } => Severity::Warning,
             _ => Severity::Danger,
         }
     }

@@ -341,6 +341,32 @@ fn the_volume_of_an_image_is_lost_unseen_only_if_its_program_goes_on() {
 }
 
 #[test]
+fn a_path_that_is_no_longer_disposable_is_told_of_its_older_data() {
+    let mut world = start_with_image_volume();
+    let disposable = modify(replicated("db:1", 1), |spec| {
+        spec.template.container.disposable_paths.insert("/data".to_owned());
+    });
+    apply(&mut world, create_stack("shop", vec![("db", disposable.clone())]));
+    assert_eq!(predict(&world, vec![("db", disposable)]), NONE);
+    assert_eq!(predict(&world, vec![("db", replicated("db:1", 1))]), ["db other-data"]);
+}
+
+#[test]
+fn new_replicas_are_told_of_what_earlier_ones_have_left() {
+    let mut world = World::at_newest_level(1);
+    let node = world.node(0);
+    let held = ["shop_db_data-1", "shop_db_data-2"].map(str::to_owned).to_vec();
+    world.propose(Command::ReportVolumes { node, held: Some(held) }).unwrap();
+    let replicas = || vec![("db", replicated("db:1", 2))];
+    assert_eq!(predict(&world, replicas()), ["db left-on-nodes"]);
+    let mut advised = create_service("db:1", "shop_db_data-{{.Task.Slot}}");
+    advised.mode = Mode::Replicated { replicas: 2 };
+    assert_eq!(predict(&world, vec![("db", advised)]), NONE);
+    apply(&mut world, create_stack("shop", replicas()));
+    assert_eq!(predict(&world, replicas()), NONE);
+}
+
+#[test]
 fn two_services_that_swap_their_names_lose_their_data() {
     let mut world = start_with_image_volume();
     let (bare, named) = (|| replicated("db:1", 1), || create_service("db:1", VOLUME));

@@ -123,5 +123,20 @@ fn a_service_that_its_image_binds_to_a_node_is_a_notice() {
     let mut disposable = replicated("db:1", 1);
     disposable.template.container.disposable_paths.insert("/data".to_owned());
     apply(&mut world, "shop", "db", disposable);
-    assert!(list_ids(&world).is_empty(), "the file says that the data can go");
+    assert_eq!(list_ids(&world), ["left-behind:shop_db_data-1"], "it would come back without the key");
+}
+
+#[test]
+fn what_replicas_have_left_is_a_notice_while_their_stack_goes_on() {
+    let mut world = World::at_newest_level(1);
+    let held = ["shop_db_data-1", "shop_other-1"].map(str::to_owned).to_vec();
+    let node = world.node(0);
+    world.propose(Command::ReportVolumes { node, held: Some(held) }).unwrap();
+    assert!(list_ids(&world).is_empty());
+    for name in ["db", "renamed"] {
+        apply(&mut world, "shop", name, replicated("db:1", 2));
+        assert_eq!(list_visible(&world, &Rights::ADMIN, "shop"), ["left-behind:shop_db_data-1"]);
+    }
+    world.request(dismiss("left-behind:shop_db_data-1")).unwrap();
+    assert!(list_ids(&world).is_empty());
 }
