@@ -91,11 +91,18 @@ pub(super) fn remove_surplus_slots(
     let replacements = slots.iter().filter_map(|slot| replacement::find(context, slot));
     let mut gaps =
         replacements.filter(|open| open.prospect == Prospect::Awaited && !open.previous.is_wanted());
+    let can_bridge = |task: &Task| replacement::is_serving(context, task) && context.is_in_paced_drain(task);
+    let users = context.state.list_namespace_users(context.service);
     for slot in surplus {
-        if slot.wanted().any(|task| replacement::is_serving(context, task) && context.is_in_paced_drain(task))
+        if slot.wanted().any(|task| can_bridge(task))
             && let Some(gap) = gaps.next()
         {
             changes.reconcile_at(context.service.id, gap.next_check);
+            continue;
+        }
+        // The users of its namespaces may be serving on in that way.
+        let mut of_users = users.iter().flat_map(|user| context.state.slot_tasks(user.id, slot.slot));
+        if of_users.any(|task| can_bridge(task)) {
             continue;
         }
         for task in slot.tasks {
@@ -133,7 +140,7 @@ fn choose_slots(service: &Service, loads: &mut Loads<'_>) -> BTreeSet<Slot> {
     let identities = Identities::new(state, service, &surplus);
     let (numbered, others): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|replica| identities.includes(replica.slot));
-    let mut kept = keep_by_number(&identities, numbered, wanted);
+    let mut kept = keep_by_number(&identities, numbered, wanted, |slot| was_drained(state, service, slot));
     for replica in &kept {
         loads.keep(replica);
     }
@@ -193,11 +200,7 @@ fn rate_task<'a>(service: &Service, loads: &mut Loads<'a>, task: &'a Task) -> Re
     });
     let is_misplaced =
         check_placement_rules(Candidate { template, service: service.id, slot }, node).is_err();
-    let is_arriving = || {
-        let previous =
-            state.slot_tasks(service.id, slot).filter(|other| other.status.running.is_some()).last();
-        previous.is_some_and(|previous| previous.stop_reason == Some(StopReason::NodeDrained))
-    };
+    let is_arriving = || was_drained(state, service, slot);
     let condition = if task.status.state < TaskState::Running && node.is_schedulable() && is_arriving() {
         Condition::Arriving
     } else if task.status.state != TaskState::Running || task.status.paused {
@@ -214,11 +217,18 @@ fn rate_task<'a>(service: &Service, loads: &mut Loads<'a>, task: &'a Task) -> Re
     Replica { slot, condition, placed: Some((task, &**node)) }
 }
 
+/// Returns whether a drain has stopped the last task that ran in a slot.
+fn was_drained(state: &State, service: &Service, slot: Slot) -> bool {
+    let previous = state.slot_tasks(service.id, slot).filter(|other| other.status.running.is_some()).last();
+    previous.is_some_and(|previous| previous.stop_reason == Some(StopReason::NodeDrained))
+}
+
 /// Returns up to `count` of the `replicas`: first those with data, and then those with the lowest numbers.
 fn keep_by_number<'a>(
     identities: &Identities,
     mut replicas: Vec<Replica<'a>>,
     count: usize,
+    is_moving: impl Fn(Slot) -> bool,
 ) -> Vec<Replica<'a>> {
     replicas.sort_by_key(|replica| (!identities.has_data(replica.slot), replica.slot));
     let others = replicas.split_off(count.min(replicas.len()));
@@ -226,9 +236,12 @@ fn keep_by_number<'a>(
     let serves = |replica: &Replica<'_>| {
         replica.condition >= Condition::Drained && replica.condition != Condition::Arriving
     };
+    // A replica that has yet to move is no substitute for one that is on its way.
+    let has_moving = replicas.iter().any(|replica| is_moving(replica.slot));
+    let lasts = |replica: &Replica<'_>| !has_moving || replica.condition != Condition::Drained;
     if identities.are_only_numbers()
         && !replicas.iter().any(serves)
-        && let Some(serving) = others.into_iter().find(serves)
+        && let Some(serving) = others.into_iter().find(|other| serves(other) && lasts(other))
         && let Some(last) = replicas.last_mut()
     {
         *last = serving;

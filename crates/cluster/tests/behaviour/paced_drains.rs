@@ -360,6 +360,22 @@ fn scaling_down_in_a_drain_keeps_the_starting_successor_and_a_serving_replica() 
 }
 
 #[test]
+fn scaling_down_in_a_drain_keeps_a_serving_pair_that_shares_namespaces() {
+    for rounds in 1..10 {
+        let mut world = start(2, 1, pair_with_web(replicated("vpn:1", 2)));
+        drain(&mut world, 0);
+        for _ in 0..rounds {
+            world.run_round();
+        }
+        let replicas = ["shop/vpn", WEB].map(|name| (name.parse().unwrap(), 1)).into();
+        world.request(Command::ScaleServices { replicas }).unwrap();
+        assert_eq!(find_fewest_in_a_minute(&mut world), 1, "after {rounds} rounds");
+        assert_eq!((world.running("shop/vpn").len(), count_on(&world, WEB, 1)), (1, 1));
+        assert!(follow(&world).is_done());
+    }
+}
+
+#[test]
 fn the_plan_names_the_services_that_have_no_replica_for_a_moment() {
     let services = vec![
         ("all", modify(replicated("all:1", 2), |spec| spec.update.parallelism = 0)),
