@@ -11,14 +11,11 @@ use crate::{
 use wharf_cluster::{
     ids::{TaskId, Timestamp, to_millis},
     model::{Availability, Mode, Node, NodeState, Service, TaskState},
-    orchestrator::follow_drain,
+    orchestrator::{STOP_OVERHEAD, follow_drain},
     state::State,
 };
 use wharf_proto::v1::{DrainProgress, GetDrainRequest, StrandedService};
 
-/// Time that the stop of a task takes besides its grace period: other nodes withdraw it, its connections end,
-/// and its agent reports the end.
-const STOP_OVERHEAD: Duration = Duration::from_secs(3);
 /// Time within which the leader creates the successors of the tasks of a lost node.
 const REPLACEMENT_TIME: Duration = Duration::from_secs(1);
 

@@ -80,6 +80,28 @@ impl Drain<'_> {
         confirm(&format!("Drain {node}, and leave these tasks down?"), /* yes */ false).await
     }
 
+    /// Returns a line for each service that has no replica for a moment only because the timeout is short.
+    /// Errors are left to the request for the drain.
+    pub(crate) async fn describe_hurried_outages(&self) -> Vec<String> {
+        if self.at_once || !self.limit.is_too_short(self.client, self.node).await.unwrap_or(false) {
+            return Vec::new();
+        }
+        let paced = self.request_plan(self.volumes).await.unwrap_or_default().outages;
+        let at_once = Drain { at_once: true, ..*self };
+        let outages = at_once.request_plan(self.volumes).await.unwrap_or_default().outages;
+        let is_known =
+            |service: &str| paced.iter().any(|known| known.service == service && !known.is_conditional);
+        let further = outages.into_iter().filter(|outage| !is_known(&outage.service));
+        let describe = |outage: PlannedOutage| {
+            self.describe_outage(&PlannedOutage {
+                reason: "the timeout is so short that all tasks go at once".to_owned(),
+                setting: "a longer --timeout, or none".to_owned(),
+                ..outage
+            })
+        };
+        further.map(describe).collect()
+    }
+
     /// Prints the plan, makes its moves, and checks that the drain would strand no task. The caller then
     /// drains the node. Returns the same as [`Drain::move_volumes`].
     ///

@@ -9,10 +9,12 @@ use crate::{
     client::{Client, list_request},
     failure::Result,
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
+use wharf_client::rollout::is_final;
+use wharf_cluster::orchestrator::STOP_OVERHEAD;
 use wharf_proto::v1::{
-    DrainProgress, GetDrainRequest, GetRequest, InterruptedService, Kind, Service, StrandedService,
+    DrainProgress, GetDrainRequest, GetRequest, InterruptedService, Kind, Service, StrandedService, Task,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,6 +34,24 @@ impl WaitLimit {
     /// Returns whether an explicit timeout ends within `margin`.
     fn ends_within(self, margin: Duration, elapsed: Duration) -> bool {
         self.is_given && elapsed.saturating_add(margin).saturating_add(CLOSING_TIME) >= self.time
+    }
+
+    /// Returns whether the timeout is so short that the drain of a node has to hurry from its start.
+    pub(super) async fn is_too_short(self, client: &Client, node: &str) -> Result<bool> {
+        if !self.is_given {
+            return Ok(false);
+        }
+        let request = GetRequest { node: node.to_owned(), ..list_request(Kind::Task) };
+        let tasks: Vec<Task> = client.list(&request).await?;
+        let live = BTreeSet::from_iter(tasks.iter().filter(|task| !is_final(task)).map(|task| &task.service));
+        let services: Vec<Service> = client.list(&list_request(Kind::Service)).await?;
+        let leaving = services.iter().filter(|service| live.contains(&service.name));
+        let containers =
+            leaving.filter_map(|service| service.spec.as_ref()?.template.as_ref()?.container.as_ref());
+        // Standalone containers, which have a `lifecycle`, stay.
+        let stopped = containers.filter(|container| container.lifecycle.is_none());
+        let grace = stopped.map(|container| Duration::from_millis(container.stop_grace_period)).max();
+        Ok(grace.is_some_and(|grace| self.ends_within(grace.saturating_add(STOP_OVERHEAD), Duration::ZERO)))
     }
 }
 

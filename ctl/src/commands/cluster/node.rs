@@ -11,7 +11,7 @@ use crate::{
     cli::NodeCommand,
     client::{Client, into_nodes, list_request, request_id},
     failure::{Failure, Result},
-    output::{advise_wharf, print_line},
+    output::{advise_wharf, print_line, print_sentence},
     watch::{Update, Watch},
 };
 use futures::{StreamExt, future::try_join};
@@ -53,7 +53,12 @@ pub(crate) async fn run(client: &Client, command: NodeCommand, limit: WaitLimit)
         }
         NodeCommand::Drain { node, detach, at_once, live, volumes, dry_run, yes } => {
             let drain = Drain { client, node: &node, live, volumes, at_once, limit };
-            if dry_run { drain.print_plan().await } else { drain_node(&drain, detach, yes).await }
+            if !dry_run {
+                return drain_node(&drain, detach, yes).await;
+            }
+            drain.print_plan().await?;
+            let hurried = if detach { Vec::new() } else { drain.describe_hurried_outages().await };
+            hurried.iter().try_for_each(|line| print_sentence(line))
         }
         NodeCommand::Down { nodes, yes } => {
             confirm(
@@ -129,6 +134,11 @@ pub(crate) async fn evacuate(
     prints_impact: bool,
 ) -> Result<Vec<StrandedService>> {
     let Drain { client, node, at_once, limit, .. } = *drain;
+    if !detach {
+        for line in drain.describe_hurried_outages().await {
+            eprintln!("{line}");
+        }
+    }
     let paced_drain = PacedDrain::begin(client, node, limit);
     report_jobs(client, node).await;
     // The public DNS records that lead to the node must be read now, because the drain removes them.
