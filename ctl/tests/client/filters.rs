@@ -92,6 +92,10 @@ fn a_filter_that_cannot_select_says_so() {
     assert_eq!(outcome.expect_success(), "shop_back\nshop_front\n");
     let outcome = cluster.run(&["get", "tasks", "--state", "runing"]);
     assert!(outcome.err.contains("the states in this list are: failed, running, unknown"), "{}", outcome.err);
+    let outcome = cluster.run(&["get", "nodes", "-l", "zone=north,disk=ssd"]);
+    assert!(outcome.err.contains("to require several labels, repeat -l"), "{}", outcome.err);
+    let outcome = cluster.run(&["get", "events", "--node", "a1"]);
+    assert!(outcome.err.contains("not those of its tasks"), "{}", outcome.err);
     cluster.run(&["get", "nodes", "-l", "zone!=north"]).expect_failure(2, &["no other operators"]);
 }
 

@@ -39,7 +39,10 @@ use wharf_cluster::{
     keywords::Keyword,
     model::{ExecutionState, NodeState, RestartCondition, RolloutState, TaskState},
 };
-use wharf_proto::v1::{Rollout, Service, Task};
+use wharf_proto::{
+    display::task_state,
+    v1::{Rollout, Service, Task},
+};
 
 /// Status of a service that is being changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -272,7 +275,7 @@ pub(super) fn is_worth_a_warning(service: &Service, task: &Task) -> bool {
 pub(super) fn describe_state(task: &Task) -> String {
     match task.state() {
         Some(TaskState::Failed | TaskState::Rejected) => task.state.clone(),
-        _ => format!("is {}", task.state),
+        _ => format!("is {}", task_state(task)),
     }
 }
 

@@ -170,10 +170,18 @@ impl Filters {
             && (!self.has_states() || self.list_states(object, related).iter().any(is_wanted))
     }
 
-    /// Keeps the selected objects. If `--state` leaves none, says which states there are, because the word
-    /// may be mistyped.
+    /// Keeps the selected objects. Notes explain filters that may be mistaken: if `--state` leaves none, they
+    /// say which states there are.
     pub(super) fn retain(&self, objects: &mut Vec<Object>, related: &Related) {
         objects.retain(|object| self.selects_in_any_state(object, related));
+        let has_comma =
+            |label: &LabelFilter| label.value.iter().chain([&label.key]).any(|text| text.contains(','));
+        if objects.is_empty() && self.labels.iter().any(has_comma) {
+            eprintln!("note: a comma is a part of the label; to require several labels, repeat -l");
+        }
+        if self.request.kind() == Kind::Event && self.node.is_some() {
+            eprintln!("note: --node selects the events of the node itself, and not those of its tasks");
+        }
         if !self.has_states() {
             return;
         }

@@ -4,7 +4,7 @@ use super::filters::{Filters, Related};
 use crate::{
     cli::Format,
     client::Client,
-    failure::Result,
+    failure::{NOT_FOUND, Result},
     output::ObjectPrinter,
     watch::{Update, Watch},
 };
@@ -51,7 +51,11 @@ pub(super) async fn watch(
     let mut batches = pin!(updates.ready_chunks(MAX_BATCH));
     loop {
         let batch = timeout(RELATED_INTERVAL, batches.next()).await.ok().flatten().unwrap_or_default();
-        list.related = filters.read_related(client).await?;
+        list.related = match filters.read_related(client).await {
+            // The service or node that a filter names has been removed, so nothing is related to it.
+            Err(failure) if failure.exit_code == NOT_FOUND => Related::default(),
+            related => related?,
+        };
         for update in batch {
             list.apply(update?)?;
         }
