@@ -137,6 +137,12 @@ fn tasks_and_backups_wait_for_their_disk_or_for_a_user() {
     cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("other.yaml", &other)]);
     wait_for_missing(&cluster, 3);
     cluster.run_line("down other --yes");
+    wait_for_missing(&cluster, 2);
+    // Nor does another path on the same disk.
+    let other = other.replace(&media, &cluster.path("mnt/media/2027"));
+    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &cluster.write_file("other.yaml", &other)]);
+    wait_for_missing(&cluster, 3);
+    cluster.run_line("down other --yes");
     disk.mount();
     expect_rows(&cluster);
     wait_for_missing(&cluster, 0);

@@ -136,6 +136,9 @@ impl Worker {
             if let Some(number) = acceptance {
                 memory.accept(number);
             }
+            if memory.is_blank() && !is_standalone && precision == Precision::Exact {
+                memory.sighting = worker.data_memory.infer_sighting(&path);
+            }
             let visitor = if is_standalone {
                 Visitor::Container(service)
             } else {

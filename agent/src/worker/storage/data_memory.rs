@@ -89,6 +89,14 @@ impl DataMemory {
         }
     }
 
+    /// Returns what the memories of other paths say about a new one. Blocks, but looks at no path.
+    pub(super) fn infer_sighting(&self, path: &Path) -> Option<Sighting> {
+        let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let inferred = files.filter_map(|file| read_file(&file.path()).infer_sighting(path));
+        // The innermost disk has the path.
+        inferred.max_by(|first, second| first.mount_point.cmp(&second.mount_point))
+    }
+
     fn find_turn(&self, id: &DataId) -> Arc<Turn> {
         let mut turns = self.turns.lock();
         turns.retain(|_, turn| turn.strong_count() > 0);

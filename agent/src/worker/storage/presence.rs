@@ -12,7 +12,7 @@
 //! A disk that a user has given up may come back. It then hides what was written since, which is missing too.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -185,6 +185,22 @@ impl Memory {
         self.acceptances.push(number);
         self.replace_data(/* sighting */ None);
         self.is_saved = false;
+    }
+
+    /// Returns whether the node knows nothing of the path.
+    pub(super) fn is_blank(&self) -> bool {
+        self.sighting.is_none() && self.services.is_empty() && self.acceptances.is_empty()
+    }
+
+    /// Returns what this memory says about a path that is new to the node: that it is on the same disk. An
+    /// edit of a mount would otherwise end the wait for that disk. Unrelated paths are free, because the disk
+    /// may be gone for good.
+    pub(super) fn infer_sighting(&self, new: &Path) -> Option<Sighting> {
+        let seen = self.sighting.as_ref().filter(|seen| seen.has_files && seen.scratch.is_none())?;
+        let is_related = self.is_missed || self.path.starts_with(new) || new.starts_with(&self.path);
+        let is_on_disk = seen.mount_point.parent().is_some() && new.starts_with(&seen.mount_point);
+        let mount_point = (is_related && is_on_disk).then(|| seen.mount_point.clone())?;
+        Some(Sighting { mount_point, since: seen.since, ..Sighting::default() })
     }
 
     /// Takes other files for the data, because a user wants that.
@@ -368,6 +384,25 @@ mod tests {
         let mut memory = remember(look("/mnt", 5, None));
         assert!(check(&mut memory, look("/", 7, None), &task("1", &[])).is_some());
         assert_eq!(check(&mut memory, look_at_nothing("/mnt"), &task("1", &[])), None);
+    }
+
+    #[test]
+    fn a_new_path_needs_the_disk_of_a_related_one() {
+        let mut known = Memory { path: "/mnt/db".into(), ..remember(look("/mnt", 5, Some(1))) };
+        let infer = |known: &Memory, path: &str| Memory {
+            sighting: known.infer_sighting(Path::new(path)),
+            ..Memory::default()
+        };
+        let waits =
+            |known: &Memory, path| check(&mut infer(known, path), look("/", 7, None), &task("2", &[]));
+        for path in ["/mnt", "/mnt/db/17"] {
+            assert_eq!(waits(&known, path), Some(Loss::Unmounted("/mnt".into())), "{path}");
+            assert_eq!(check(&mut infer(&known, path), look_at_nothing("/mnt"), &task("2", &[])), None);
+        }
+        assert_eq!(waits(&known, "/mnt/other"), None);
+        known.is_missed = true;
+        assert!(waits(&known, "/mnt/other").is_some());
+        assert_eq!((waits(&known, "/"), waits(&known, "/srv")), (None, None));
     }
 
     #[test]
