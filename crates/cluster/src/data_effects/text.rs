@@ -135,7 +135,7 @@ impl DataEffect {
             }
             EffectKind::OtherStack { is_in_use: false, .. } => format!(
                 "it starts without the data in {target} that stays behind in {data}, which belongs to another \
-                 stack name; to keep the data, apply the project under that name, or {} there",
+                 stack name; if that was this project, apply it under that name, or {} there",
                 self.advise_mount(state)
             ),
             EffectKind::BackupEnds => format!(
