@@ -165,6 +165,9 @@ impl Budget {
 
 /// Returns how many more serving tasks of a service the scheduler may stop to make room for their successors.
 pub(crate) fn count_stoppable_tasks(state: &State, service: &Service) -> usize {
+    if state.is_swapping_data(service) {
+        return usize::MAX;
+    }
     let limits = Limits::default();
     let budget = Budget::new(&Context::new(state, service, state.now(), &limits));
     let own = service.parallelism().saturating_sub(budget.for_updates.down.len());

@@ -35,6 +35,8 @@ pub(super) struct Context<'a> {
     pub(super) lacks_matching_node: bool,
     /// Found when the first slot needs it, because that plans a rollback.
     last_good: OnceCell<Option<LastGood>>,
+    /// Found once for all slots, because that visits every prepared task.
+    is_swapping_data: OnceCell<bool>,
 }
 
 /// Slot with its tasks, oldest first, including ended ones.
@@ -72,6 +74,7 @@ impl<'a> Context<'a> {
             limits,
             lacks_matching_node: lacks_matching_node(state, service),
             last_good: OnceCell::new(),
+            is_swapping_data: OnceCell::new(),
         }
     }
 
@@ -94,6 +97,11 @@ impl<'a> Context<'a> {
     /// last good version.
     pub(super) fn find_good_version(&self, slot: Slot) -> Option<u64> {
         self.last_good.get_or_init(|| LastGood::find(self)).as_ref()?.find_version_for(self, slot)
+    }
+
+    /// Returns whether the service and others wait for each other's data, so that it cannot go slot by slot.
+    pub(super) fn is_swapping_data(&self) -> bool {
+        *self.is_swapping_data.get_or_init(|| self.state.is_swapping_data(self.service))
     }
 
     /// Returns whether a task has lost its node, or is about to.

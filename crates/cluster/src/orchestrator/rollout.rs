@@ -168,7 +168,7 @@ fn start_outdated_slots(
 ) {
     let stop_together =
         outdated.iter().any(|outdated| outdated.slot.wanted().any(|task| must_stop_together(context, task)))
-            || (!outdated.is_empty() && context.state.is_swapping_data(context.service));
+            || (!outdated.is_empty() && context.is_swapping_data());
     let parallelism = if stop_together { usize::MAX } else { context.service.parallelism() };
     let free = parallelism.saturating_sub(slots_in_progress.len());
     if free == 0 || outdated.is_empty() {
@@ -249,7 +249,7 @@ pub(super) fn stop_replaced_tasks(
         if can_take_over(context, new, old)
             && (must_stop_together(context, old)
                 || budget::take_to_stop(context, old, Some(&**new), Change::Update, changes)
-                || context.state.is_swapping_data(context.service))
+                || context.is_swapping_data())
         {
             changes.set_desired(old, DesiredState::Shutdown);
         }

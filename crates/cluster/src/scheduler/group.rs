@@ -417,7 +417,7 @@ impl<'a> Group<'a> {
         let left = stoppable.get_or_insert_with(|| count_stoppable_tasks(self.state, self.service));
         let may_stop = *left > 0;
         *left = left.saturating_sub(1);
-        may_stop || self.state.is_swapping_data(self.service)
+        may_stop
     }
 
     /// Returns whether `previous` may stop so that its successor `task` can use its resources. In this case,
