@@ -10,7 +10,8 @@ use wharf_cluster::{
     feasibility::{Candidate, check_eligibility, check_placement_rules, lacks_matching_node},
     ids::{NodeId, TaskId},
     model::{
-        KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task, TaskState,
+        DesiredState, KEPT_EXECUTIONS, Mode, NodeState, RestartCondition, RolloutState, Service, Slot, Task,
+        TaskState,
     },
     orchestrator::{Limits, Scope, reconcile},
     scheduler::schedule,
@@ -222,9 +223,18 @@ fn check_task(state: &State, service: &Service, task: &Task) -> CheckResult {
 }
 
 /// Returns whether a prepared task takes its data over from a service whose update cannot go on. It must not
-/// run beside that writer, and the writer must not stop without a successor.
+/// run beside that writer, and the writer must not stop without a successor. But an update that waits for the
+/// task's own service is no excuse, because the two would wait for each other.
 fn awaits_data(state: &State, task: &Task) -> bool {
-    task.is_wanted() && task.status.state == TaskState::Ready && state.find_held_writer(task).is_some()
+    if !task.is_wanted() || task.desired != DesiredState::Ready || task.status.state != TaskState::Ready {
+        return false;
+    }
+    let holder = state.find_held_writer(task).and_then(|writer| state.service(writer.service));
+    let (Some(holder), Some(own)) = (holder, state.service(task.service)) else { return false };
+    let is_mutual = holder.waits.contains(&holder.template_version)
+        && holder.name.stack == own.name.stack
+        && holder.spec.depends_on.contains_key(&*own.name.service);
+    holder.is_paused() || !is_mutual
 }
 
 /// Checks that a service has the tasks that its mode requires.
