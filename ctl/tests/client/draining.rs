@@ -1,8 +1,10 @@
 //! `wharf node drain`, if the cluster moves the tasks one by one.
 
-use crate::support::{Cluster, task};
+use crate::support::{Cluster, service, task};
 use tonic::Status;
-use wharf_proto::v1::{DrainProgress, StrandedService, object::Object};
+use wharf_proto::v1::{
+    ContainerSpec, DrainProgress, PlannedOutage, ServiceSpec, StrandedService, TaskTemplate, object::Object,
+};
 
 const DRAINED: &str = "a1 is drained; to let it run new tasks again: wharf node activate a1\n";
 
@@ -49,6 +51,26 @@ fn the_rest_goes_at_once_before_a_timeout_and_the_last_line_names_what_lacks() {
          a1 is drained, but shop/web lacks 2 tasks; to let it run new tasks again: wharf node activate a1\n"
     );
     assert_eq!(list_writes(&cluster), ["paced drain", "availability"]);
+}
+
+#[test]
+fn the_plan_names_the_outages_that_a_short_timeout_causes() {
+    let cluster = start_cluster(Vec::new());
+    let (mut web, mut replica) = (service("shop/web", 1, 1), task("shop/web.1", "t1", "running", ""));
+    let Some(Object::Service(found)) = &mut web.object else { panic!("the object is a service") };
+    let container = ContainerSpec { stop_grace_period: 10_000, ..ContainerSpec::default() };
+    let template = TaskTemplate { container: Some(container), ..TaskTemplate::default() };
+    found.spec = Some(ServiceSpec { template: Some(template), ..ServiceSpec::default() });
+    let Some(Object::Task(found)) = &mut replica.object else { panic!("the object is a task") };
+    "a1".clone_into(&mut found.node);
+    cluster.script.set_objects(vec![web, replica]);
+    let outage = PlannedOutage { service: "shop/web".to_owned(), ..PlannedOutage::default() };
+    cluster.script.outages_at_once.lock().unwrap().push(outage);
+    for (timeout, is_short) in [("10s", true), ("60s", false)] {
+        let plan = cluster.run(&["node", "drain", "a1", "--dry-run", "--timeout", timeout]).expect_success();
+        let line = "shop/web will have no replica for a moment: the timeout is so short";
+        assert_eq!(plan.contains(line), is_short, "{plan}");
+    }
 }
 
 #[test]

@@ -124,6 +124,26 @@ fn a_watch_says_what_enters_and_leaves_its_selection() {
 }
 
 #[test]
+fn a_watch_outlasts_the_service_that_it_selects_by() {
+    let cluster = start_cluster();
+    let query = ["get", "nodes", "--service", "shop/web", "-w", "-o", "json"];
+    let mut nodes = cluster.background(&query);
+    let mut read = || {
+        let record: serde_json::Value = serde_json::from_str(&nodes.read_line()).unwrap();
+        format!("{} {}", record["name"].as_str().unwrap(), record["removed"])
+    };
+    assert_eq!(read(), "a1 null");
+    let removing = edit(service("shop/web", 1, 1), |service: &mut Service| service.removing = true);
+    let others = list_objects().into_iter().filter(|object| object.name() != "shop/web");
+    cluster.script.set_objects(others.chain([removing]).collect());
+    assert_eq!(read(), "a1 true");
+    let late = cluster.run(&query);
+    assert!(late.err.ends_with("service shop/web is being removed\n"), "{late:?}");
+    cluster.script.set_objects(list_objects());
+    assert_eq!(read(), "a1 null");
+}
+
+#[test]
 fn the_wide_list_of_nodes_shows_what_is_reserved() {
     let cluster = Cluster::start(1);
     cluster.script.set_objects(vec![edit(node("a1", "ready"), |node: &mut Node| {

@@ -5,7 +5,7 @@
 use super::{filters::Filters, states, watch::watch};
 use crate::{
     cli::{Format, Get},
-    client::{Client, into_services},
+    client::{Client, into_services, list_request},
     failure::{Failure, Result},
     names::{self, ResolvedName},
     output,
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use wharf_cluster::model::RUN_STACK;
 use wharf_proto::{
     kinds::{CERTIFICATES, JOBS, ROUTES},
-    v1::{GetRequest, Kind, Object, Problem, object},
+    v1::{GetRequest, Kind, Object, Problem, Service, object},
 };
 
 /// Lists objects, and watches for changes with `--watch`.
@@ -22,6 +22,24 @@ use wharf_proto::{
 /// # Errors
 /// If the request fails, or a name is unknown.
 pub(crate) async fn get(client: &Client, args: Get) -> Result<()> {
+    match list_or_watch(client, args).await {
+        Err(failure) if failure.cause.missing_kind == "service" => {
+            Err(explain_removal(client, failure).await)
+        }
+        result => result,
+    }
+}
+
+/// Says so if a missing service is being removed: lists still show it, but its name selects nothing.
+async fn explain_removal(client: &Client, failure: Failure) -> Failure {
+    let services: Vec<Service> = client.list(&list_request(Kind::Service)).await.unwrap_or_default();
+    match services.iter().find(|service| service.removing && service.name == failure.cause.missing_name) {
+        Some(service) => Failure::not_found(format!("service {} is being removed", service.name)),
+        None => failure,
+    }
+}
+
+async fn list_or_watch(client: &Client, args: Get) -> Result<()> {
     let filters = Filters::resolve(client, &args).await?;
     if [&ROUTES, &CERTIFICATES].contains(&args.kind) {
         if !args.watch {

@@ -65,6 +65,8 @@ pub(crate) struct Script {
     /// Answers about a paced drain, of which the last one is repeated. Without any, the cluster cannot pace a
     /// drain.
     pub(crate) drain: Mutex<VecDeque<Result<v1::DrainProgress, Status>>>,
+    /// Outages in the plan of a drain at once. Without any, the cluster cannot plan a drain.
+    pub(crate) outages_at_once: Mutex<Vec<v1::PlannedOutage>>,
 }
 
 impl Script {
@@ -84,6 +86,7 @@ impl Script {
             usages: Mutex::default(),
             backup: Mutex::default(),
             drain: Mutex::default(),
+            outages_at_once: Mutex::default(),
         })
     }
 
@@ -369,8 +372,13 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("controllers of feature level 8 do not have this call"))
     }
 
-    async fn plan_drain(&self, _: Request<v1::PlanDrainRequest>) -> Reply<v1::PlanDrainResponse> {
-        Err(Status::unimplemented("controllers of feature level 5 do not have this call"))
+    async fn plan_drain(&self, request: Request<v1::PlanDrainRequest>) -> Reply<v1::PlanDrainResponse> {
+        let at_once = self.0.outages_at_once.lock().unwrap().clone();
+        if at_once.is_empty() {
+            return Err(Status::unimplemented("controllers of feature level 5 do not have this call"));
+        }
+        let outages = if request.into_inner().is_paced { Vec::new() } else { at_once };
+        Ok(Response::new(v1::PlanDrainResponse { outages, ..v1::PlanDrainResponse::default() }))
     }
 
     async fn plan_node_loss(&self, _: Request<v1::PlanNodeLossRequest>) -> Reply<v1::NodeLossPlan> {
@@ -463,6 +471,13 @@ impl ControlApi for FakeControl {
 
     async fn get(&self, request: Request<GetRequest>) -> Reply<GetResponse> {
         let request = request.into_inner();
+        let is_being_removed = |object: &Object| {
+            let Some(object::Object::Service(found)) = &object.object else { return false };
+            found.removing && found.name == request.service
+        };
+        if self.0.objects.borrow().iter().any(is_being_removed) {
+            return Err(wharf_proto::missing_error("service", &request.service));
+        }
         let found = select_objects(&self.0.objects.borrow(), &request);
         if found.is_empty() && !request.names.is_empty() {
             let kind = format!("{:?}", request.kind()).to_lowercase();
