@@ -42,7 +42,7 @@ use crate::{
 };
 use requests::{RequestedStack, SpecRequest};
 use wharf_cluster::{
-    access::{Action, check_build_permits},
+    access::{Action, check_build_permits, check_source_images},
     data_effects::add_node_effects,
     diff::Disclosure,
     intent::{choose_kept_images, list_data_images},
@@ -99,6 +99,10 @@ pub async fn plan_stack(
     let change = Change::Stack(Box::new(spec.clone()));
     let omission = unmentioned::find_omission(state, &spec, &project.last_apply);
     let mut plan = create_plan(requester, images, state, change, omission).await?;
+    // Nobody reads the warnings of a source before it deploys.
+    if request.intent.as_ref().is_some_and(|intent| intent.commit.is_some()) {
+        check_source_images(state, &spec).map_err(refuse)?;
+    }
     project.add_to_plan(state, &mut plan);
     plan.notes.extend(notes);
     if let Some(intent) = &request.intent {

@@ -2,16 +2,19 @@
 //!
 //! Whoever moves a tag chooses the program of each service that resolves it later. A person sees that in a
 //! plan ([`describe_exposed_images`]). Where no admin sees a plan, the push is refused ([`find_follower`]).
+//! A user can remove the follower first, so a source checks what it deploys, too ([`check_source_images`]).
 
 use super::{
-    Action, ImageWrite, Privilege, Rights, Subject, check_image_write,
+    Action, ImageWrite, Privilege, Refusal, Rights, Subject, check_image_write,
     containers::{check_gains, list_reachable},
-    find_socket_rights, is_permitted,
+    find_socket_rights,
+    images::may_push_without_permit,
+    is_permitted,
     privileges::list_container_privileges,
 };
 use crate::{
     image_updates::list_updated_services,
-    model::{AccessKind, AccessValue, ContainerSpec, Service, ServiceName, mounts_socket},
+    model::{AccessKind, AccessValue, ContainerSpec, Service, ServiceName, StackSpec, mounts_socket},
     state::State,
 };
 use std::collections::BTreeSet;
@@ -69,7 +72,12 @@ fn is_resolved_by_source(state: &State, service: &Service, images: &[&str]) -> b
     let Some(source) = state.find_source_of(stack) else { return false };
     let is_built = |image: &str| {
         let mut specs = state.services_of(stack).map(|other| &other.spec);
-        specs.any(|spec| spec.rollback_hints.is_built && spec.template.container.image == image)
+        // Any user can set that hint on a further service.
+        specs.any(|spec| {
+            spec.rollback_hints.is_built
+                && spec.template.container.image == image
+                && !gives_root(state, &spec.author.to_rights(), service)
+        })
     };
     images.iter().any(|image| !is_built(image))
         && !gives_root(state, &source.find_rights(state, stack), service)
@@ -114,28 +122,83 @@ fn list_gains(state: &State, rights: &Rights, stack: &str, container: &Container
     gains
 }
 
+/// Returns the images that begin to run with settings that can give root.
+fn list_new_root_images<'a>(state: &State, name: &ServiceName, container: &'a ContainerSpec) -> Vec<&'a str> {
+    let list_settings = |container: &ContainerSpec| {
+        BTreeSet::from_iter(list_gains(state, &Rights::default(), &name.stack, container))
+    };
+    let settings = list_settings(container);
+    if settings.is_empty() {
+        return Vec::new();
+    }
+    let mut images = BTreeSet::from_iter(container.list_images());
+    let known = state.service_named(name).map(|service| &service.spec.template.container);
+    // A user may have deployed the image without these settings.
+    let approved = known.filter(|known| settings.is_subset(&list_settings(known)));
+    for image in approved.into_iter().flat_map(ContainerSpec::list_images) {
+        images.remove(image);
+    }
+    Vec::from_iter(images)
+}
+
+/// Returns the settings of a container that give root to one of the users that `may_push` selects.
+fn describe_gains(
+    state: &State,
+    stack: &str,
+    container: &ContainerSpec,
+    may_push: &dyn Fn(&Rights) -> bool,
+) -> Option<String> {
+    state.access_records(AccessKind::Account).find_map(|record| {
+        let AccessValue::Account(account) = &record.value else { return None };
+        let rights = Rights::of_account(state, account);
+        let gains = list_gains(state, &rights, stack, container);
+        (!gains.is_empty() && may_push(&rights)).then(|| gains.join(", "))
+    })
+}
+
+fn strip_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(tag, _)| tag)
+}
+
 /// Returns a warning for each image that is new in a service's container, if a user may push it and would
 /// gain root by that.
 #[must_use]
 pub fn describe_exposed_images(state: &State, name: &ServiceName, container: &ContainerSpec) -> Vec<String> {
-    let known = state.service_named(name).map(|service| &service.spec.template.container);
-    let mut new_images = BTreeSet::from_iter(container.list_images());
-    for image in known.into_iter().flat_map(ContainerSpec::list_images) {
-        new_images.remove(image);
-    }
-    let describe = |image: &str| {
-        let tag = image.split_once('@').map_or(image, |(tag, _)| tag);
-        state.access_records(AccessKind::Account).find_map(|record| {
-            let AccessValue::Account(account) = &record.value else { return None };
-            let rights = Rights::of_account(state, account);
-            let gains = list_gains(state, &rights, &name.stack, container).join(", ");
-            (!gains.is_empty() && check_image_write(state, &rights, ImageWrite::Push(tag)).is_ok()).then(|| {
-                format!(
-                    "it runs a new image of {tag} with {gains}, and users without these rights may push that \
-                     tag; make sure that you trust this build"
-                )
-            })
-        })
+    let describe = |tag: &str| {
+        let may_push = |rights: &Rights| check_image_write(state, rights, ImageWrite::Push(tag)).is_ok();
+        let gains = describe_gains(state, &name.stack, container, &may_push)?;
+        Some(format!(
+            "it runs a new image of {tag} with {gains}, and users without these rights may push that tag; make \
+             sure that you trust this build"
+        ))
     };
-    new_images.into_iter().filter_map(describe).collect()
+    list_new_root_images(state, name, container).into_iter().map(strip_digest).filter_map(describe).collect()
+}
+
+/// Checks that the commit of a source gives root to no image that a user could push without a permit. A
+/// preview has only the permits of its stack, which are meant for whoever chooses its program.
+///
+/// # Errors
+/// When it does.
+pub fn check_source_images(state: &State, stack: &StackSpec) -> Result<(), Refusal> {
+    if state.find_source_of_preview(&stack.name).is_some() {
+        return Ok(());
+    }
+    let built = stack.services.values().filter(|spec| spec.rollback_hints.is_built);
+    let built = BTreeSet::from_iter(built.map(|spec| spec.template.container.image.as_str()));
+    for (name, spec) in &stack.services {
+        let (name, container) = (ServiceName::new(&stack.name, name), &spec.template.container);
+        let images = list_new_root_images(state, &name, container).into_iter();
+        for tag in images.filter(|image| !built.contains(image)).map(strip_digest) {
+            let may_push = |rights: &Rights| may_push_without_permit(state, rights, tag);
+            if let Some(gains) = describe_gains(state, &stack.name, container, &may_push) {
+                return Err(Refusal::new(format!(
+                    "service {name} would run {tag} with {gains}, and users without these rights may have pushed \
+                     that tag; an admin has to apply the file once, or give them the permit push for its \
+                     repository"
+                )));
+            }
+        }
+    }
+    Ok(())
 }

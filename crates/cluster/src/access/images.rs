@@ -204,6 +204,14 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
+/// Returns whether a user's roles alone let an image into the cluster's registry under this name.
+pub(super) fn may_push_without_permit(state: &State, rights: &Rights, image: &str) -> bool {
+    let (host, repository) = split_name(image);
+    is_own_registry(state, host)
+        && check_repository(state, rights, repository).is_ok()
+        && check_permit(state, rights, repository).is_err()
+}
+
 /// Checks that a new image in the user's own repository would not run with more rights than the user has.
 fn check_followers(state: &State, rights: &Rights, repository: &str) -> Result<(), Refusal> {
     let is_written = |image: &str| {

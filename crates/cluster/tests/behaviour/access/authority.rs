@@ -9,8 +9,8 @@ use crate::world::{World, spec::volume_mount};
 use std::sync::Arc;
 use wharf_cluster::{
     access::{
-        ImageWrite, Privilege, check_authorship, check_image_write, describe_exposed_images,
-        hide_foreign_names,
+        ImageWrite, Privilege, check_authorship, check_image_write, check_source_images,
+        describe_exposed_images, hide_foreign_names,
     },
     backup::check_scheduled_path,
     command::{Command, SourceChange},
@@ -215,6 +215,39 @@ fn a_user_moves_no_tag_that_an_admins_source_runs_as_root() {
         world.propose(Command::from(SourceChange::Set { source })).unwrap();
         assert_eq!(refuse_push(&world).is_empty(), may_push, "{privileged} {is_built}");
     }
+}
+
+#[test]
+fn a_user_cannot_get_around_the_guard_of_an_admins_source() {
+    let mut world = create_world_with_registry();
+    add_user(&mut world, "ann", USER, &[]);
+    let source = Box::new(Source { name: "shop".into(), ..Source::default() });
+    world.propose(Command::from(SourceChange::Set { source })).unwrap();
+    let mut stack = create_stack("shop", create_pinned(true));
+    let mut decoy = create_pinned(false);
+    decoy.rollback_hints.is_built = true;
+    decoy.author = Author::of_writer(&world.state, &parse_rights(USER));
+    stack.services.insert("decoy".to_owned(), decoy);
+    world.request(apply(stack)).unwrap();
+    assert!(refuse_push(&world).contains("through its Git source"));
+    let mut commit = create_stack("shop", create_pinned(true));
+    "r.test/shop/web:1@sha256:b"
+        .clone_into(&mut commit.services.get_mut("web").unwrap().template.container.image);
+    assert_eq!(check_source_images(&world.state, &commit), Ok(()));
+
+    // The user takes the privileges away, pushes, and deploys that image.
+    let mut harmless = commit.clone();
+    harmless.services.get_mut("web").unwrap().template.container.hooks.pre_start.clear();
+    world.request(apply(harmless)).unwrap();
+    world.run_for(60_000);
+    assert_eq!(refuse_push(&world), "");
+    let refusal = check_source_images(&world.state, &commit).unwrap_err().0;
+    assert!(refusal.starts_with("service shop/web would run r.test/shop/web:1 with privileged"), "{refusal}");
+    let mut built = commit.clone();
+    built.services.get_mut("web").unwrap().rollback_hints.is_built = true;
+    assert_eq!(check_source_images(&world.state, &built), Ok(()));
+    permit(&mut world, "shop", &["push:shop/web"]);
+    assert_eq!(check_source_images(&world.state, &commit), Ok(()));
 }
 
 #[test]
