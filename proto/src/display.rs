@@ -269,7 +269,8 @@ pub fn describe_origin(releases: &[Release], release: &Release) -> String {
 
 /// Says that a rollback leaves a service as it is, and why.
 pub fn describe_kept(kept: &KeptService) -> String {
-    format!("{} stays, because {}", kept.name, kept.reason)
+    let fate = if kept.fate.is_empty() { "stays" } else { kept.fate.as_str() };
+    format!("{} {fate}, because {}", kept.name, kept.reason)
 }
 
 /// Settings that have their own lines in the description of a service, so `list_further_settings` omits them.

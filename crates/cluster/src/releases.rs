@@ -5,13 +5,14 @@
 //! * `plan`: the one function that plans a rollback; `targets`: what each service returns to, or why it stays
 //! * `failures`: whether a failure is rolled back; `undo`: the requests of users
 //! * `builds`: images that were rolled back
-//! * `data_risks`: the check of a finished plan; `limits`: who then stays
+//! * `data_risks`: the check of a finished plan; `limits`: who then stays; `kept`: the words for that
 //! * `protections`: backups and standbys that return
 //! * `left_failures`: rollbacks that leave the failed service as it is
 
 mod builds;
 mod data_risks;
 mod failures;
+mod kept;
 mod left_failures;
 mod limits;
 mod plan;
@@ -24,6 +25,7 @@ pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list
 pub use data_risks::{DataRisk, RiskKind, find_undo_risk, returns_in_any_case};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{RollbackObstacle, plan_automatic_rollback, plan_failure};
+pub use kept::{Kept, list_kept_by_plan, list_kept_by_release};
 pub use left_failures::find_left_failure;
 
 pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};

@@ -9,7 +9,10 @@ use wharf_cluster::{
         Commit, Progress, ReleaseOrigin, ReleaseOutcome, RolloutState, Service, Slot, Stack, TaskTemplate,
         Volume,
     },
-    releases::{RiskKind, find_undo_risk, plan_service_undo, plan_stack_undo, returns_in_any_case},
+    releases::{
+        Kept, RiskKind, find_undo_risk, list_kept_by_release, plan_service_undo, plan_stack_undo,
+        returns_in_any_case,
+    },
     state::{Candidate, State, check_placement_rules},
 };
 use wharf_proto::{
@@ -194,9 +197,11 @@ pub fn explain_rollback(problem: &mut Problem, state: &State, service: &Service)
     };
     let undone = Vec::from_iter(rollback.undoes.iter().map(u64::to_string));
     append_sentence(problem, &format!("Release {} was taken back.", undone.join(", ")));
-    for (name, reason) in rollback.kept.iter().take(MAX_NAMED_SERVICES) {
+    for Kept { name, fate, reason } in
+        list_kept_by_release(state, stack, rollback).into_iter().take(MAX_NAMED_SERVICES)
+    {
         // A full stop would be pasted with the command that may end the reason.
-        append_sentence(problem, &format!("{}/{name} stays, because {reason}", service.name.stack));
+        append_sentence(problem, &format!("{}/{name} {fate}, because {reason}", service.name.stack));
     }
 }
 

@@ -1,11 +1,9 @@
 //! Releases, as clients read them with their stack.
 
-use std::collections::BTreeMap;
-
 use wharf_cluster::{
     diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
     model::{self, ReleaseOutcome, ServiceChange},
-    releases::find_left_failure,
+    releases::{Kept, find_left_failure, list_kept_by_release},
     state::State,
 };
 use wharf_proto::{differences::disclose, v1};
@@ -65,7 +63,7 @@ pub(crate) fn convert_releases(
             objects: release.objects.iter().cloned().collect(),
             volumes: if with_differences { convert_volumes(stack, release) } else { Vec::new() },
             undoes: release.undoes.iter().copied().collect(),
-            kept: convert_kept(&stack.name, &release.kept),
+            kept: convert_kept(&stack.name, &list_kept_by_release(state, stack, release)),
             undone_by: successor.map_or(0, |later| later.number),
         }
     });
@@ -108,9 +106,13 @@ fn find_outcome(state: &State, stack: &model::Stack, release: &model::Release) -
 }
 
 /// Converts the services that a rollback of `stack` leaves as they are.
-pub(crate) fn convert_kept(stack: &str, kept: &BTreeMap<String, String>) -> Vec<v1::KeptService> {
+pub(crate) fn convert_kept(stack: &str, kept: &[Kept<'_>]) -> Vec<v1::KeptService> {
     kept.iter()
-        .map(|(name, reason)| v1::KeptService { name: format!("{stack}/{name}"), reason: reason.clone() })
+        .map(|kept| v1::KeptService {
+            name: format!("{stack}/{}", kept.name),
+            reason: kept.reason.to_owned(),
+            fate: kept.fate.to_owned(),
+        })
         .collect()
 }
 

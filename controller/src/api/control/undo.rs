@@ -19,8 +19,8 @@ use wharf_cluster::{
     handlers::check_command,
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
-        DataRisk, RiskKind, create_undo, find_undo_risk, plan_acceptance, plan_service_undo,
-        plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
+        DataRisk, RiskKind, create_undo, find_undo_risk, list_kept_by_plan, plan_acceptance,
+        plan_service_undo, plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
     },
     state::{Rejection, State},
 };
@@ -201,7 +201,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         plan: Some(plan),
         to,
         undoes: rollback.undoes.iter().copied().collect(),
-        kept: convert_kept(&rollback.spec.name, &rollback.kept),
+        kept: convert_kept(&rollback.spec.name, &list_kept_by_plan(&state, &rollback)),
         release,
         others,
         risks_converted_data: risk.is_some_and(|risk| needs_consent(&state, &risk)),

@@ -309,7 +309,11 @@ mod tests {
     fn a_rollback_names_what_stays() {
         let failed =
             Release { undone_by: 3, reason: "why".to_owned(), ..create_release(2, "rolled back", "failed") };
-        let kept = vec![KeptService { name: "shop/db".to_owned(), reason: "it has data".to_owned() }];
+        let kept = vec![KeptService {
+            name: "shop/db".to_owned(),
+            reason: "it has data".to_owned(),
+            fate: String::new(),
+        }];
         let text =
             describe_failure(Vec::new(), vec![failed, Release { kept, ..create_release(3, "good", "done") }]);
         assert_eq!(text.unwrap(), "release 2 is rolled back: why\n  shop/db stays, because it has data");

@@ -9,6 +9,7 @@
 
 use super::{
     data_risks::{find_unstarted_image, list_risks},
+    kept::{Kept, list_kept_by_plan},
     limits::{avoid_absences, avoid_risks},
     protections::restore_protections,
     targets::{Limits, Scope, Target, Targets},
@@ -267,8 +268,8 @@ fn restore_files(scope: Scope<'_>, files: &[FileUse], spec: &mut StackSpec) {
 pub(super) fn explain_no_change(scope: Scope<'_>, rollback: &Rollback) -> Option<String> {
     let present = scope.state.list_declared_specs(&scope.stack.name);
     let is_same = present == rollback.spec.services && scope.stack.volumes == rollback.spec.volumes;
-    is_same.then(|| match rollback.kept.iter().next() {
-        Some((name, reason)) => format!("{name} stays, because {reason}"),
+    is_same.then(|| match list_kept_by_plan(scope.state, rollback).first() {
+        Some(Kept { name, fate, reason }) => format!("{name} {fate}, because {reason}"),
         None => "its services are the same as before".to_owned(),
     })
 }

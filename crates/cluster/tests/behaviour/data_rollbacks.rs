@@ -16,7 +16,10 @@ use wharf_cluster::{
         BackupPolicy, Condition, DataFinding, FileKind, FileSpec, Mount, MountKind, Schedule, ServiceName,
         ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
     },
-    releases::{RiskKind, find_undo_risk, keep_base_images, plan_service_undo, plan_stack_undo},
+    releases::{
+        Kept, RiskKind, find_undo_risk, keep_base_images, list_kept_by_plan, list_kept_by_release,
+        plan_service_undo, plan_stack_undo,
+    },
 };
 
 const MINUTE: u64 = 60_000;
@@ -128,7 +131,16 @@ fn an_undo_behind_a_rename_and_an_upgrade_leaves_the_database_and_those_who_call
                 vec![(name, create_writer(image, source)), ("web", web), ("x", create_server(other))],
             );
         }
+        let list_fates = |kept: Vec<Kept<'_>>| Vec::from_iter(kept.into_iter().map(|kept| kept.fate));
+        let fates = ["does not come back", "stays", "returns only in part"];
+        let (_, planned) = plan_stack_undo(&world.state, "shop", Some(1)).unwrap();
+        assert_eq!(list_fates(list_kept_by_plan(&world.state, &planned)), fates);
         undo(&mut world, Some(1));
+        let stack = world.state.stack("shop").unwrap();
+        assert_eq!(
+            list_fates(list_kept_by_release(&world.state, stack, stack.releases.last().unwrap())),
+            fates
+        );
         assert_eq!(describe(&world), "postgres=pg:17 web=a:2 x=a:1", "{source}");
         assert_eq!(Vec::from_iter(list_kept(&world).into_keys()), ["db", "postgres", "web"]);
         assert!(list_kept(&world)["web"].starts_with("it can return only as far as release 2: "));
