@@ -72,6 +72,7 @@ pub(super) fn list_left_by_replicas(comparison: &Comparison<'_>) -> Vec<DataEffe
     for volume in after.list_volumes_with_prefix(&prefix).filter(|volume| volume.found && !volume.removing) {
         let Some((service, path, _)) = after.parse_image_volume_name(&volume.name) else { continue };
         if *service.name.stack == *comparison.stack
+            && !effects.contains_key(&(service.id, path.clone()))
             && comparison.before.service_named(&service.name).is_none()
             && after.find_image_volume_scope(service) == ImageVolumeScope::Node
             && service.spec.template.container.keeps_image_path(&path)
@@ -79,7 +80,7 @@ pub(super) fn list_left_by_replicas(comparison: &Comparison<'_>) -> Vec<DataEffe
         {
             let kind = EffectKind::LeftByReplicas { target: path.as_str().into() };
             let effect = DataEffect::new(&service.name, &DataId::Volume(volume.name.clone()), kind);
-            effects.entry((service.id, path)).or_insert(effect);
+            effects.insert((service.id, path), effect);
         }
     }
     effects.into_values().collect()

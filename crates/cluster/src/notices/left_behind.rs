@@ -68,7 +68,8 @@ fn find_left_by_replica(state: &State, users: &VolumeUsers<'_>, volume: &Volume)
     Some(Finding {
         id: NoticeId { kind: NoticeKind::LeftBehind, data: DataId::Volume(name.clone()) },
         owner: find_volume_owner(volume).to_owned(),
-        users: state.services_of(stack).map(|service| service.name.clone()).collect(),
+        // One service suffices to show the notice with its stack.
+        users: state.services_of(stack).take(1).map(|service| service.name.clone()).collect(),
         text: format!(
             "volume {name} on {node} has data that no service mounts any more (a task of stack {stack} had it in \
              slot {slot}); mount it again, unless it can go"
