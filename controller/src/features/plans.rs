@@ -174,6 +174,7 @@ async fn create_plan(
                 .map_err(convert_rejection)?
                 .ok_or_else(|| Status::cancelled("the caller of the plan has left"))?;
         let mut plan = convert_preview(state, &spec, &preview);
+        notes::add_opened_routes(state, &spec, &mut plan.changes);
         // Open ports matter more than the other notes.
         plan.notes.splice(..0, notes::describe_ports(state, &spec));
         plan.notes.extend(notes::describe_displaced(state, &rights, &command, &preview.preempted));

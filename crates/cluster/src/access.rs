@@ -77,5 +77,5 @@ pub use rights::{Refusal, Rights};
 pub(crate) use routes::{
     check_proxy_ports, check_rename, has_limited_routes, limit_routes, may_borrow_middleware, may_have_router,
 };
-pub use routes::{is_password_label, is_route_label};
+pub use routes::{is_password_label, is_route_label, list_waived_permits};
 pub use sockets::{SocketUpdate, assign_socket_account, find_socket_rights};

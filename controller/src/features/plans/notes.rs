@@ -1,11 +1,14 @@
 //! Notes of a plan that need more than the simulation: the caller's rights, the intent, or the present time.
 //! A note about a setting appears once, with the change that brings the setting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_cluster::{
-    access::{Rights, check_privilege, describe_exposed_images, list_service_privileges},
+    access::{
+        Rights, check_privilege, describe_exposed_images, list_service_privileges, list_waived_permits,
+    },
     command::Command,
+    diff::Difference,
     exposure::{describe_together, list_opened_ports, suggest_allow_label, warn_of_allowed_containers},
     ids::Timestamp,
     intent::{SOCKET_WARNING, has_unlimited_socket},
@@ -15,7 +18,10 @@ use wharf_cluster::{
     state::State,
     timetable::format_next_times,
 };
-use wharf_proto::{remarks::NoteKind, v1::PlannedNote};
+use wharf_proto::{
+    remarks::NoteKind,
+    v1::{PlannedChange, PlannedNote},
+};
 
 /// Number of the next runs with which users see how a schedule is read.
 const SHOWN_RUNS: usize = 3;
@@ -68,6 +74,24 @@ pub(super) fn describe_new_settings(state: &State, spec: &StackSpec, now: Timest
         }
     }
     notes
+}
+
+/// Shows the closed routes of users that an admin's spec opens. No setting of the file differs for that.
+pub(super) fn add_opened_routes(state: &State, spec: &StackSpec, changes: &mut [PlannedChange]) {
+    for change in changes {
+        let Ok(name) = change.service.parse::<ServiceName>() else { continue };
+        let Some(wanted) = spec.services.get(&*name.service) else { continue };
+        let waived =
+            BTreeSet::from_iter(list_waived_permits(state, &name, wanted).iter().map(ToString::to_string));
+        if waived.is_empty() {
+            continue;
+        }
+        let waived = Vec::from_iter(waived).join(", ");
+        change.settings.push(Difference::between("routes without a permit", None, Some(waived)).into());
+        if change.action == "unchanged" {
+            "update".clone_into(&mut change.action);
+        }
+    }
 }
 
 /// Warns a non-admin user who replaces or removes a service with privileges that its stack has no permit for.
@@ -237,4 +261,33 @@ fn describe_preempted(preempted: &[PreemptedTask], rights: &Rights) -> Vec<(Serv
         }
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::test_commands::{apply_shop, execute};
+    use wharf_cluster::access::{SocketUpdate, record_author};
+
+    #[test]
+    fn a_route_that_an_admin_opens_is_a_change() {
+        let mut state = State::default();
+        execute(&mut state, Command::RaiseLevel { to: wharf_cluster::level::Level::NEWEST });
+        let mut of_admin = ServiceSpec::default();
+        of_admin.labels.insert("wharf.route".to_owned(), "shop.test:80".to_owned());
+        let mut of_user = of_admin.clone();
+        record_author(&state, &Rights::default(), None, &mut of_user, SocketUpdate::Whole);
+        execute(&mut state, apply_shop([("web", of_user.clone())]));
+        for (web, action) in [(of_user, "unchanged"), (of_admin, "update")] {
+            let services = [("web".to_owned(), web)].into();
+            let spec = StackSpec { name: "shop".to_owned(), services, ..StackSpec::default() };
+            let mut changes = [PlannedChange {
+                service: "shop/web".to_owned(),
+                action: "unchanged".to_owned(),
+                ..PlannedChange::default()
+            }];
+            add_opened_routes(&state, &spec, &mut changes);
+            assert_eq!(changes[0].action, action);
+        }
+    }
 }

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     ids::ServiceId,
     model::{
-        ContainerSpec, PortRange, Protocol, ProxySettings, ServiceSpec, find_preview_label,
+        ContainerSpec, PortRange, Protocol, ProxySettings, ServiceName, ServiceSpec, find_preview_label,
         format_host_prefix,
     },
     state::{State, list_declaring_services, read_declarations, route_labels::list_routers},
@@ -95,6 +95,17 @@ pub(super) fn list_route_privileges(
     specs: &[(&str, &ServiceSpec)],
 ) -> Vec<Privilege> {
     let settings = state.proxy_settings();
+    let mut needed = list_label_privileges(state, stack, specs);
+    // Whoever has a port of the proxies gets the requests for all routes.
+    let ports = [settings.options.http_port, settings.options.https_port].into_iter();
+    let taken =
+        ports.filter(|port| specs.iter().any(|(_, spec)| may_publish(&spec.template.container, *port)));
+    needed.extend(taken.map(|port| Privilege::new("port", port.to_string())));
+    needed
+}
+
+/// Returns the privileges for the host names and borrowed middlewares of specs.
+fn list_label_privileges(state: &State, stack: &str, specs: &[(&str, &ServiceSpec)]) -> Vec<Privilege> {
     let declarations: Vec<Declarations> =
         specs.iter().filter_map(|(name, spec)| read_route_labels(state, name, spec)).collect();
     let routers = declarations.iter().flat_map(|found| &found.routers);
@@ -102,11 +113,20 @@ pub(super) fn list_route_privileges(
         routers.flat_map(|router| list_host_privileges(state, stack, router)).collect();
     let borrowed = list_borrowed_middlewares(state, stack, &declarations);
     needed.extend(borrowed.into_iter().map(|name| Privilege::new("middleware", name)));
-    // Whoever has a port of the proxies gets the requests for all routes.
-    let ports = [settings.options.http_port, settings.options.https_port].into_iter();
-    let taken =
-        ports.filter(|port| specs.iter().any(|(_, spec)| may_publish(&spec.template.container, *port)));
-    needed.extend(taken.map(|port| Privilege::new("port", port.to_string())));
+    needed
+}
+
+/// Returns the missing permits that close the routes of a service, and that its `wanted` spec does not need,
+/// because an admin has written it.
+#[must_use]
+pub fn list_waived_permits(state: &State, name: &ServiceName, wanted: &ServiceSpec) -> Vec<Privilege> {
+    let is_limited = state.service_named(name).is_some_and(|service| has_limited_routes(&service.spec));
+    if !is_limited || has_limited_routes(wanted) {
+        return Vec::new();
+    }
+    let stack = find_service_owner(name, wanted);
+    let mut needed = list_label_privileges(state, stack, &[(&*name.service, wanted)]);
+    needed.retain(|privilege| !is_permitted(state, stack, privilege));
     needed
 }
 
