@@ -89,12 +89,16 @@ impl DataMemory {
         }
     }
 
-    /// Returns what the memories of other paths say about a new one. Blocks, but looks at no path.
+    /// Returns what the memories of other paths say about a new one, if its disk is missing. Blocks.
     pub(super) fn infer_sighting(&self, path: &Path) -> Option<Sighting> {
         let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let inferred = files.filter_map(|file| read_file(&file.path()).infer_sighting(path));
         // The innermost disk has the path.
-        inferred.max_by(|first, second| first.mount_point.cmp(&second.mount_point))
+        let disk = inferred.max_by(|first, second| first.mount_point.cmp(&second.mount_point))?;
+        // While the disk is there, a link on it may lead to another one.
+        let is_mounted = look_at(&disk.mount_point, &Sighting::default())
+            .is_ok_and(|look| look.sighting.mount_point == disk.mount_point);
+        (!is_mounted).then_some(disk)
     }
 
     fn find_turn(&self, id: &DataId) -> Arc<Turn> {
@@ -178,5 +182,25 @@ impl Memory {
     pub(super) fn look_at(&mut self, path: &Path) -> io::Result<Look> {
         path.clone_into(&mut self.path);
         look_at(path, self.sighting.as_ref().unwrap_or(&Sighting::default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_path_waits_only_for_a_disk_that_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let memories = DataMemory::open(directory.path());
+        for (disk, is_missing) in [(directory.path().join("disk"), true), (PathBuf::from("/proc"), false)] {
+            let path = disk.join("db");
+            memories.change_here(&identify_path(&path), |memory| {
+                memory.path.clone_from(&path);
+                memory.sighting =
+                    Some(Sighting { mount_point: disk, has_files: true, ..Sighting::default() });
+            });
+            assert_eq!(memories.infer_sighting(&path.join("17")).is_some(), is_missing);
+        }
     }
 }
