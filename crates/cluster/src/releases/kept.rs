@@ -7,6 +7,7 @@ use crate::{
 };
 
 /// Service that a rollback does not take back all the way.
+#[derive(Clone, Copy, Debug)]
 pub struct Kept<'a> {
     /// Its name within the stack.
     pub name: &'a str,

@@ -239,7 +239,6 @@ fn a_user_cannot_get_around_the_guard_of_an_admins_source() {
     let mut harmless = commit.clone();
     harmless.services.get_mut("web").unwrap().template.container.hooks.pre_start.clear();
     world.request(apply(harmless)).unwrap();
-    world.run_for(60_000);
     assert_eq!(refuse_push(&world), "");
     let refusal = check_source_images(&world.state, &commit).unwrap_err().0;
     assert!(refusal.starts_with("service shop/web would run r.test/shop/web:1 with privileged"), "{refusal}");
