@@ -137,14 +137,14 @@ impl<'a> Subject<'a> {
         }
         let claimed = self.find_claimant(state, rights).filter(|other| !rights.allows(Action::Deploy, other));
         if let Some(other) = claimed {
-            return Err(self.explain_reservation(rights, other));
+            let other = describe_stack(rights, other);
+            return Err(self.explain(&format!("the name is reserved for {other}: choose another one")));
         }
         // A stack that does not exist yet will also name its objects `STACK_NAME`. So a name with an
         // underscore must begin with a stack of the user.
         let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
         if !name.contains('_') || prefixes.any(|prefix| rights.allows(Action::Deploy, prefix)) {
-            let claimed = self.find_absent_claimant(state, rights);
-            return claimed.map_or(Ok(()), |other| Err(self.explain_reservation(rights, other)));
+            return Ok(());
         }
         Err(self.explain(&format!(
             "a name with an underscore must begin with one of your stacks: choose {stack}_{name}"
@@ -163,30 +163,6 @@ impl<'a> Subject<'a> {
         // Longer prefixes come first: `shop_eu_data` belongs to `shop_eu` rather than to `shop`.
         let mut prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
         prefixes.find(|stack| state.stack(stack).is_some() || rights.allows(Action::Deploy, stack))
-    }
-
-    /// Returns a stack that is not deployed, but has a role or volumes, and fits the name of a missing volume
-    /// better than the user's stacks. Other objects go with each `down`, so a stack that has always had such
-    /// a name could not come back.
-    fn find_absent_claimant(self, state: &State, rights: &Rights) -> Option<&'a str> {
-        let Subject::Volume(name) = self else { return None };
-        if state.level() < Level::STORED_AUTHORITY {
-            return None;
-        }
-        let has_volumes = |stack: &str| {
-            let mut volumes = state.list_volumes_with_prefix(&format!("{stack}_"));
-            volumes.any(|volume| !volume.removing && find_volume_owner(volume) == stack)
-        };
-        let prefixes = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
-        let mut longer = prefixes.take_while(|stack| !rights.allows(Action::Deploy, stack));
-        let claimant = longer.find(|stack| has_volumes(stack) || is_named_by_role(state, stack))?;
-        // A service of the user that mounts the name has had it first.
-        find_service_mounting(state, name).is_none().then_some(claimant)
-    }
-
-    fn explain_reservation(self, rights: &Rights, stack: &str) -> Refusal {
-        let stack = describe_stack(rights, stack);
-        self.explain(&format!("the name is reserved for {stack}: choose another one"))
     }
 
     /// Checks that a user may give the object to a container or volume of a stack.
@@ -247,17 +223,6 @@ impl<'a> Subject<'a> {
         let (kind, name) = self.get_kind_and_name();
         Refusal::new(format!("{kind} {name}: {reason}"))
     }
-}
-
-/// Returns whether a role `deploy` spells out a stack. A wider pattern such as `shop*` would claim all names.
-fn is_named_by_role(state: &State, stack: &str) -> bool {
-    let records = state.access_records(AccessKind::Account).chain(state.access_records(AccessKind::Group));
-    let mut grants = records.flat_map(|record| match &record.value {
-        AccessValue::Account(account) => account.grants.as_slice(),
-        AccessValue::Group(group) => group.grants.as_slice(),
-        _ => &[],
-    });
-    grants.any(|grant| grant.role >= Action::Deploy.role() && grant.stacks.0.trim_end_matches('*') == stack)
 }
 
 /// Returns a service whose mounts may name a volume. The volume need not exist, because a node only creates

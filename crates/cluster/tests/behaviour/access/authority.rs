@@ -359,23 +359,3 @@ fn refusals_name_no_objects_of_other_stacks() {
         assert!(!refusal.contains("bank") && !refusal.contains("private"), "{refusal}");
     }
 }
-
-#[test]
-fn a_stack_that_is_not_deployed_keeps_the_names_of_its_volumes() {
-    let take = |name: &str| apply(create_with_volume("shop", name));
-    let reserved = "volume shop_eu_two: the name is reserved for another stack: choose another one";
-    let mut world = World::at_newest_level(1);
-    add_user(&mut world, "all", "deploy:shop* view:shop_eu", &[]);
-    assert_eq!(refuse(&world, &take("shop_eu_two")), "");
-    deploy(&mut world, USER, create_with_volume("shop", "shop_eu_old"));
-    add_user(&mut world, "eve", "deploy:shop_eu", &[]);
-    assert_eq!(refuse(&world, &take("shop_eu_two")), reserved);
-    assert_eq!(refuse(&world, &take("shop_eu_old")), "");
-    assert_eq!(refuse(&world, &take("shop_us_two")), "");
-
-    let mut world = World::at_newest_level(1);
-    deploy(&mut world, "admin", create_with_volume("shop_eu", "shop_eu_one"));
-    world.request(Command::RemoveStack { stack: "shop_eu".to_owned() }).unwrap();
-    world.run_for(60_000);
-    assert_eq!(refuse(&world, &take("shop_eu_two")), reserved);
-}
