@@ -19,7 +19,7 @@ pub(crate) use values::Notation;
 use crate::model::{ServiceSpec, TaskTemplate};
 use difference::is_sensitive;
 use settings::Settings;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use wharf_routes::labels::LIMITED_LABEL;
 
 /// Returns the settings in which two specs of a service of `stack` differ. The result is empty only if the
@@ -57,21 +57,24 @@ pub fn diff_specs(stack: &str, from: &ServiceSpec, to: &ServiceSpec) -> Vec<Diff
 fn take_step_builds(from: &mut ServiceSpec, to: &ServiceSpec) -> Vec<Difference> {
     let steps = to.template.container.hooks.pre_start.iter().enumerate();
     let wanted = Vec::from_iter(steps.filter_map(|(index, step)| Some((index, step.image.as_deref()?))));
+    let kept = BTreeSet::from_iter(wanted.iter().map(|(_, image)| *image));
+    let present = from.template.container.hooks.pre_start.iter_mut().filter_map(|step| step.image.as_mut());
+    let mut replaced = BTreeMap::<String, Vec<&mut String>>::new();
+    for old in present.filter(|old| !kept.contains(old.as_str())).rev() {
+        replaced.entry(strip_digest(old).to_owned()).or_default().push(old);
+    }
     let mut found = Vec::new();
-    for (index, image) in &wanted {
-        let setting = format!("pre_start[{index}].image");
-        let present =
-            from.template.container.hooks.pre_start.iter_mut().filter_map(|step| step.image.as_mut());
-        for old in present.filter(|old| wanted.iter().all(|(_, kept)| *kept != old.as_str())) {
-            let difference = diff_images(&setting, old, image);
-            if difference.kind == DifferenceKind::NewBuild {
-                found.push(difference);
-                (*image).clone_into(old);
-                break;
-            }
+    for (index, image) in wanted {
+        if let Some(old) = replaced.get_mut(strip_digest(image)).and_then(Vec::pop) {
+            found.push(diff_images(&format!("pre_start[{index}].image"), old, image));
+            image.clone_into(old);
         }
     }
     found
+}
+
+fn strip_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
 }
 
 /// Returns `from` with what the leader has recorded about the writing of `to`: the author, the hints for
@@ -121,7 +124,7 @@ fn diff_setting(name: &str, before: Option<&Setting>, after: Option<&Setting>) -
 
 /// Returns the change of an image, without its digest. If only the digest differs, it is another build.
 fn diff_images(setting: &str, before: &str, after: &str) -> Difference {
-    let name = |image: &str| Some(image.split_once('@').map_or(image, |(name, _)| name).to_owned());
+    let name = |image: &str| Some(strip_digest(image).to_owned());
     let difference = Difference::between(setting, name(before), name(after));
     if difference.before == difference.after {
         Difference { kind: DifferenceKind::NewBuild, ..difference }
