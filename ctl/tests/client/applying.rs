@@ -292,16 +292,27 @@ fn rm_names_the_volumes_that_it_keeps_or_removes_them() {
     }
 }
 
+/// Returns a task of node a1, after `change`.
+fn create_task_on_node(name: &str, state: &str, change: impl FnOnce(&mut Task)) -> Object {
+    let Some(object::Object::Task(mut found)) = task(name, name, state, "").object else {
+        panic!("the object is a task")
+    };
+    "a1".clone_into(&mut found.node);
+    change(&mut found);
+    Object { object: Some(object::Object::Task(found)) }
+}
+
 #[test]
 fn drain_waits_until_the_node_is_empty() {
     let cluster = Cluster::start(1);
     cluster.script.on_next_write(|objects| {
-        objects.send_replace(vec![task("shop/web.1", "t1", "running", "")]);
+        objects.send_replace(vec![create_task_on_node("shop/web.1", "running", |_| {})]);
     });
     cluster
         .run(&["node", "drain", "a1", "--timeout", SHORT_TIMEOUT])
         .expect_failure(1, &["draining a1: 1 task left\n", "1 task is still on a1"]);
-    cluster.script.on_next_write(play_states(vec![vec![task("shop/web.1", "t1", "shutdown", "")]]));
+    let stopped = create_task_on_node("shop/web.1", "shutdown", |_| {});
+    cluster.script.on_next_write(play_states(vec![vec![stopped]]));
     let outcome = cluster.run(&["node", "drain", "a1", "--timeout", "20s"]);
     let expected = "a1 is drained; to let it run new tasks again: wharf node activate a1\n";
     assert_eq!(outcome.expect_success(), expected);
@@ -311,12 +322,10 @@ fn drain_waits_until_the_node_is_empty() {
 fn drain_names_containers_that_stay_and_does_not_wait_for_them() {
     // Task with the state of a standalone container.
     let container = |name: &str, state: &str, desired: &str| {
-        let Some(object::Object::Task(found)) = task(name, name, state, "").object else {
-            panic!("the object is a task")
-        };
-        let container = Some(ContainerState::default());
-        let task = Task { container, desired: desired.to_owned(), ..found };
-        Object { object: Some(object::Object::Task(task)) }
+        create_task_on_node(name, state, |task| {
+            task.container = Some(ContainerState::default());
+            desired.clone_into(&mut task.desired);
+        })
     };
     let cluster = Cluster::start(1);
     // Containers stay even if they have exited, as `run/old`. `run/web` is being removed, so the drain waits
