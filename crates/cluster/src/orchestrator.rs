@@ -17,7 +17,7 @@
 //! * `verdict`: judges a service in its releases; `legacy`: failures in clusters that store no releases
 //! * `fallback`: starts the previous version in empty slots, while an update is paused or waits
 //! * `last_good`: the version for new and moved replicas, while an update cannot go on
-//! * `scale_down`: chooses the replicas that go
+//! * `scale_down`: chooses the replicas that go; `pairing`: the slots of services that share namespaces
 //! * `first_writes`: lets the writers of a relative path change their node together
 //! * `budget`: limits the serving replicas that planned changes take; `replacement`: the slots that use it
 //! * `handover`: moves the replicas of a drained node within the budget; `drain`: its progress, for users
@@ -45,6 +45,7 @@ mod last_good;
 mod legacy;
 mod lost_tasks;
 mod node_trouble;
+mod pairing;
 mod queued_job;
 mod reaper;
 mod rebalanced;

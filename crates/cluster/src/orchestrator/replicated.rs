@@ -5,12 +5,13 @@ use super::{
     canary,
     context::{Context, SlotTasks},
     fallback,
+    pairing::Pairing,
     reconciliation::ReconciliationBuilder,
     restart,
     rollout::{self, ReconciledSlot},
     scale_down,
 };
-use crate::model::Slot;
+use crate::model::{DesiredState, Slot, Task};
 use std::{cell::OnceCell, collections::BTreeSet};
 
 /// Reconciles the tasks of a replicated service: `replicas` slots with one task each.
@@ -20,6 +21,15 @@ pub(super) fn reconcile(context: &Context<'_>, replicas: u32, changes: &mut Reco
     let wanted = replicas as usize;
     if slots.len() > wanted {
         scale_down::remove_surplus_slots(context, &mut slots, changes);
+    } else if slots.len() == wanted
+        && let Some(pairing) = Pairing::find(context.state, context.service)
+        && let Some(position) = pairing.find_misfit(context, &slots)
+    {
+        // The reconciliation that this causes adds the better slot.
+        for task in &slots[position].tasks {
+            changes.set_desired(task, DesiredState::Remove);
+        }
+        return;
     }
     let missing = wanted - slots.len();
     let taken: BTreeSet<Slot> = slots.iter().map(|slot| slot.slot).collect();
@@ -52,8 +62,10 @@ fn list_slots_with_image_volumes(context: &Context<'_>) -> BTreeSet<Slot> {
     volumes.map(|(_, mount)| mount.slot).filter(|slot| matches!(slot, Slot::Replica(_))).collect()
 }
 
-/// Creates tasks in `missing` slots: first in those with image volumes, then in those with the lowest free
-/// numbers. In a slot that is `leaving`, the new task may have to wait until the removed one has ended.
+/// Creates tasks in `missing` slots: first in those with image volumes, then in those of the services
+/// that share namespaces with it, then in those with the lowest free numbers.
+///
+/// In a slot that is `leaving`, the new task may have to wait until the removed one has ended.
 fn add_slots(
     context: &Context<'_>,
     missing: usize,
@@ -61,9 +73,22 @@ fn add_slots(
     leaving: &[SlotTasks<'_>],
     changes: &mut ReconciliationBuilder,
 ) {
-    let with_data = list_slots_with_image_volumes(context);
-    let others = (1..=u32::MAX).map(Slot::Replica).filter(|slot| !with_data.contains(slot));
-    let free = with_data.iter().copied().chain(others).filter(|slot| !taken.contains(slot));
+    if missing == 0 {
+        return;
+    }
+    let pairing = Pairing::find(context.state, context.service);
+    // A replica that gets another number must not write beside itself.
+    let writes = |task: &Task| context.is_live(task) && context.service.writes_data(task.template_version);
+    if pairing.is_some() && leaving.iter().flat_map(|slot| &slot.tasks).any(|task| writes(task)) {
+        return;
+    }
+    let paired = pairing.iter().flat_map(Pairing::list_preferred);
+    let all = list_slots_with_image_volumes(context)
+        .into_iter()
+        .chain(paired)
+        .chain((1..=u32::MAX).map(Slot::Replica));
+    let mut seen = taken.clone();
+    let free = all.filter(|slot| seen.insert(*slot));
     let usual_version = OnceCell::new();
     for slot in free.take(missing) {
         // One reconciliation creates a limited number of tasks. The next one, which follows at once, creates

@@ -8,6 +8,7 @@ mod identity;
 
 use super::{
     context::{Context, SlotTasks},
+    pairing::Pairing,
     reconciliation::ReconciliationBuilder,
     replacement::{self, Prospect},
 };
@@ -18,6 +19,7 @@ use crate::{
     state::{Candidate, NodeLoad, State, check_placement_rules},
 };
 use identity::Identities;
+pub(super) use identity::list_slots_with_data;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Condition of a slot. Those with an earlier variant go first.
@@ -140,7 +142,9 @@ fn choose_slots(service: &Service, loads: &mut Loads<'_>) -> BTreeSet<Slot> {
     let identities = Identities::new(state, service, &surplus);
     let (numbered, others): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|replica| identities.includes(replica.slot));
-    let mut kept = keep_by_number(&identities, numbered, wanted, |slot| was_drained(state, service, slot));
+    let pairing = Pairing::find(state, service);
+    let is_moving = |slot| was_drained(state, service, slot);
+    let mut kept = keep_by_number(&identities, pairing.as_ref(), numbered, wanted, is_moving);
     for replica in &kept {
         loads.keep(replica);
     }
@@ -223,14 +227,18 @@ fn was_drained(state: &State, service: &Service, slot: Slot) -> bool {
     previous.is_some_and(|previous| previous.stop_reason == Some(StopReason::NodeDrained))
 }
 
-/// Returns up to `count` of the `replicas`: first those with data, and then those with the lowest numbers.
+/// Returns up to `count` of the `replicas`: first those with data, then those that the `pairing` prefers, and
+/// then those with the lowest numbers.
 fn keep_by_number<'a>(
     identities: &Identities,
+    pairing: Option<&Pairing>,
     mut replicas: Vec<Replica<'a>>,
     count: usize,
     is_moving: impl Fn(Slot) -> bool,
 ) -> Vec<Replica<'a>> {
-    replicas.sort_by_key(|replica| (!identities.has_data(replica.slot), replica.slot));
+    replicas.sort_by_key(|&Replica { slot, .. }| {
+        (!identities.has_data(slot), pairing.map(|pairing| pairing.rank(slot)), slot)
+    });
     let others = replicas.split_off(count.min(replicas.len()));
     // A number alone is not worth an outage.
     let serves = |replica: &Replica<'_>| {

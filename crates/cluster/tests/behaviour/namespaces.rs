@@ -1,15 +1,19 @@
 //! Services whose tasks use the namespaces of another service's tasks: the tasks of slot 1 use the namespaces
 //! of slot 1, and so on. `World::at_newest_level` simulates a cluster with this number of nodes.
 
-use crate::world::{
-    World,
-    spec::{global, modify, replicated, volume_mount},
+use crate::{
+    budgets::{drain, start},
+    scale_down::with_own_volumes,
+    world::{
+        World,
+        spec::{global, modify, replicated, volume_mount},
+    },
 };
 use std::collections::BTreeMap;
 use wharf_cluster::{
     command::Command,
-    ids::{NodeId, TaskId},
-    model::{Condition, Dependency, ServiceSpec, Task},
+    ids::{Millis, NodeId, TaskId},
+    model::{Condition, DataFinding, Dependency, Order, ServiceSpec, Task},
 };
 
 /// Returns the spec with tasks that use the network namespaces of service `vpn`.
@@ -157,4 +161,110 @@ fn global_services_share_namespaces_on_each_node() {
     world.run_until_idle();
     let after = list_task_ids(&world, "shop/app");
     assert!(after.len() == 2 && after[0] != before[0] && after[1] == before[1], "{before:?} {after:?}");
+}
+
+fn scale(world: &mut World, services: &[&str], replicas: u32) {
+    let replicas = services.iter().map(|name| (name.parse().unwrap(), replicas)).collect();
+    world.request(Command::ScaleServices { replicas }).unwrap();
+}
+
+fn run_rounds(world: &mut World, rounds: usize) {
+    for _ in 0..rounds {
+        world.run_round();
+    }
+}
+
+/// Runs the cluster for a minute. Returns the running slots of `vpn` and `app`.
+fn settle(world: &mut World) -> [Vec<u32>; 2] {
+    world.run_for(60_000);
+    ["shop/vpn", "shop/app"].map(|name| world.running_slots(name))
+}
+
+#[test]
+fn paired_services_keep_the_same_slots_whenever_they_are_scaled_down() {
+    let disturbances: [fn(&mut World); 3] = [
+        |world| drain(world, 0),
+        |world| {
+            let task = world.running("shop/app").remove(0);
+            fail(world, &task);
+        },
+        |world| {
+            let task = world.running("shop/vpn").remove(0);
+            fail(world, &task);
+        },
+    ];
+    let (vpn, app) = ("shop/vpn", "shop/app");
+    let sequences = [vec![vec![vpn, app]], vec![vec![vpn], vec![app]], vec![vec![app], vec![vpn]]];
+    for order in [Order::StopFirst, Order::StartFirst] {
+        let owner = modify(replicated("vpn:1", 2), |spec| spec.update.order = order);
+        let user = modify(join_vpn_network(replicated("app:1", 2)), |spec| {
+            spec.template.restart.delay = Millis(1_000);
+        });
+        for (index, disturb) in disturbances.iter().enumerate() {
+            for sequence in &sequences {
+                for (before, between) in (0..12).flat_map(|rounds| [(rounds, 1), (rounds, 20)]) {
+                    let mut world = start(3, 2, vec![("vpn", owner.clone()), ("app", user.clone())]);
+                    disturb(&mut world);
+                    run_rounds(&mut world, before);
+                    for services in sequence {
+                        scale(&mut world, services, 1);
+                        run_rounds(&mut world, between);
+                    }
+                    let case = format!("{order:?}, {index}, {sequence:?}, {before}, {between}");
+                    assert_eq!(settle(&mut world), [[1], [1]], "{case}");
+                }
+            }
+        }
+    }
+}
+
+/// Returns a cluster in which both services run, and `sparse` has only the slot 2. They are not paired yet.
+fn start_with_gap(sparse: &str, vpn: ServiceSpec, app: ServiceSpec) -> World {
+    let mut world = start(2, 2, vec![("vpn", vpn), ("app", app)]);
+    scale(&mut world, &[sparse], 2);
+    world.run_for(60_000);
+    let task = world.running(sparse).remove(0);
+    fail(&mut world, &task);
+    world.deliver_reports();
+    scale(&mut world, &[sparse], 1);
+    world.run_for(60_000);
+    assert_eq!(world.running_slots(sparse), [2]);
+    world
+}
+
+#[test]
+fn a_service_that_joins_later_takes_the_slots_of_its_owner() {
+    let (vpn, app) = (replicated("vpn:1", 1), replicated("app:1", 1));
+    for (sparse, slot) in [("shop/vpn", 2), ("shop/app", 1)] {
+        for is_new in [false, true] {
+            let mut world = start_with_gap(sparse, vpn.clone(), app.clone());
+            if is_new {
+                world.apply("shop", vec![("vpn", vpn.clone())]).unwrap();
+                world.run_for(60_000);
+            }
+            let owners = list_task_ids(&world, "shop/vpn");
+            world.apply("shop", vec![("vpn", vpn.clone()), ("app", join_vpn_network(app.clone()))]).unwrap();
+            assert_eq!(settle(&mut world), [[slot], [slot]], "{sparse}, {is_new}");
+            assert_eq!(list_task_ids(&world, "shop/vpn"), owners);
+            assert_eq!(list_nodes(&world, "shop/vpn"), list_nodes(&world, "shop/app"));
+        }
+    }
+}
+
+#[test]
+fn a_pair_keeps_the_slot_in_which_one_of_them_has_data() {
+    for has_owner_data in [false, true] {
+        let (vpn, app) = (replicated("vpn:1", 2), join_vpn_network(replicated("app:1", 2)));
+        let (vpn, app) =
+            if has_owner_data { (with_own_volumes(vpn), app) } else { (vpn, with_own_volumes(app)) };
+        let mut world = World::at_newest_level(2);
+        for (agent, finding) in world.agents.values_mut().zip([DataFinding::Unwritten, DataFinding::Written])
+        {
+            agent.finding = Some(finding);
+        }
+        world.apply("shop", vec![("vpn", vpn), ("app", app)]).unwrap();
+        assert_eq!(settle(&mut world), [[1, 2], [1, 2]]);
+        scale(&mut world, &["shop/vpn", "shop/app"], 1);
+        assert_eq!(settle(&mut world), [[2], [2]], "{has_owner_data}");
+    }
 }
