@@ -28,4 +28,7 @@ pub(crate) use failures::{RollbackObstacle, plan_automatic_rollback, plan_failur
 pub use kept::{Kept, list_kept_by_plan, list_kept_by_release};
 pub use left_failures::find_left_failure;
 
-pub use undo::{create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo};
+pub use undo::{
+    check_service_undo, create_undo, plan_acceptance, plan_service_undo, plan_stack_acceptance,
+    plan_stack_undo,
+};

@@ -126,9 +126,9 @@ fn find_way_back(stack: &Stack, service: &str) -> Option<u64> {
     stack.list_ways_back().next().map(|release| release.number)
 }
 
-/// Removes the advice to return to a version of the service that has failed, or whose node is gone. If the
-/// return to another one risks data, its advice gets that condition, and the confirmation that the command
-/// needs.
+/// Removes the advice to return to a version of the service that has failed, whose node is gone, or that
+/// would be a second writer. If the return to another one risks data, its advice gets that condition, and the
+/// confirmation that the command needs.
 pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Service) {
     let Some(stack) = state.stack(&service.name.stack) else { return };
     problem.remedies.retain(|remedy| {
@@ -143,22 +143,26 @@ pub fn drop_failed_versions(problem: &mut Problem, state: &State, service: &Serv
         return;
     }
     let mut may_be_converted = false;
-    for remedy in problem.remedies.iter_mut().filter(|remedy| remedy.kind() == RemedyKind::RollBack) {
+    problem.remedies.retain_mut(|remedy| {
+        if remedy.kind() != RemedyKind::RollBack {
+            return true;
+        }
         let version = remedy.version;
         let rollback = plan_service_undo(state, &service.name, Some(version)).ok();
-        let Some(risk) = rollback.and_then(|rollback| find_undo_risk(state, &rollback)) else { continue };
+        let Some(risk) = rollback.and_then(|rollback| find_undo_risk(state, &rollback)) else { return true };
         let text = match risk.kind {
             RiskKind::EarlierImage { .. } => {
                 may_be_converted = true;
                 "If the previous image can read the present data, return to it:".to_owned()
             }
             RiskKind::LeftData => format!("To leave what it has written to {}, and go back:", risk.data),
-            RiskKind::SecondWriter(other) => format!("If it may share {} with {other}, go back:", risk.data),
+            RiskKind::SecondWriter(_) => return false,
         };
         let (name, number) = (service.name.to_string(), version.to_string());
         let arguments = ["rollout", "undo", name.as_str(), "--to", number.as_str(), "--yes"];
         *remedy = Remedy { version, ..offer(RemedyKind::RollBack, &text, &arguments) };
-    }
+        true
+    });
     let mut changes = stack.list_changes(&service.name.service);
     let update =
         changes.find(|(release, change)| change.replaces_tasks && release.origin != ReleaseOrigin::Restart);

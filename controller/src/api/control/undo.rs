@@ -19,8 +19,8 @@ use wharf_cluster::{
     handlers::check_command,
     model::{AuditEntry, Progress, ReleaseOrigin, ServiceName},
     releases::{
-        DataRisk, RiskKind, create_undo, find_undo_risk, list_kept_by_plan, plan_acceptance,
-        plan_service_undo, plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
+        DataRisk, RiskKind, check_service_undo, create_undo, find_undo_risk, list_kept_by_plan,
+        plan_acceptance, plan_service_undo, plan_stack_acceptance, plan_stack_undo, returns_in_any_case,
     },
     state::{Rejection, State},
 };
@@ -180,6 +180,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
         (Subject::Service(name), None) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
     };
+    check_service_undo(&state, &rollback).map_err(reject)?;
     record_undo_author(&state, call.rights(), &mut rollback);
     let change = Change::Rollback(Box::new(rollback.clone()));
     let mut plan = plan_change(call, &state, change, request.show_values).await?;

@@ -32,6 +32,8 @@ pub struct DataRisk {
     pub kind: RiskKind,
     /// The same service under another name: the rollback removes one of the two, and creates the other.
     pub(super) counterpart: Option<String>,
+    /// True if the service returns to data that another one has to leave first, so it cannot return alone.
+    pub(super) displaces_other: bool,
 }
 
 /// Kind of a [`DataRisk`].
@@ -93,7 +95,8 @@ pub fn returns_in_any_case(state: &State, service: &Service) -> bool {
     service.runs_canary() || !state.follows_compose(service)
 }
 
-/// Returns the first risk of each service in a rollback with these `events`.
+/// Returns the first risk of each service in a rollback with these `events`. For an existing service, a second
+/// writer counts before the risks to which a user can consent.
 pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -> Vec<DataRisk> {
     let Some(stack) = state.stack(&rollback.spec.name) else { return Vec::new() };
     let after = state.with_events(events);
@@ -104,7 +107,9 @@ pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -
     let check = Check::new(state, &after, stack, rollback);
     let mut risks = BTreeMap::new();
     for effect in effects.iter().filter(|effect| *effect.service.stack == *stack.name) {
-        if !risks.contains_key(&effect.service)
+        let prevails = matches!(effect.kind, EffectKind::AnotherWriter { .. })
+            && state.service_named(&effect.service).is_some();
+        if (prevails || !risks.contains_key(&effect.service))
             && let Some(risk) = check.judge(effect)
         {
             risks.insert(effect.service.clone(), risk);
@@ -221,7 +226,16 @@ impl<'a> Check<'a> {
             // The earlier release had as many tasks, and a rollback ends no backup and no standby.
             _ => return None,
         };
-        Some(DataRisk { service: effect.service.clone(), data: effect.data.clone(), kind, counterpart })
+        let name = &*effect.service.service;
+        let mut regained = self.restored.get(name).into_iter().flat_map(|restored| restored.data.keys());
+        let displaces_other = regained.any(|data| self.leaving.contains_key(data));
+        Some(DataRisk {
+            service: effect.service.clone(),
+            data: effect.data.clone(),
+            kind,
+            counterpart,
+            displaces_other,
+        })
     }
 
     /// Returns false if `other` could already write the data when the returning service last had it.

@@ -17,7 +17,7 @@ pub(super) fn avoid_risks(
     let mut has_changed = false;
     for risk in risks {
         let name = &*risk.service.service;
-        // Nothing but a person's consent gives data a second writer.
+        // The cluster gives data no second writer. `check_service_undo` decides for a user's undo.
         let is_accepted =
             is_forced(scope, name) && !(is_automatic && matches!(risk.kind, RiskKind::SecondWriter(_)));
         let Some(reverted) = targets.get(name).and_then(|target| target.reverted).filter(|_| !is_accepted)
@@ -93,7 +93,7 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
             let reason = format!("{other} has taken over its data, and may have converted it");
             return (reason, format!("it may have converted the data that {name} had before"));
         }
-        (RiskKind::EarlierImage { converter, .. }, None) if exists => format!(
+        (RiskKind::EarlierImage { converter, .. }, None) if exists && !risk.displaces_other => format!(
             "{converter} has started on its data, and may have converted it; if the earlier image can read the data: \
              wharf rollout undo {service} --yes"
         ),
@@ -105,6 +105,10 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
             let reason = format!("it has started on {data}, which {other} does not have");
             return (reason, format!("{name} has replaced it, and has started on {data}"));
         }
+        (RiskKind::LeftData, None) if risk.displaces_other => format!(
+            "it has started on {data}, and another service on its earlier data; to return both, and leave what \
+             they have written, apply the earlier file"
+        ),
         (RiskKind::LeftData, None) => format!(
             "it has started on {data}, which its earlier version does not have; to leave what it has written there: \
              wharf rollout undo {service} --yes"

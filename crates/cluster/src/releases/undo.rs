@@ -2,6 +2,7 @@
 //! The caller checks the user's rights on the resulting command.
 
 use super::{
+    data_risks::{RiskKind, find_undo_risk, returns_in_any_case},
     left_failures::find_left_failure,
     plan::{explain_no_change, plan_rollback},
     scope::list_abandoned,
@@ -24,7 +25,29 @@ pub fn create_undo(state: &State, name: &ServiceName, to: Option<u64>) -> Result
     if state.level() < Level::RELEASES {
         return Ok(Command::UndoRollout { service: name.clone(), to });
     }
-    Ok(Command::RollBack { rollback: Box::new(plan_service_undo(state, name, to)?) })
+    let rollback = plan_service_undo(state, name, to)?;
+    check_service_undo(state, &rollback)?;
+    Ok(Command::RollBack { rollback: Box::new(rollback) })
+}
+
+/// Checks that the planned undo of a service gives no data a second writer. Scripts confirm every undo, so a
+/// confirmation is not enough for that.
+///
+/// # Errors
+/// When it does.
+pub fn check_service_undo(state: &State, rollback: &Rollback) -> Result<(), Rejection> {
+    if let Some(risk) = find_undo_risk(state, rollback)
+        && matches!(risk.kind, RiskKind::SecondWriter(_))
+        && state.service_named(&risk.service).is_some_and(|service| !returns_in_any_case(state, service))
+    {
+        return Err(Rejection::Precondition(format!(
+            "service {} cannot return alone: {}. Nothing was changed. Apply a file in which the other service \
+             leaves that data, or in which both share it",
+            risk.service,
+            risk.describe()
+        )));
+    }
+    Ok(())
 }
 
 /// Plans the undo of a service that the cluster has already rolled back, as in `wharf apply || wharf rollout

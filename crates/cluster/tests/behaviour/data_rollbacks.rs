@@ -17,8 +17,8 @@ use wharf_cluster::{
         ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
     },
     releases::{
-        Kept, RiskKind, find_undo_risk, keep_base_images, list_kept_by_plan, list_kept_by_release,
-        plan_service_undo, plan_stack_undo,
+        Kept, RiskKind, create_undo, find_undo_risk, keep_base_images, list_kept_by_plan,
+        list_kept_by_release, plan_service_undo, plan_stack_undo,
     },
 };
 
@@ -251,6 +251,24 @@ fn a_database_that_has_written_to_other_data_stays_there_until_a_user_consents()
                 assert_eq!(find_undo_risk(&world.state, &rollback).unwrap().kind, RiskKind::LeftData);
             }
         }
+    }
+}
+
+#[test]
+fn services_that_have_swapped_their_data_return_only_together() {
+    for [one, two] in &SOURCES {
+        let create_stack =
+            |p: &str, q: &str| vec![("p", create_writer("pg:16", p)), ("q", create_writer("pg:16", q))];
+        let mut world = create_world(DataFinding::Written);
+        apply(&mut world, create_stack(one, two));
+        apply(&mut world, create_stack(two, one));
+        let refusal = plan_stack_undo(&world.state, "shop", None).unwrap_err().to_string();
+        assert!(refusal.contains("apply the earlier file") && !refusal.contains("--yes"), "{refusal}");
+        let refusal =
+            create_undo(&world.state, &ServiceName::new("shop", "p"), None).unwrap_err().to_string();
+        assert!(refusal.contains("together with shop/q"), "{refusal}");
+        apply(&mut world, create_stack(one, two));
+        assert_eq!(["shop/p", "shop/q"].map(|name| world.running(name).len()), [1, 1], "{one}");
     }
 }
 
