@@ -54,6 +54,18 @@ fn the_rest_goes_at_once_before_a_timeout_and_the_last_line_names_what_lacks() {
 }
 
 #[test]
+fn a_drain_that_begins_to_hurry_names_the_services_that_lose_all_replicas() {
+    let cluster =
+        start_cluster(vec![Ok(DrainProgress { stop_time: 60_000, ..progress(1, 1) }), Ok(progress(0, 0))]);
+    let outage = PlannedOutage { service: "shop/web".to_owned(), ..PlannedOutage::default() };
+    cluster.script.outages_at_once.lock().unwrap().push(outage);
+    let outcome = cluster.run(&["node", "drain", "a1", "--timeout", "60s"]);
+    let line = "shop/web will have no replica for a moment: its remaining tasks go at once";
+    assert!(outcome.err.contains(line), "{outcome:?}");
+    assert_eq!(outcome.expect_success(), DRAINED);
+}
+
+#[test]
 fn the_plan_names_the_outages_that_a_short_timeout_causes() {
     let cluster = start_cluster(Vec::new());
     let (mut web, mut replica) = (service("shop/web", 1, 1), task("shop/web.1", "t1", "running", ""));

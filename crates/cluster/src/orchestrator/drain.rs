@@ -184,6 +184,9 @@ fn explain_missing(context: &Context<'_>, slot: &SlotTasks<'_>) -> String {
     match (failed, wanted) {
         (Some(failed), _) if failed.status.message.is_empty() => "its task has failed".to_owned(),
         (Some(failed), _) => format!("its task has failed: {}", failed.status.message),
+        (None, Some(task)) if task.hold_until.is_some_and(|until| until > context.now) => {
+            "its last task has ended, and it waits for its restart".to_owned()
+        }
         (None, Some(task)) if task.status.unhealthy => "its task is not healthy".to_owned(),
         (None, Some(task)) => format!("its task is still {}", task.status.state),
         (None, None) => "its restart policy allows no second start".to_owned(),

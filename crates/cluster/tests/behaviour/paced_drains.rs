@@ -395,3 +395,17 @@ fn the_plan_names_the_services_that_have_no_replica_for_a_moment() {
     let found = Vec::from_iter(outages.iter().map(|outage| (&*outage.service.service, outage.cause)));
     assert_eq!(found, [("all", OutageCause::Parallelism), ("single", OutageCause::StopsFirst)]);
 }
+
+#[test]
+fn a_replica_that_waits_for_its_restart_does_not_hold_a_drain_and_is_named() {
+    let spec = modify(replicated("web:1", 1), |spec| spec.template.restart.delay = Millis(30_000));
+    let mut world = start(2, 1, vec![("web", spec)]);
+    let (task, now) = (world.running(WEB).remove(0), world.now);
+    world.agents.get_mut(&task.node.unwrap()).unwrap().fail(task.id, now);
+    world.run_for(1_000);
+    drain(&mut world, 0);
+    world.run_for(1_000);
+    let progress = follow(&world);
+    assert!(progress.is_done(), "{progress:?}");
+    assert!(progress.shortfalls[0].reason.ends_with("waits for its restart"), "{progress:?}");
+}

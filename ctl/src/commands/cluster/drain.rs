@@ -86,6 +86,12 @@ impl Drain<'_> {
         if self.at_once || !self.limit.is_too_short(self.client, self.node).await.unwrap_or(false) {
             return Vec::new();
         }
+        self.describe_outages_at_once("the timeout is so short that all tasks go at once").await
+    }
+
+    /// Returns a line for each service that loses all replicas if the remaining tasks go at once now, but not
+    /// otherwise.
+    pub(super) async fn describe_outages_at_once(&self, reason: &str) -> Vec<String> {
         let paced = self.request_plan(self.volumes).await.unwrap_or_default().outages;
         let at_once = Drain { at_once: true, ..*self };
         let outages = at_once.request_plan(self.volumes).await.unwrap_or_default().outages;
@@ -94,7 +100,7 @@ impl Drain<'_> {
         let further = outages.into_iter().filter(|outage| !is_known(&outage.service));
         let describe = |outage: PlannedOutage| {
             self.describe_outage(&PlannedOutage {
-                reason: "the timeout is so short that all tasks go at once".to_owned(),
+                reason: reason.to_owned(),
                 setting: "a longer --timeout, or none".to_owned(),
                 ..outage
             })

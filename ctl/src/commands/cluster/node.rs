@@ -134,10 +134,9 @@ pub(crate) async fn evacuate(
     prints_impact: bool,
 ) -> Result<Vec<StrandedService>> {
     let Drain { client, node, at_once, limit, .. } = *drain;
-    if !detach {
-        for line in drain.describe_hurried_outages().await {
-            eprintln!("{line}");
-        }
+    let announced = if detach { Vec::new() } else { drain.describe_hurried_outages().await };
+    for line in &announced {
+        eprintln!("{line}");
     }
     let paced_drain = PacedDrain::begin(client, node, limit);
     report_jobs(client, node).await;
@@ -166,6 +165,11 @@ pub(crate) async fn evacuate(
         let outcome = if is_paced { paced_drain.follow().await? } else { Outcome::Finished };
         if outcome == Outcome::MustHurry {
             eprintln!("draining {node}: the timeout is near, so the rest goes at once");
+            if announced.is_empty() {
+                for line in drain.describe_outages_at_once("its remaining tasks go at once").await {
+                    eprintln!("{line}");
+                }
+            }
             set_availability(client, node, "drained", /* is_paced */ false).await?;
         }
         Ok::<_, Failure>(outcome)
