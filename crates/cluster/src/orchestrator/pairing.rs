@@ -1,7 +1,7 @@
 //! Keeps the slot numbers of services that share namespaces the same.
 //!
-//! A *user* can run only in the slots that its *owners* have. So it follows their numbers, unless a slot of it
-//! has data: then the owners follow. A slot with data of its own never changes its number.
+//! A *user* can run only in the slots that its *owners* have. So it follows their numbers, unless it has
+//! data in a slot: then the owners follow. A slot with data of its own never changes its number.
 
 use super::{
     context::{Context, SlotTasks},

@@ -95,8 +95,8 @@ pub fn returns_in_any_case(state: &State, service: &Service) -> bool {
     service.runs_canary() || !state.follows_compose(service)
 }
 
-/// Returns the first risk of each service in a rollback with these `events`. For an existing service, a second
-/// writer counts before the risks to which a user can consent.
+/// Returns the first risk of each service in a rollback with these `events`. For an existing service, a
+/// second writer counts before the risks to which a user can consent.
 pub(super) fn list_risks(state: &State, rollback: &Rollback, events: &[Event]) -> Vec<DataRisk> {
     let Some(stack) = state.stack(&rollback.spec.name) else { return Vec::new() };
     let after = state.with_events(events);

@@ -106,8 +106,8 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
             return (reason, format!("{name} has replaced it, and has started on {data}"));
         }
         (RiskKind::LeftData, None) if risk.displaces_other => format!(
-            "it has started on {data}, and another service on its earlier data; to return both, and leave what \
-             they have written, apply the earlier file"
+            "it has started on {data}, and another service on its earlier data; to return both, and leave \
+             what they have written, apply the earlier file"
         ),
         (RiskKind::LeftData, None) => format!(
             "it has started on {data}, which its earlier version does not have; to leave what it has written there: \

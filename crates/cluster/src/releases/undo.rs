@@ -41,8 +41,8 @@ pub fn check_service_undo(state: &State, rollback: &Rollback) -> Result<(), Reje
         && state.service_named(&risk.service).is_some_and(|service| !returns_in_any_case(state, service))
     {
         return Err(Rejection::Precondition(format!(
-            "service {} cannot return alone: {}. Nothing was changed. Apply a file in which the other service \
-             leaves that data, or in which both share it",
+            "service {} cannot return alone: {}. Nothing was changed. Apply a file in which the other \
+             service leaves that data, or in which both share it",
             risk.service,
             risk.describe()
         )));
