@@ -32,7 +32,7 @@ pub use kept_images::keep_followed_images;
 pub use policy::{WATCHTOWER_PREFIX, find_policy};
 
 use crate::{
-    access::Refusal,
+    access::{Refusal, are_updates_guarded},
     command::Command,
     data_effects::{DeclaredVolumes, EffectKind, list_data_effects},
     handlers::check_as_authors,
@@ -308,7 +308,7 @@ pub fn list_volumes_to_back_up(state: &State, service: &Service) -> Vec<Arc<str>
 /// 3. No candidate is usable: see `assess_without_update`.
 /// 4. The policy, or a label of the image, allows only reports: `Available`.
 /// 5. No candidate has reached the minimum age: `Waiting`.
-/// 6. The user who deployed the service may not change it: `Blocked`.
+/// 6. The user who deployed the service may not change it, or the image may give a user root: `Blocked`.
 /// 7. The service is not ready for an update, or the window is closed: `Waiting`.
 /// 8. Otherwise: `Due`.
 fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Timestamp) -> Assessment {
@@ -346,10 +346,32 @@ fn assess_images(state: &State, service: &Service, policy: &ImagePolicy, now: Ti
             [CommandLine::wharf(["apply", "-p", &*service.name.stack])],
         );
     }
+    if may_be_of_user(state, service, policy, &chosen.image) {
+        let message = "it would run with more rights than users have who may have pushed it earlier";
+        return Assessment::new(Stage::Blocked, &chosen.image, chosen.seen, message).with_remedy(
+            "an admin can push a newer image, or accept this one",
+            list_update_commands(state, service, &chosen.image),
+        );
+    }
     match find_obstacle(state, service).or_else(|| policy.describe_closed_window(now)) {
         Some(message) => Assessment::new(Stage::Waiting, &chosen.image, chosen.seen, message),
         None => Assessment::new(Stage::Due, &chosen.image, chosen.seen, ""),
     }
+}
+
+/// Returns whether an update would give root to an image from the time in which users could push it.
+fn may_be_of_user(state: &State, service: &Service, policy: &ImagePolicy, image: &str) -> bool {
+    let tag = ImageParts::split(image).tag;
+    let is_own_tag = tag == ImageParts::split(&service.spec.template.container.image).tag;
+    let range = policy.find_range().filter(|_| !is_own_tag);
+    // A check sees only the highest version, so the lower ones may be as old.
+    let covers = |known: &String| {
+        has_same_digest(known, image)
+            || range.as_ref().is_some_and(|range| range.is_successor(tag, ImageParts::split(known).tag))
+    };
+    state.level() >= Level::GUARDED_IMAGE_UPDATES
+        && service.image_history.unguarded.as_ref().is_none_or(|images| images.iter().any(covers))
+        && are_updates_guarded(state, service)
 }
 
 /// Candidates of a service that are newer than its image.

@@ -2,13 +2,16 @@
 //!
 //! Whoever moves a tag chooses the program of each service that resolves it later. A person sees that in a
 //! plan ([`describe_exposed_images`]). Where no admin sees a plan, the push is refused ([`find_follower`]).
-//! A user can remove the follower first, so a source checks what it deploys, too ([`check_source_images`]).
+//!
+//! Registries do not record who has pushed an image, so the user may have pushed before the refusals began.
+//! Therefore a source gives root only to digests that an admin has applied ([`check_source_images`]), and an
+//! automatic update only to those that have appeared since ([`are_updates_guarded`]).
 
 use super::{
     Action, ImageWrite, Privilege, Refusal, Rights, Subject, check_image_write,
     containers::{check_gains, list_reachable},
     find_socket_rights,
-    images::may_push_without_permit,
+    images::find_unpermitted_push,
     is_permitted,
     privileges::list_container_privileges,
 };
@@ -18,6 +21,10 @@ use crate::{
     state::State,
 };
 use std::collections::BTreeSet;
+use wharf_units::CommandLine;
+
+/// Mounts that need a permit like any path of a node, but only tell a program the time zone.
+const HARMLESS_MOUNTS: [&str; 2] = ["bind-ro:/etc/localtime", "bind-ro:/etc/timezone"];
 
 /// Way in which a service gets a pushed image without an admin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +55,32 @@ pub(super) fn find_follower<'a>(
         if images.iter().any(|image| !image.contains('@')) && gives_more_rights(state, rights, service) {
             return Some((service, Following::Unpinned));
         }
-        let is_at_risk =
-            |other: &Service| gives_root(state, rights, other) && may_authors_update(state, other);
-        if is_written(&container.image) && list_updated_services(state, service).into_iter().any(is_at_risk) {
+        if is_written(&container.image) && do_updates_give_root(state, rights, service) {
             return Some((service, Following::Updates));
         }
         let is_exposed = is_resolved_by_source(state, service, &images) && gives_root(state, rights, service);
         is_exposed.then_some((service, Following::Source))
+    })
+}
+
+fn do_updates_give_root(state: &State, rights: &Rights, service: &Service) -> bool {
+    let mut updated = list_updated_services(state, service).into_iter();
+    updated.any(|other| gives_root(state, rights, other) && may_authors_update(state, other))
+}
+
+/// Returns whether the automatic updates of a service keep a user from writing its repository.
+pub(crate) fn are_updates_guarded(state: &State, service: &Service) -> bool {
+    let image = &service.spec.template.container.image;
+    list_account_rights(state).any(|rights| {
+        find_unpermitted_push(state, &rights, image).is_some()
+            && do_updates_give_root(state, &rights, service)
+    })
+}
+
+fn list_account_rights(state: &State) -> impl Iterator<Item = Rights> {
+    state.access_records(AccessKind::Account).filter_map(move |record| {
+        let AccessValue::Account(account) = &record.value else { return None };
+        Some(Rights::of_account(state, account))
     })
 }
 
@@ -116,6 +142,7 @@ fn list_gains(state: &State, rights: &Rights, stack: &str, container: &Container
     }
     privileges.retain(|privilege| privilege.can_give_root() && !may_use(privilege));
     let mut gains = Vec::from_iter(privileges.iter().map(ToString::to_string));
+    gains.retain(|gain| !HARMLESS_MOUNTS.contains(&gain.as_str()));
     if find_socket_rights(state, container).is_some_and(|gained| gained.is_admin()) {
         gains.push("Docker's socket".to_owned());
     }
@@ -141,42 +168,30 @@ fn list_new_root_images<'a>(state: &State, name: &ServiceName, container: &'a Co
     Vec::from_iter(images)
 }
 
-/// Returns the settings of a container that give root to one of the users that `may_push` selects.
-fn describe_gains(
-    state: &State,
-    stack: &str,
-    container: &ContainerSpec,
-    may_push: &dyn Fn(&Rights) -> bool,
-) -> Option<String> {
-    state.access_records(AccessKind::Account).find_map(|record| {
-        let AccessValue::Account(account) = &record.value else { return None };
-        let rights = Rights::of_account(state, account);
-        let gains = list_gains(state, &rights, stack, container);
-        (!gains.is_empty() && may_push(&rights)).then(|| gains.join(", "))
-    })
-}
-
-fn strip_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(tag, _)| tag)
-}
-
-/// Returns a warning for each image that is new in a service's container, if a user may push it and would
-/// gain root by that.
+/// Returns a warning for each image that is new in a service's container, if a user may have pushed it and
+/// would gain root by that.
 #[must_use]
 pub fn describe_exposed_images(state: &State, name: &ServiceName, container: &ContainerSpec) -> Vec<String> {
-    let describe = |tag: &str| {
-        let may_push = |rights: &Rights| check_image_write(state, rights, ImageWrite::Push(tag)).is_ok();
-        let gains = describe_gains(state, &name.stack, container, &may_push)?;
-        Some(format!(
-            "it runs a new image of {tag} with {gains}, and users without these rights may push that tag; make \
-             sure that you trust this build"
-        ))
+    let describe = |image: &str| {
+        let (tag, digest) = image.split_once('@').unwrap_or((image, "without a digest"));
+        list_account_rights(state).find_map(|rights| {
+            let gains = list_gains(state, &rights, &name.stack, container).join(", ");
+            let is_exposed = !gains.is_empty()
+                && (find_unpermitted_push(state, &rights, tag).is_some()
+                    || check_image_write(state, &rights, ImageWrite::Push(tag)).is_ok());
+            is_exposed.then(|| {
+                format!(
+                    "it runs a new image of {tag} with {gains}, and users without these rights may have pushed \
+                     that tag; make sure that you trust this build ({digest})"
+                )
+            })
+        })
     };
-    list_new_root_images(state, name, container).into_iter().map(strip_digest).filter_map(describe).collect()
+    list_new_root_images(state, name, container).into_iter().filter_map(describe).collect()
 }
 
-/// Checks that the commit of a source gives root to no image that a user could push without a permit. A
-/// preview has only the permits of its stack, which are meant for whoever chooses its program.
+/// Checks that the commit of a source gives root to no new image that a user may have pushed without a
+/// permit. A preview has only the permits of its stack, which are meant for whoever chooses its program.
 ///
 /// # Errors
 /// When it does.
@@ -189,13 +204,21 @@ pub fn check_source_images(state: &State, stack: &StackSpec) -> Result<(), Refus
     for (name, spec) in &stack.services {
         let (name, container) = (ServiceName::new(&stack.name, name), &spec.template.container);
         let images = list_new_root_images(state, &name, container).into_iter();
-        for tag in images.filter(|image| !built.contains(image)).map(strip_digest) {
-            let may_push = |rights: &Rights| may_push_without_permit(state, rights, tag);
-            if let Some(gains) = describe_gains(state, &stack.name, container, &may_push) {
+        for image in images.filter(|image| !built.contains(image)) {
+            let tag = image.split_once('@').map_or(image, |(tag, _)| tag);
+            for rights in list_account_rights(state) {
+                let Some((owner, push)) = find_unpermitted_push(state, &rights, tag) else { continue };
+                let gains = list_gains(state, &rights, &stack.name, container).join(", ");
+                if gains.is_empty() {
+                    continue;
+                }
+                let apply = CommandLine::wharf(["apply", "-p", &*name.stack]);
+                let permit = CommandLine::wharf(["permit", "add", owner, &push.to_string()]);
+                let deploy = CommandLine::wharf(["source", "deploy", &*name.stack]);
                 return Err(Refusal::new(format!(
-                    "service {name} would run {tag} with {gains}, and users without these rights may have pushed \
-                     that tag; an admin has to apply the file once, or give them the permit push for its \
-                     repository"
+                    "service {name} would run {tag} with {gains}, and users of stack {owner} may have pushed \
+                     that tag; an admin can accept this build in a checkout ({apply}), or all of theirs \
+                     ({permit}); then run: {deploy}"
                 )));
             }
         }

@@ -48,9 +48,10 @@ pub fn check_registry_call(state: &State, rights: &Rights, host: &str) -> Result
     {
         return Ok(());
     }
+    let command = CommandLine::wharf(["permit", "add", &suggest_stacks(rights), "host-network"]);
     Err(Refusal::new(format!(
         "the registry {host:.200?} is on the node itself; an admin can configure it with wharf registry set, or \
-         allow it: wharf permit add STACK host-network"
+         allow it: {command}"
     )))
 }
 
@@ -204,12 +205,28 @@ fn check_repository(state: &State, rights: &Rights, repository: &str) -> Result<
     })
 }
 
-/// Returns whether a user's roles alone let an image into the cluster's registry under this name.
-pub(super) fn may_push_without_permit(state: &State, rights: &Rights, image: &str) -> bool {
+/// Returns the stack through which a user's roles alone let an image into the cluster's registry under this
+/// name, as long as no service follows it, and the permit with which an admin would accept that.
+pub(super) fn find_unpermitted_push<'a>(
+    state: &State,
+    rights: &Rights,
+    image: &'a str,
+) -> Option<(&'a str, Privilege)> {
     let (host, repository) = split_name(image);
-    is_own_registry(state, host)
-        && check_repository(state, rights, repository).is_ok()
-        && check_permit(state, rights, repository).is_err()
+    let stack = match repository.split_once('/') {
+        Some((first, _)) => Some(first).filter(|first| !is_reserved(first)),
+        None => find_flat_owner(state, rights, repository),
+    }?;
+    let privilege = Privilege::new("push", repository);
+    let is_unpermitted = is_own_registry(state, host)
+        && rights.allows(Action::Deploy, stack)
+        && !is_permitted_for(state, rights, Action::Deploy, &privilege);
+    is_unpermitted.then_some((stack, privilege))
+}
+
+/// Returns the stacks of a user for which an admin can give a permit that belongs to no single stack.
+fn suggest_stacks(rights: &Rights) -> String {
+    rights.list_patterns(Action::Deploy).next().map_or_else(|| "STACK".to_owned(), ToString::to_string)
 }
 
 /// Checks that a new image in the user's own repository would not run with more rights than the user has.
@@ -272,6 +289,6 @@ fn check_permit(state: &State, rights: &Rights, repository: &str) -> Result<(), 
     if is_permitted_for(state, rights, Action::Deploy, &privilege) {
         return Ok(());
     }
-    let command = CommandLine::wharf(["permit", "add", "STACK", &privilege.to_string()]);
+    let command = CommandLine::wharf(["permit", "add", &suggest_stacks(rights), &privilege.to_string()]);
     Err(Refusal::new(format!("an admin can allow it: {command}")))
 }

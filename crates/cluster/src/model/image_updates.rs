@@ -92,6 +92,10 @@ pub struct ImageHistory {
     /// only reported; empty if there is none. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub restraining_label: String,
+    /// Set while the updates keep users from pushing, because they would gain root: the images that the
+    /// registry offered when that began. Only a person installs them. (Since feature level 9.)
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unguarded: Option<Vec<String>>,
 }
 
 /// Image that a registry offers, and that a service does not get.
@@ -210,6 +214,12 @@ impl<'a> ImageParts<'a> {
 }
 
 impl ImageHistory {
+    /// Records that users may have been able to push since the last check, and requests the next one.
+    pub(crate) fn interrupt_guard(&mut self) {
+        self.unguarded = None;
+        self.checked = Timestamp(0);
+    }
+
     /// Returns whether the cluster does not install an image again, under whatever tag.
     #[must_use]
     pub fn skips(&self, image: &str) -> bool {

@@ -9,7 +9,7 @@
 
 use super::{replace_spec, restart_dependents, update_stack_versions};
 use crate::{
-    access::{Action, User},
+    access::{Action, User, are_updates_guarded},
     event::Event,
     handlers::{
         releases::recording::record_release,
@@ -32,8 +32,17 @@ pub(crate) fn set_labels(labels: &ImageLabels) -> Handler<'_> {
         AuditEntry::new("image.set-updates", "")
             .with_names("reads labels", names.into_iter().filter(|name| !name.is_empty()))
     };
-    Rules::for_admins(Level::SIXTH, audit).with_events(move |_| {
-        vec![Event::ImageLabelsSet { labels: (!is_default(labels)).then(|| Arc::new(labels.clone())) }]
+    Rules::for_admins(Level::SIXTH, audit).with_events(move |state| {
+        let mut events =
+            vec![Event::ImageLabelsSet { labels: (!is_default(labels)).then(|| Arc::new(labels.clone())) }];
+        for service in state.services() {
+            if service.spec.image_policy.is_none() && service.image_history.unguarded.is_some() {
+                let mut history = (*service.image_history).clone();
+                history.interrupt_guard();
+                events.push(Event::ImageHistoryChanged { id: service.id, history: Arc::new(history) });
+            }
+        }
+        events
     })
 }
 
@@ -72,6 +81,15 @@ pub(crate) fn record(id: ServiceId, version: u64, news: &ImageCheckResult) -> Ha
             ImageCheckResult::Postponed(reason) | ImageCheckResult::Stopped(reason) => {
                 history.postponed = describe_failure(&previous.postponed, reason);
             }
+        }
+        if state.level() < Level::GUARDED_IMAGE_UPDATES || !are_updates_guarded(state, service) {
+            history.unguarded = None;
+        } else if history.unguarded.is_none()
+            && matches!(news, ImageCheckResult::Found(_) | ImageCheckResult::Examined(_))
+        {
+            let candidates = history.candidates.iter().map(|candidate| candidate.image.clone());
+            let excluded = history.excluded.iter().map(|excluded| excluded.image.clone());
+            history.unguarded = Some(candidates.chain(excluded).collect());
         }
         vec![Event::ImageHistoryChanged { id, history: Arc::new(history) }]
     })

@@ -28,6 +28,14 @@ impl State {
 
 /// Records that a user or a rollback is about to give a service the spec `next`.
 pub(super) fn note_change(service: &mut Service, next: &ServiceSpec, rollout: Option<NewRollout>) {
+    let present = &service.spec;
+    if service.image_history.unguarded.is_some()
+        && (present.template != next.template
+            || present.labels != next.labels
+            || present.image_policy != next.image_policy)
+    {
+        Arc::make_mut(&mut service.image_history).interrupt_guard();
+    }
     let old = &service.spec.template.container.image;
     let new = &next.template.container.image;
     let has_followed = service.spec.image_policy.is_some() || !is_default(&service.image_history);

@@ -15,10 +15,11 @@ use wharf_cluster::{
     backup::check_scheduled_path,
     command::{Command, SourceChange},
     diff::{Disclosure, diff_specs},
+    image_updates::{Stage, assess},
     level::Level,
     model::{
-        Author, BackupPolicy, FileSpec, Hook, ImagePolicy, Schedule, ServiceName, ServiceSpec, Source,
-        StackSpec, VolumeSpec,
+        Author, BackupPolicy, FileSpec, Hook, ImageCheckResult, ImageLabels, ImagePolicy, Mount, MountKind,
+        Schedule, ServiceName, ServiceSpec, Source, StackSpec, Submounts, VolumeSpec,
     },
 };
 
@@ -184,12 +185,76 @@ fn a_user_moves_no_tag_that_automatic_updates_run_as_root() {
         let refusal = refuse_push(&world);
         assert_eq!(refusal.is_empty(), may_push, "{privileged} {report_only}: {refusal}");
         if !may_push {
-            assert!(refusal.contains("x-wharf-update") && refusal.ends_with("push:shop/web"), "{refusal}");
+            assert!(
+                refusal.contains("x-wharf-update") && refusal.ends_with("add shop push:shop/web"),
+                "{refusal}"
+            );
             for entry in ["push:shop/web", "privileged"] {
                 permit(&mut world, "shop", &[entry]);
                 assert_eq!(refuse_push(&world), "", "{entry}");
             }
         }
+    }
+}
+
+/// Records a check that finds this image of the user's repository, and returns whether it needs a person.
+fn is_held(world: &mut World, version: &str) -> bool {
+    let service = world.service("shop/web");
+    let news = ImageCheckResult::Found(vec![format!("r.test/shop/web:{version}")]);
+    world.propose(Command::RecordImageNews { service: service.id, version: service.version, news }).unwrap();
+    world.recreate_replica();
+    assess(&world.state, world.service("shop/web"), world.now).unwrap().stage == Stage::Blocked
+}
+
+#[test]
+fn updates_give_root_to_no_image_from_before_their_guard() {
+    let mut world = create_world_with_registry();
+    add_user(&mut world, "ann", USER, &[]);
+    let follow = |world: &mut World, is_on: bool| {
+        let policy = ImagePolicy { follow: "*".to_owned(), ..ImagePolicy::default() };
+        let service = ServiceSpec { image_policy: is_on.then(|| Box::new(policy)), ..create_pinned(true) };
+        deploy(world, "admin", create_stack("shop", service));
+    };
+    follow(&mut world, true);
+    assert!(is_held(&mut world, "3@sha256:c") && is_held(&mut world, "2@sha256:b"));
+    assert!(!is_held(&mut world, "4@sha256:d"));
+    follow(&mut world, false);
+    follow(&mut world, true);
+    assert!(is_held(&mut world, "5@sha256:e"));
+    permit(&mut world, "shop", &["push:shop/web"]);
+    assert!(!is_held(&mut world, "5@sha256:e"));
+}
+
+#[test]
+fn labels_give_root_to_no_image_from_the_time_in_which_they_were_off() {
+    let mut world = create_world_with_registry();
+    add_user(&mut world, "ann", USER, &[]);
+    let mut service = create_pinned(true);
+    service.labels.insert("com.centurylinklabs.watchtower.enable".to_owned(), "true".to_owned());
+    deploy(&mut world, "admin", create_stack("shop", service));
+    for (earlier, later) in [("1@sha256:b", "1@sha256:c"), ("1@sha256:d", "1@sha256:e")] {
+        for reads_watchtower in [false, true] {
+            let labels = ImageLabels { reads_watchtower, ..ImageLabels::default() };
+            world.propose(Command::SetImageLabels { labels }).unwrap();
+        }
+        assert!(is_held(&mut world, earlier) && !is_held(&mut world, later), "{earlier}");
+    }
+}
+
+#[test]
+fn a_source_may_give_any_image_the_time_zone() {
+    let mut world = create_world_with_registry();
+    add_user(&mut world, "ann", USER, &[]);
+    for (path, is_harmless) in [("/etc/localtime", true), ("/etc", false)] {
+        let mut service = create_pinned(false);
+        let kind = MountKind::Bind {
+            source: path.to_owned(),
+            create_host_path: true,
+            propagation: None,
+            submounts: Submounts::default(),
+        };
+        service.template.container.mounts = vec![Mount { kind, target: path.to_owned(), read_only: true }];
+        assert_eq!(check_source_images(&world.state, &create_stack("shop", service)).is_ok(), is_harmless);
     }
 }
 
@@ -233,7 +298,14 @@ fn a_user_cannot_get_around_the_guard_of_an_admins_source() {
     let mut commit = create_stack("shop", create_pinned(true));
     "r.test/shop/web:1@sha256:b"
         .clone_into(&mut commit.services.get_mut("web").unwrap().template.container.image);
-    assert_eq!(check_source_images(&world.state, &commit), Ok(()));
+    // The user may have pushed that build before the source was added.
+    let refusal = check_source_images(&world.state, &commit).unwrap_err().0;
+    for command in ["apply -p shop", "permit add shop push:shop/web", "source deploy shop"] {
+        assert!(refusal.contains(command), "{refusal}");
+    }
+    let (name, container) = (ServiceName::new("shop", "web"), &commit.services["web"].template.container);
+    assert!(describe_exposed_images(&world.state, &name, container).concat().ends_with("(sha256:b)"));
+    assert_eq!(check_source_images(&world.state, &create_stack("shop", create_pinned(true))), Ok(()));
 
     // The user takes the privileges away, pushes, and deploys that image.
     let mut harmless = commit.clone();
@@ -336,7 +408,7 @@ fn refusals_name_no_objects_of_other_stacks() {
     let mut hidden = create_with_volume("bank", "ledger");
     hidden.volumes.insert("shop_private".to_owned(), VolumeSpec::default());
     let mounts = &mut hidden.services.get_mut("web").unwrap().template.container.mounts;
-    mounts.push(wharf_cluster::model::Mount { target: "/shop".to_owned(), ..volume_mount("shop_data") });
+    mounts.push(Mount { target: "/shop".to_owned(), ..volume_mount("shop_data") });
     deploy(&mut world, "admin", hidden);
 
     let remove = |name: &str| Command::RemoveVolume { name: name.to_owned(), force: false };
