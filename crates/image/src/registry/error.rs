@@ -12,6 +12,9 @@ use crate::formats::digest::Mismatch;
 use crate::formats::manifest::ManifestError;
 use crate::formats::reference::ImageName;
 
+/// Longest message of a registry, in characters. The refusals of the cluster's own end with a command.
+const MAX_DETAIL_LENGTH: usize = 1000;
+
 /// Errors of a registry request.
 #[derive(Debug, Clone, Error)]
 #[allow(missing_docs, reason = "the messages explain the fields")]
@@ -20,7 +23,7 @@ pub enum RegistryError {
     #[error("image {name} does not exist in registry {registry}: check its name and tag")]
     NotFound { name: String, registry: String },
     /// Credentials are missing, wrong or not sufficient.
-    #[error("registry {registry} refuses access to {name}{}: {}", format_detail(.detail), if *with_credentials { "check the credentials given for it" } else { "it may need credentials, or the image does not exist" })]
+    #[error("registry {registry} refuses access to {name}{}{}", format_detail(.detail), find_access_advice(*is_explained, *with_credentials))]
     Unauthorized {
         /// Name of the image.
         name: String,
@@ -30,6 +33,8 @@ pub enum RegistryError {
         detail: String,
         /// Set if credentials were sent.
         with_credentials: bool,
+        /// Set if the registry forbids the request instead of asking for a login, and `detail` says why.
+        is_explained: bool,
     },
     /// Connections fail or time out, after all retries.
     #[error("registry {registry} is unreachable ({attempts} attempts): {cause}")]
@@ -107,6 +112,14 @@ impl RegistryError {
             }
             _ => false,
         }
+    }
+}
+
+fn find_access_advice(is_explained: bool, with_credentials: bool) -> &'static str {
+    match (is_explained, with_credentials) {
+        (true, _) => "",
+        (false, true) => ": check the credentials given for it",
+        (false, false) => ": it may need credentials, or the image does not exist",
     }
 }
 
@@ -225,7 +238,10 @@ impl Failure {
             PermanentFailure::Status { status, detail, with_credentials } => match status {
                 StatusCode::NOT_FOUND => RegistryError::NotFound { name: name.familiar(), registry },
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    RegistryError::Unauthorized { name: name.familiar(), registry, detail, with_credentials }
+                    // A single word such as "denied" explains nothing.
+                    let is_explained = status == StatusCode::FORBIDDEN && detail.contains(' ');
+                    let name = name.familiar();
+                    RegistryError::Unauthorized { name, registry, detail, with_credentials, is_explained }
                 }
                 _ => RegistryError::Refused { registry, status: status.as_u16(), detail },
             },
@@ -253,5 +269,23 @@ pub(super) fn parse_error_message(body: &[u8]) -> String {
         }
         Err(_) => String::new(),
     };
-    clean_output_line(&text).chars().take(200).collect()
+    clean_output_line(&text).chars().take(MAX_DETAIL_LENGTH).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_arrives_whole_and_without_a_guess() {
+        let reason = format!("{}wharf permit add shop push:shop/web", "a reason; ".repeat(40));
+        let body = format!(r#"{{"errors": [{{"message": "{reason}"}}]}}"#);
+        let name: ImageName = "r.test/shop/web:1".parse().unwrap();
+        for (status, is_last) in [(StatusCode::FORBIDDEN, true), (StatusCode::UNAUTHORIZED, false)] {
+            let detail = parse_error_message(body.as_bytes());
+            let failure = PermanentFailure::Status { status, detail, with_credentials: false };
+            let text = Failure::Permanent(failure).into_error(&name, 1).to_string();
+            assert_eq!(text.ends_with(&format!("({reason})")), is_last, "{text}");
+        }
+    }
 }
