@@ -31,6 +31,7 @@ services:
     check_refusal(&cluster, &stack, &image);
     let report = String::from_utf8_lossy(&cluster.run(&["--context", "ann", "doctor"]).stdout).into_owned();
     assert!(report.contains("needs an admin") && !report.contains("network has failed"), "{report}");
+    check_doctor_of_viewer(&cluster);
     check_offer(&cluster, &stack);
 
     cluster.kill_controller(0);
@@ -56,6 +57,14 @@ fn check_refusal(cluster: &Cluster, stack: &str, image: &str) {
     let (_, refusal) = cluster.run_err(&["--context", "ann", "apply", "--yes", "--build", "-f", &file]);
     let command = "wharf permit add shop push:registry.test/built bind-ro:/etc/passwd host:shop.test";
     assert!(refusal.contains(command) && !refusal.contains("building"), "{refusal}");
+}
+
+fn check_doctor_of_viewer(cluster: &Cluster) {
+    let context = cluster.path("vic.json");
+    cluster.run_line(&format!("user add vic --role view:shop --context-file {context}"));
+    cluster.run_line(&format!("context add {context} --name vic"));
+    let report = String::from_utf8_lossy(&cluster.run(&["--context", "vic", "doctor"]).stdout).into_owned();
+    assert!(report.contains("registry") && !report.contains("problem: registry"), "{report}");
 }
 
 fn check_offer(cluster: &Cluster, stack: &str) {

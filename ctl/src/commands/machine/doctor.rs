@@ -20,6 +20,7 @@ use crate::{
 };
 use std::{cmp::Reverse, collections::BTreeSet, fs::OpenOptions, os::unix::fs::OpenOptionsExt, path::Path};
 use wharf_client::{images::Reason, problems::list_problems};
+use wharf_cluster::access::Action;
 use wharf_proto::v1::{Node, ProxyDescription};
 use wharf_units::text::clean_message_line;
 
@@ -213,10 +214,17 @@ impl Report {
             .list()
             .filter(|registry| registry.cache || (registry.default && registry.user.is_empty()));
         let hosts: BTreeSet<&String> = own.map(|registry| &registry.host).chain(&client.registry).collect();
+        // The controllers list a lost registry among their problems, which every role sees.
+        let lacks_role = request_rights(client, "")
+            .await
+            .is_ok_and(|(_, rights)| rights.check_anywhere(Action::Deploy).is_err());
         for host in hosts {
             let place = format!("registry {host}");
             let finding = check_registry(client, host).await.err().map(|cause| match cause.reason {
                 Reason::NoNode => Finding::warning(&place, &format!("it was not checked: {cause}")),
+                _ if lacks_role => {
+                    Finding::warning(&place, "it was not checked, because that needs the role deploy")
+                }
                 _ => Finding::problem(
                     &place,
                     &format!(
