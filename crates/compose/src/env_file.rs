@@ -197,8 +197,10 @@ impl<'a> Reader<'a> {
     ) -> Result<String, LineError> {
         self.skip_spaces();
         let line = self.line;
-        let to_line_error =
-            |failure: InterpolationError| LineError { line, message: failure.message, hint: failure.hint };
+        let to_line_error = |failure: InterpolationError| {
+            let message = failure.discreet_message.map_or(failure.message, str::to_owned);
+            LineError { line, message, hint: failure.hint }
+        };
         match self.rest.chars().next() {
             Some('\'') => self.read_quoted('\''),
             Some('"') => {

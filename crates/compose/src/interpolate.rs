@@ -21,6 +21,8 @@ pub(crate) struct InterpolationError {
     pub(crate) offset: usize,
     pub(crate) message: String,
     pub(crate) hint: Option<&'static str>,
+    /// Replaces a `message` that quotes the string, where that may be a secret.
+    pub(crate) discreet_message: Option<&'static str>,
 }
 
 /// Replaces the variables in every scalar below `node`. Keys are not changed.
@@ -124,6 +126,7 @@ pub(crate) fn substitute(
     match interpolator.first_unset {
         Some(offset) if contains_password_hash(text) => Err(InterpolationError {
             offset,
+            discreet_message: None,
             message:
                 "this looks like a password hash, but each $ followed by a name is replaced as a variable"
                     .to_owned(),
@@ -294,7 +297,10 @@ impl Interpolator<'_> {
                 create_unclosed_error(start)
             } else {
                 let hint = "valid forms are ${A}, ${A:-default}, ${A-default}, ${A:?message}, ${A?message}, ${A:+value} and ${A+value}";
-                create_error(start, format!("malformed expression after ${{{name}"), Some(hint))
+                InterpolationError {
+                    discreet_message: Some("malformed expression after ${"),
+                    ..create_error(start, format!("malformed expression after ${{{name}"), Some(hint))
+                }
             });
         };
         self.at += 1;
@@ -354,7 +360,7 @@ impl Interpolator<'_> {
 }
 
 fn create_error(offset: usize, message: impl Into<String>, hint: Option<&'static str>) -> InterpolationError {
-    InterpolationError { offset, message: message.into(), hint }
+    InterpolationError { offset, message: message.into(), hint, discreet_message: None }
 }
 
 fn create_unclosed_error(start: usize) -> InterpolationError {

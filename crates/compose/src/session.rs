@@ -257,11 +257,9 @@ impl<'a> Session<'a> {
 fn hide_values(text: &str) -> String {
     let hide = |line: &str| {
         let start = line.len() - line.trim_start().trim_start_matches("export ").trim_start().len();
-        let mut rest =
-            line[start..].trim_start_matches(|c: char| c.is_alphanumeric() || "_.-".contains(c)).chars();
-        // The character after the name may be the fault.
-        rest.next();
-        let hidden = rest.as_str();
+        let rest = line[start..].trim_start_matches(|c: char| c.is_alphanumeric() || "_.-[]".contains(c));
+        // Without a separator, the first word may be a wrapped value, or a further line of a key.
+        let hidden = rest.trim_start().strip_prefix(['=', ':']).unwrap_or(line);
         format!("{}{}\n", &line[..line.len() - hidden.len()], if hidden.is_empty() { "" } else { "…" })
     };
     text.lines().map(hide).collect()

@@ -136,6 +136,9 @@ fn messages_show_no_value_of_an_env_file() {
         ("healthcheck: {test: [CMD-SHELL, check, '-p${PW}']}", "PW=s3cret", "only the first entry"),
         ("user: a", "export PW=s3cret$UNSET", "| export PW=…"),
         ("user: a", "PW=\"s3cret", "| PW=…"),
+        ("user: a", "PW=ab${s3cret!}cd", "malformed expression"),
+        ("user: a", "PW=\ns3cret!", "2 | …"),
+        ("user: a", "KEY=a\ns3cret+def/ghi==", "2 | …"),
     ] {
         let text = format!("services:\n  shop:\n    image: a\n    {settings}\n");
         let loaded =
