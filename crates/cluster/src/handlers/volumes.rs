@@ -69,7 +69,9 @@ pub(crate) fn create<'a>(name: &'a str, spec: &'a VolumeSpec, node: Option<NodeI
         Rules::for_users(spec.level().max(Level::THIRD), check, audit).with_guard(guard).with_secrets(redact);
     rules.with_effects(move |state| {
         if state.volume(name).is_some() {
-            return Err(Rejection::Conflict(format!("there is already a volume {name}")));
+            return Err(Rejection::Conflict(format!(
+                "there is already a volume {name}: choose another name"
+            )));
         }
         check_plugin_exists(state, spec, node)?;
         check_no_pending_removal(state, name, spec)?;
