@@ -31,8 +31,8 @@ services:
     check_refusal(&cluster, &stack, &image);
     let report = String::from_utf8_lossy(&cluster.run(&["--context", "ann", "doctor"]).stdout).into_owned();
     assert!(report.contains("needs an admin") && !report.contains("network has failed"), "{report}");
-    check_doctor_of_viewer(&cluster);
     check_offer(&cluster, &stack);
+    check_doctor_of_viewer(&cluster);
 
     cluster.kill_controller(0);
     check_cause(&cluster, "get nodes", "its controller is probably stopped");
@@ -60,6 +60,7 @@ fn check_refusal(cluster: &Cluster, stack: &str, image: &str) {
 }
 
 fn check_doctor_of_viewer(cluster: &Cluster) {
+    cluster.run_line(&format!("registry set {} --cache", cluster.registry_address()));
     let context = cluster.path("vic.json");
     cluster.run_line(&format!("user add vic --role view:shop --context-file {context}"));
     cluster.run_line(&format!("context add {context} --name vic"));
