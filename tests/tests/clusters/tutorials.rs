@@ -70,6 +70,10 @@ impl<'a> Reader<'a> {
             if line == "```yaml" {
                 let content: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
                 fs::write(self.directory.join(file_name), content.join("\n")).unwrap();
+            } else if let Some(command) = line.strip_prefix("    $ ") {
+                printed += &self.run(command);
+                // The rest of the block is an example of its output.
+                lines.by_ref().find(|line| line.is_empty());
             } else if line.starts_with("    ") {
                 printed += &self.run(line.trim());
             } else if let Some(name) = line.strip_prefix('`').and_then(|line| line.strip_suffix("`:")) {
@@ -189,9 +193,10 @@ fn the_steps_from_a_first_service_to_updates_work() {
     for expected in ["[y/N]", "Welcome", "site/web.1", "GET / HTTP/1.1"] {
         assert_contains(&printed, expected);
     }
-    reader.follow("Replicas and health checks");
+    let printed = reader.follow("Replicas and health checks");
+    assert_contains(&printed, "site/web: scaling down removes");
     let nodes = list_nodes("site/web");
-    assert!(nodes.len() == 5 && nodes.iter().any(|node| *node != nodes[0]), "{nodes:?}");
+    assert!(nodes.len() == 3 && nodes.iter().any(|node| *node != nodes[0]), "{nodes:?}");
     assert_contains(&reader.follow("Configs"), "Hello from Wharf");
     assert_eq!(list_nodes("site/web").len(), 1, "apply undoes the scaling");
 
