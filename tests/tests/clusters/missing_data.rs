@@ -306,10 +306,8 @@ fn a_node_brings_its_paths_along_after_a_reset() {
     cluster.join_agent(1);
     cluster.wait_until_nodes_are_ready();
 
+    // The cordon would keep away a task that the path does not bind.
     cluster.run_line("node cordon a2");
-    let file = cluster.write_file("stack.yaml", &stack);
-    cluster.run_ok(&["apply", "--yes", "--detach", "-f", &file]);
-    cluster.wait_for_output("get tasks shop/db", &["pending", "a2"]);
-    cluster.run_line("node activate a2");
+    cluster.apply(&stack);
     assert_eq!(cluster.wait_for_running("shop/db", 1, 60)[0].node, "a2");
 }
