@@ -56,7 +56,7 @@ fn describe_loss(loss: &Loss, path: &Path) -> String {
     match loss {
         Loss::Unmounted(disk) => format!("nothing is mounted at {}", format(disk)),
         Loss::Covered(disk) => {
-            format!("the disk with the older data is back at {}, without the later writes", format(disk))
+            format!("the disk with the older data is back at {}, and hides the later writes", format(disk))
         }
         Loss::Vanished => format!("{} does not exist", format(path)),
         Loss::Replaced => format!("{} is now another directory, without files", format(path)),

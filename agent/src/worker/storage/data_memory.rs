@@ -2,7 +2,7 @@
 //! All work on a user's path goes through here, so that a file server that hangs occupies only one thread.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -15,7 +15,7 @@ use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_proto::v1::FoundDirectory;
 
 use super::presence::{Look, Memory, Sighting};
-use super::sightings::look_at;
+use super::sightings::{look_at, resolve_links};
 use crate::worker::Worker;
 
 /// Name of the directory in the agent's data. It is stored on the disks of nodes, so it stays the same in
@@ -92,13 +92,12 @@ impl DataMemory {
     /// Returns what the memories of other paths say about a new one, if its disk is missing. Blocks.
     pub(super) fn infer_sighting(&self, path: &Path) -> Option<Sighting> {
         let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let inferred = files.filter_map(|file| read_file(&file.path()).infer_sighting(path));
-        // The innermost disk has the path.
-        let disk = inferred.max_by(|first, second| first.mount_point.cmp(&second.mount_point))?;
-        // While the disk is there, a link on it may lead to another one.
-        let is_mounted = look_at(&disk.mount_point, &Sighting::default())
-            .is_ok_and(|look| look.sighting.mount_point == disk.mount_point);
-        (!is_mounted).then_some(disk)
+        let path = resolve_links(path);
+        let disks = files.filter_map(|file| read_file(&file.path()).find_disk_for(&path).map(Path::to_owned));
+        let is_missing = |disk: &PathBuf| {
+            !look_at(disk, &Sighting::default()).is_ok_and(|look| look.sighting.mount_point == *disk)
+        };
+        Some(Sighting::with_disk(&path, &BTreeSet::from_iter(disks).into_iter().find(is_missing)?))
     }
 
     fn find_turn(&self, id: &DataId) -> Arc<Turn> {
@@ -202,5 +201,14 @@ mod tests {
             });
             assert_eq!(memories.infer_sighting(&path.join("17")).is_some(), is_missing);
         }
+        let (disk, link) = (directory.path().join("disk"), directory.path().join("link"));
+        fs::create_dir(&disk).unwrap();
+        std::os::unix::fs::symlink(&disk, &link).unwrap();
+        assert_eq!(memories.infer_sighting(&link.join("db")).unwrap().mount_point, disk);
+
+        assert_eq!(memories.infer_sighting(directory.path()), None, "no service misses the disk");
+        memories.change_here(&identify_path(&disk.join("db")), |memory| memory.is_missed = true);
+        let around = memories.infer_sighting(directory.path()).unwrap();
+        assert_eq!(look_at(directory.path(), &around).unwrap().bare_mount_point, Some(disk));
     }
 }

@@ -56,6 +56,18 @@ pub(super) struct Sighting {
     pub(super) scratch: Option<String>,
 }
 
+impl Sighting {
+    /// Returns a sighting that says of `path` only that it needs the disk at `mount_point`.
+    pub(super) fn with_disk(path: &Path, mount_point: &Path) -> Self {
+        match mount_point.strip_prefix(path).ok().filter(|_| mount_point != path) {
+            Some(inner) => {
+                Sighting { disks: [inner.to_string_lossy().into_owned()].into(), ..Sighting::default() }
+            }
+            None => Sighting { mount_point: mount_point.to_owned(), ..Sighting::default() },
+        }
+    }
+}
+
 /// Present state of a path.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Look {
@@ -159,7 +171,10 @@ fn find_loss(memory: &Memory, look: &Look) -> Option<Loss> {
         return (!is_copy).then(|| Loss::Unmounted(seen.mount_point.clone()));
     }
     let is_other_disk = (&now.mount_point, now.file_system) != (&seen.mount_point, seen.file_system);
-    let is_abandoned = |old: &Sighting| old.mount_point == now.mount_point && old.identity == now.identity;
+    let is_abandoned = |old: &Sighting| {
+        // Of a path that has never had its disk, only the mount point is known.
+        old.mount_point == now.mount_point && old.identity.is_none_or(|known| Some(known) == now.identity)
+    };
     if is_other_disk && abandoned.is_some_and(is_abandoned) && seen.has_files && !is_recent {
         return Some(Loss::Covered(now.mount_point.clone()));
     }
@@ -192,15 +207,19 @@ impl Memory {
         self.sighting.is_none() && self.services.is_empty() && self.acceptances.is_empty()
     }
 
-    /// Returns what this memory says about a path that is new to the node: that it is on the same disk. An
-    /// edit of a mount would otherwise end the wait for that disk. Unrelated paths are free, because the disk
-    /// may be gone for good.
-    pub(super) fn infer_sighting(&self, new: &Path) -> Option<Sighting> {
+    /// Returns the mount point of this memory's disk, if a path that is new to the node needs it too. An edit
+    /// of a mount would otherwise end the wait for that disk. Unrelated paths are free, because the disk may
+    /// be gone for good.
+    pub(super) fn find_disk_for(&self, new: &Path) -> Option<&Path> {
         let seen = self.sighting.as_ref().filter(|seen| seen.has_files && seen.scratch.is_none())?;
-        let is_related = self.is_missed || self.path.starts_with(new) || new.starts_with(&self.path);
-        let is_on_disk = seen.mount_point.parent().is_some() && new.starts_with(&seen.mount_point);
-        let mount_point = (is_related && is_on_disk).then(|| seen.mount_point.clone())?;
-        Some(Sighting { mount_point, since: seen.since, ..Sighting::default() })
+        let is_nested = self.path.starts_with(new) || new.starts_with(&self.path);
+        let needs_disk = if new.starts_with(&seen.mount_point) {
+            seen.mount_point.parent().is_some() && (self.is_missed || is_nested)
+        } else {
+            // Monitors mount the root, and must run also then.
+            self.is_missed && seen.mount_point.starts_with(new) && new.parent().is_some()
+        };
+        needs_disk.then_some(&*seen.mount_point)
     }
 
     /// Takes other files for the data, because a user wants that.
@@ -390,7 +409,9 @@ mod tests {
     fn a_new_path_needs_the_disk_of_a_related_one() {
         let mut known = Memory { path: "/mnt/db".into(), ..remember(look("/mnt", 5, Some(1))) };
         let infer = |known: &Memory, path: &str| Memory {
-            sighting: known.infer_sighting(Path::new(path)),
+            sighting: known
+                .find_disk_for(Path::new(path))
+                .map(|disk| Sighting::with_disk(Path::new(path), disk)),
             ..Memory::default()
         };
         let waits =
@@ -402,7 +423,14 @@ mod tests {
         assert_eq!(waits(&known, "/mnt/other"), None);
         known.is_missed = true;
         assert!(waits(&known, "/mnt/other").is_some());
-        assert_eq!((waits(&known, "/"), waits(&known, "/srv")), (None, None));
+        assert_eq!([known.find_disk_for(Path::new("/")), known.find_disk_for(Path::new("/srv"))], [None; 2]);
+
+        let mut given_up = infer(&known, "/mnt");
+        assert!(check(&mut given_up, look("/", 7, None), &task("2", &[])).is_some());
+        given_up.accept(1);
+        assert_eq!(check(&mut given_up, look("/", 7, Some(200)), &task("2", &[])), None);
+        let returned = check(&mut given_up, look("/mnt", 2, Some(1)), &task("2", &[]));
+        assert_eq!(returned, Some(Loss::Covered("/mnt".into())));
     }
 
     #[test]

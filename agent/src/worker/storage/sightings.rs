@@ -86,6 +86,16 @@ fn list_disks(directory: &Path, own: u64) -> BTreeSet<String> {
     entries.filter(is_disk).filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
+/// Returns a path without links, also if its end does not exist.
+pub(super) fn resolve_links(path: &Path) -> PathBuf {
+    let resolve = |start: &Path| {
+        let mut resolved = start.canonicalize().ok()?;
+        resolved.extend(path.strip_prefix(start).ok()?);
+        Some(resolved)
+    };
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
+
 /// Returns the path without links and true, or else its nearest parent that exists and false.
 fn find_nearest(path: &Path) -> io::Result<(PathBuf, bool)> {
     for candidate in path.ancestors() {
