@@ -268,10 +268,20 @@ fn find_left_data<'a>(
 /// Returns an effect if the volume of an image's path comes back, because the path is no longer disposable or
 /// covered. If data has covered it, the effect on that data tells.
 fn find_earlier_data(comparison: &Comparison<'_>, used: &Use) -> Option<DataEffect> {
-    let previous = comparison.before.service_named(&used.service).filter(|_| !used.is_in_file)?;
-    let comes_back = !previous.spec.template.container.keeps_image_path(&used.target)
-        && comparison.list_past_of(&used.service).iter().all(|past| past.target != used.target)
-        && comparison.before.may_be_written(&used.data);
+    if used.is_in_file {
+        return None;
+    }
+    let before = comparison.before;
+    // The volume knows its service also after a rename or a `down`.
+    let mount = before.volume(used.data.as_str()).and_then(|volume| volume.image_mount.as_deref());
+    let owner = mount.map_or(&used.service, |mount| &mount.service);
+    let was_unused = if let Some(previous) = before.service_named(owner) {
+        !previous.spec.template.container.keeps_image_path(&used.target)
+            && comparison.list_past_of(owner).iter().all(|past| past.target != used.target)
+    } else {
+        mount?.was_disposable
+    };
+    let comes_back = was_unused && before.may_be_written(&used.data);
     let kind = EffectKind::EarlierData { target: used.target.clone() };
     comes_back.then(|| DataEffect::new(&used.service, &used.data, kind))
 }

@@ -118,7 +118,7 @@ impl DataEffect {
                  slot its data, add {target} to the service's volumes"
             ),
             EffectKind::EarlierData { .. } => format!(
-                "it gets the older data of {data} in {target}, and not the files that it has there now; to start \
+                "it gets the older data of {data} in {target}, and not the files that it had there last; to start \
                  with the image's files, delete that volume first"
             ),
             EffectKind::OtherNode { node, .. } => {

@@ -145,6 +145,7 @@ pub(crate) fn remove(name: &ServiceName, volumes: bool) -> Handler<'_> {
         // Jobs that the service's labels declare are removed with it.
         let jobs = state.services_of(&name.stack).filter(|job| job.is_declared_by(service) && !job.removing);
         events.extend(jobs.map(|job| Event::ServiceRemoving { id: job.id, volumes: false }));
+        events.extend(renames::record_disposable_paths(state, service));
         events.push(Event::ServiceRemoving { id: service.id, volumes });
         Ok(if service.is_run() { events } else { record_release(state, ReleaseOrigin::Service, events) })
     })

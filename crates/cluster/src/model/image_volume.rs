@@ -50,6 +50,10 @@ pub struct ImageMount {
     /// level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub former_services: BTreeSet<ServiceId>,
+    /// True if the path was disposable when the service was last removed, so that its last tasks ran without
+    /// the volume. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_disposable: bool,
 }
 
 impl ImageMount {

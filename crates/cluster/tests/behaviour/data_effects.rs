@@ -348,7 +348,18 @@ fn a_path_that_is_no_longer_disposable_is_told_of_its_older_data() {
     });
     apply(&mut world, create_stack("shop", vec![("db", disposable.clone())]));
     assert_eq!(predict(&world, vec![("db", disposable)]), NONE);
-    assert_eq!(predict(&world, vec![("db", replicated("db:1", 1))]), ["db other-data"]);
+    for is_down in [false, true] {
+        if is_down {
+            take_down(&mut world);
+        }
+        for name in ["db", "postgres"] {
+            let effects = predict(&world, vec![(name, replicated("db:1", 1))]);
+            assert_eq!(effects, [format!("{name} other-data")], "{is_down}");
+        }
+    }
+    apply(&mut world, create_stack("shop", vec![("db", replicated("db:1", 1))]));
+    take_down(&mut world);
+    assert_eq!(predict(&world, vec![("db", replicated("db:1", 1))]), NONE);
 }
 
 #[test]

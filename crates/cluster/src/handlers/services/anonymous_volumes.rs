@@ -45,6 +45,7 @@ pub(super) fn keep(state: &State, service: &Service, wanted: Option<&ServiceSpec
                 first_task: users.map(|task| task.id).max().unwrap_or(TaskId(0)),
                 absent_from: None,
                 former_services: BTreeSet::new(),
+                was_disposable: false,
             };
             events.push(Event::ImageMountChanged { name: volume.name.clone(), mount: Some(Arc::new(mount)) });
         }

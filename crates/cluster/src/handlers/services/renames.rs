@@ -124,6 +124,19 @@ fn list_inherited(state: &State, old: &ServiceName, new: &ServiceName) -> Vec<Sl
     of_image.chain(anonymous).filter(|(_, mount)| !has_own(mount)).collect()
 }
 
+/// Returns the events that record which volumes a service does without when it is removed. The plan of its
+/// successor has no spec left that could tell.
+pub(super) fn record_disposable_paths(state: &State, removed: &Service) -> Vec<Event> {
+    let events = state.list_image_mounts_of(&removed.name).filter_map(|(name, mount)| {
+        let was_disposable = removed.spec.template.container.is_disposable(&mount.path);
+        (was_disposable != mount.was_disposable).then(|| Event::ImageMountChanged {
+            name: name.clone(),
+            mount: Some(Arc::new(ImageMount { was_disposable, ..(**mount).clone() })),
+        })
+    });
+    events.collect()
+}
+
 /// Returns the events that give the services which `spec` renames their volumes.
 pub(super) fn move_volumes(state: &State, spec: &StackSpec) -> Vec<Event> {
     let mut events = Vec::new();

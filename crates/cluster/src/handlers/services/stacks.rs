@@ -95,6 +95,9 @@ pub(crate) fn derive_contents(state: &State, spec: &StackSpec, update: Update) -
     events.extend(undeclared.map(derive_service_removal));
     for service in find_declared_services(state, &spec.name) {
         events.extend(anonymous_volumes::keep(state, service, spec.services.get(&*service.name.service)));
+        if !spec.services.contains_key(&*service.name.service) {
+            events.extend(renames::record_disposable_paths(state, service));
+        }
     }
     events.extend(renames::move_volumes(state, spec));
     Ok(events)
@@ -240,6 +243,7 @@ pub(crate) fn remove(name: &str, removes_data: bool) -> Handler<'_> {
             .collect();
         for service in find_declared_services(state, name) {
             events.extend(anonymous_volumes::keep(state, service, /* wanted */ None));
+            events.extend(renames::record_disposable_paths(state, service));
         }
         events.extend(files::derive_stack_removal(state, name));
         events.extend(networks::derive_stack_removal(state, name));

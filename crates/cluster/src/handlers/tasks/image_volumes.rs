@@ -123,6 +123,7 @@ impl<'a> Reporter<'a> {
                 first_task: self.task.id,
                 absent_from: None,
                 former_services: BTreeSet::new(),
+                was_disposable: false,
             };
             let stack = Some(self.service.name.stack.clone());
             let spec = self.state.create_volume_spec(stack.as_deref(), &name);

@@ -64,6 +64,7 @@ pub(super) fn take(state: &State, task: &Task, candidate: Candidate<'_>) -> Vec<
             first_task: if is_shared_with_earlier { TaskId(0) } else { task.id },
             absent_from: None,
             former_services: BTreeSet::new(),
+            was_disposable: false,
         };
         events.push(Event::ImageMountChanged { name, mount: Some(Arc::new(mount)) });
     }
