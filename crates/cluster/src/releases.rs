@@ -25,7 +25,7 @@ pub use builds::{RolledBackBuild, find_rolled_back_build, keep_base_images, list
 pub use data_risks::{DataRisk, RiskKind, find_undo_risk, returns_in_any_case};
 pub use failures::NO_EARLIER_VERSION;
 pub(crate) use failures::{RollbackObstacle, plan_automatic_rollback, plan_failure};
-pub use kept::{Kept, list_kept_by_plan, list_kept_by_release};
+pub use kept::{Kept, list_kept_by_plan, list_kept_by_release, list_not_undone};
 pub use left_failures::find_left_failure;
 
 pub use undo::{

@@ -3,7 +3,7 @@
 use wharf_cluster::{
     diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
     model::{self, ReleaseOutcome, ServiceChange},
-    releases::{Kept, find_left_failure, list_kept_by_release},
+    releases::{Kept, find_left_failure, list_kept_by_release, list_not_undone},
     state::State,
 };
 use wharf_proto::{differences::disclose, v1};
@@ -40,7 +40,11 @@ pub(crate) fn convert_releases(
     let releases = stack.releases.iter().map(|release| {
         let number = release.number;
         let successor = stack.releases.iter().find(|later| later.undoes.contains(&number));
-        let (outcome, reason) = find_outcome(state, stack, release);
+        let (outcome, mut reason) = find_outcome(state, stack, release);
+        let left = successor.map(|undo| list_not_undone(release, undo)).unwrap_or_default();
+        if outcome == ReleaseOutcome::Undone && reason.is_empty() && !left.is_empty() {
+            reason = format!("not undone for {}", left.join(", "));
+        }
         v1::Release {
             number,
             origin: release.origin.to_string(),

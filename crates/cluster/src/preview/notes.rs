@@ -149,14 +149,20 @@ fn explain_remaining_tasks(before: &State, after: &State, service: &Service) -> 
             && task.template_version != service.template_version
             && after.task(task.id).is_some_and(|task| is_placed(task))
     });
-    let remaining = remaining_tasks.count();
+    let remaining_tasks = Vec::from_iter(remaining_tasks);
+    let remaining = remaining_tasks.len();
     if remaining == 0 {
         None
     } else if service.unplaced.contains_key(&service.template_version) || lacks_matching_node(after, service)
     {
         Some(format!("{} until there is a node for the new ones", describe_continuing(remaining)))
     } else {
-        Some(format!("{}: only the placement rules have changed", describe_continuing(remaining)))
+        // Tasks also remain while their successors wait for a dependency.
+        let container = &service.spec.template.container;
+        remaining_tasks
+            .iter()
+            .all(|task| before.template_of(task).is_some_and(|own| own.container == *container))
+            .then(|| format!("{}: only the placement rules have changed", describe_continuing(remaining)))
     }
 }
 
@@ -169,6 +175,11 @@ fn explain_jobs(before: &State, after: &State, service: &Service) -> Option<Stri
     let previous_service = before.service(service.id)?;
     if service.skips_run() && !previous_service.skips_run() {
         return Some("it does not run again, because this change is a rollback".to_owned());
+    }
+    // A rollback runs no job, and has its reasons for one that stays: the earlier image may harm the data.
+    let last = after.stack(&service.name.stack).and_then(|stack| stack.releases.last());
+    if last.is_some_and(|release| release.origin.is_return()) {
+        return None;
     }
     let old = &previous_service.spec.template.container.image;
     let new = &service.spec.template.container.image;

@@ -49,3 +49,10 @@ pub fn list_kept_by_release<'a>(state: &State, stack: &Stack, release: &'a Relea
     });
     kept.collect()
 }
+
+/// Returns the services that `release` has changed, and that its `undo` has left as they were.
+#[must_use]
+pub fn list_not_undone<'a>(release: &Release, undo: &'a Release) -> Vec<&'a str> {
+    let names = undo.kept.keys().map(String::as_str);
+    names.filter(|name| release.services.contains_key(*name) && !undo.services.contains_key(*name)).collect()
+}

@@ -90,7 +90,10 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
     let reason = match (&risk.kind, &risk.counterpart) {
         (RiskKind::SecondWriter(other), _) => format!("{other} writes to {data} now"),
         (RiskKind::EarlierImage { .. }, Some(other)) => {
-            let reason = format!("{other} has taken over its data, and may have converted it");
+            let reason = format!(
+                "{other} has taken over its data, and may have converted it; if the earlier image can read the \
+                 data, apply the earlier file"
+            );
             return (reason, format!("it may have converted the data that {name} had before"));
         }
         (RiskKind::EarlierImage { converter, .. }, None) if exists && !risk.displaces_other => format!(

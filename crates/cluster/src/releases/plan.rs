@@ -124,8 +124,37 @@ fn create_rollback(
         restored.insert(name.clone());
         services.insert(name, spec);
     }
+    replace_absent_dependencies(scope, &mut services, &mut rollback);
     rollback.spec = complete_spec(scope, services, &restored)?;
     Ok(rollback)
+}
+
+/// Gives the service that a user has named its present dependencies in place of those that are gone, as after
+/// a rename that stays. It returns in any case, and would wait for them for ever.
+fn replace_absent_dependencies(
+    scope: Scope<'_>,
+    services: &mut BTreeMap<String, ServiceSpec>,
+    rollback: &mut Rollback,
+) {
+    let Some(name) = &rollback.named else { return };
+    let Some((present, restored)) = scope.find_service(name).zip(services.get(name)) else { return };
+    let present = &present.spec.depends_on;
+    let (absent, mut dependencies): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        restored.depends_on.clone().into_iter().partition(|(other, needed)| {
+            needed.required && !services.contains_key(other) && !present.contains_key(other)
+        });
+    let Some(first) = absent.keys().next() else { return };
+    // One that returns too may have depended on this service, which would make a cycle.
+    let stays =
+        |other: &str| scope.find_service(other).is_some_and(|own| services.get(other) == Some(&*own.spec));
+    for (other, needed) in present.clone().into_iter().filter(|(other, _)| stays(other)) {
+        dependencies.entry(other).or_insert(needed);
+    }
+    let reason = format!("its earlier version depends on {first}, which is gone; it starts without that");
+    rollback.kept.entry(name.clone()).or_insert(reason);
+    if let Some(restored) = services.get_mut(name) {
+        restored.depends_on = dependencies;
+    }
 }
 
 /// Makes the routes that a rollback restores need permits, because a non-admin user causes it. An admin may

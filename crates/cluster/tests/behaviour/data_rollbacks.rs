@@ -10,15 +10,16 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 use wharf_cluster::{
-    command::Command,
+    command::{Command, Rollback},
     ids::Millis,
     model::{
         BackupPolicy, Condition, DataFinding, FileKind, FileSpec, Mount, MountKind, Schedule, ServiceName,
         ServiceSpec, StackSpec, StandbyPolicy, Submounts, VolumeSpec,
     },
+    preview::preview_command,
     releases::{
         Kept, RiskKind, create_undo, find_undo_risk, keep_base_images, list_kept_by_plan,
-        list_kept_by_release, plan_service_undo, plan_stack_undo,
+        list_kept_by_release, list_not_undone, plan_service_undo, plan_stack_undo,
     },
 };
 
@@ -141,6 +142,7 @@ fn an_undo_behind_a_rename_and_an_upgrade_leaves_the_database_and_those_who_call
             list_fates(list_kept_by_release(&world.state, stack, stack.releases.last().unwrap())),
             fates
         );
+        assert_eq!(list_not_undone(stack.release(3).unwrap(), stack.releases.last().unwrap()), ["postgres"]);
         assert_eq!(describe(&world), "postgres=pg:17 web=a:2 x=a:1", "{source}");
         assert_eq!(Vec::from_iter(list_kept(&world).into_keys()), ["db", "postgres", "web"]);
         assert!(list_kept(&world)["web"].starts_with("it can return only as far as release 2: "));
@@ -180,6 +182,41 @@ fn an_undo_that_ends_halfway_brings_back_no_version_that_was_rolled_back() {
     let (_, rollback) = plan_stack_undo(&world.state, "shop", Some(1)).unwrap();
     assert_eq!(rollback.spec.services["web"].template.container.image, "web:3");
     assert_eq!(rollback.kept["web"], "its earlier version needs db, which cannot return");
+}
+
+#[test]
+fn the_undo_of_a_service_does_not_wait_for_a_database_that_was_renamed() {
+    for to in [None, Some(1)] {
+        let mut world = create_world(DataFinding::Written);
+        for (name, image, web) in [("db", "pg:16", "web:1"), ("postgres", "pg:17", "failing:2")] {
+            let web = add_dependency(create_server(web), name, Condition::Started);
+            apply(&mut world, vec![(name, create_writer(image, "shop_one")), ("web", web)]);
+        }
+        let to = to.and_then(|_| world.service("shop/web").templates.keys().next().copied());
+        world.request(create_undo(&world.state, &ServiceName::new("shop", "web"), to).unwrap()).unwrap();
+        world.run_for(MINUTE);
+        assert_eq!(describe(&world), "postgres=pg:17 web=web:1");
+        assert_eq!(Vec::from_iter(world.service("shop/web").spec.depends_on.keys()), ["postgres"]);
+        assert_eq!(world.running("shop/web").len(), 1);
+        assert!(list_kept(&world)["web"].contains("db, which is gone"), "{:?}", list_kept(&world));
+    }
+}
+
+#[test]
+fn an_undo_does_not_advise_to_run_the_earlier_image_of_a_job_that_stays() {
+    let mut world = create_world(DataFinding::Written);
+    for (name, digest) in [("db", "16"), ("postgres", "17")] {
+        let image = format!("job@sha256:{digest}");
+        let db = create_writer(&format!("pg@sha256:{digest}"), "shop_one");
+        let tool = add_dependency(job(&image, 1, 0), name, Condition::Started);
+        let web = add_dependency(replicated(&image, 0), "tool", Condition::Completed);
+        apply(&mut world, vec![(name, db), ("tool", tool), ("web", web)]);
+    }
+    let (_, rollback) = plan_stack_undo(&world.state, "shop", Some(1)).unwrap();
+    assert!(rollback.kept.contains_key("tool"), "{:?}", rollback.kept);
+    let create = |spec| Command::RollBack { rollback: Box::new(Rollback { spec, ..rollback.clone() }) };
+    let plan = preview_command(&world.state, &rollback.spec, create, &|| false).unwrap().unwrap();
+    assert!(plan.notes.iter().all(|note| !note.text.contains("--image")));
 }
 
 #[test]
