@@ -228,6 +228,8 @@ fn updates_give_root_to_no_image_from_before_their_guard() {
 #[test]
 fn labels_give_root_to_no_image_from_the_time_in_which_they_were_off() {
     let mut world = create_world_with_registry();
+    let (id, ca_cert, ca_key) = Default::default();
+    world.propose(Command::InitCluster { id, ca_cert, ca_key, tokens: [].into() }).unwrap();
     add_user(&mut world, "ann", USER, &[]);
     let mut service = create_pinned(true);
     service.labels.insert("com.centurylinklabs.watchtower.enable".to_owned(), "true".to_owned());
