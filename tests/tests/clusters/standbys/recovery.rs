@@ -33,6 +33,8 @@ fn a_former_writer_does_not_start_on_its_old_data() {
         let choose = || trial.cluster.run(&["volume", "use", name, "--node", &writer]);
         wait_until("the later data is chosen", TIMEOUT, choose, |output| output.status.success());
     }
+    // The witness is shared storage, to which a silent cluster lets no task write.
+    trial.cluster.run_line("restore --original-is-gone --yes");
     trial.wait_for_snapshot(&former, &snapshot);
     assert_eq!(trial.wait_for_copy().0, writer);
     trial.wait_for_writes(|node| node == writer);
