@@ -99,14 +99,18 @@ fn may_differ(
         return record.numbers.len() > 1;
     }
     let is_done = previous.progress == Progress::Done;
+    // Level 8 asks whether a new service has a task on a node now, and not whether it has had one.
+    let has_placed_task = before
+        .tasks_of(old.id)
+        .any(|task| task.is_wanted() && task.node.is_some() && task.template_version == old.template_version);
+    let is_new = earlier.baseline == Baseline::Absent;
+    if is_new && is_done && !has_placed_task {
+        return true;
+    }
     if previous.before.is_some() && !previous_release.origin.is_return() {
         // The verdict comes a moment after the end of the rollout, or is another one. A service that stays
         // when its release is rolled back gets none.
         return is_done == old.has_open_update() || !(is_done || previous.is_superseded);
     }
-    // Level 8 asks whether a new service has a task on a node now, and not whether it has had one.
-    let has_placed_task = before
-        .tasks_of(old.id)
-        .any(|task| task.is_wanted() && task.node.is_some() && task.template_version == old.template_version);
-    earlier.baseline == Baseline::Absent && !(is_done && has_placed_task)
+    is_new && !is_done
 }
