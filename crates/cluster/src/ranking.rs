@@ -68,6 +68,16 @@ impl Ranking {
         };
         Rank { missed_affinities: self.neighbours.count_missed(load), by_strategy }
     }
+
+    /// Ranks a node for a task that it has already. For a spread service, the load of other services does not
+    /// count: scripts rely on the lowest slots to stay, as long as the file gives no reason against it.
+    pub(crate) fn rank_to_keep(&self, node: &Node, load: &NodeLoad) -> Rank {
+        let mut rank = self.rank(node, load, load.reserved, DeviceFit::default());
+        if self.strategy == Strategy::Spread {
+            rank.by_strategy[1..].fill(0);
+        }
+        rank
+    }
 }
 
 /// Returns the reserved part of the node's scarcest resource, in millionths.

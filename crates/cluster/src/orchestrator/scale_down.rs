@@ -15,7 +15,7 @@ use super::{
 use crate::{
     ids::NodeId,
     model::{DesiredState, Distance, Mode, Node, NodeState, Service, Slot, StopReason, Task, TaskState},
-    ranking::{DeviceFit, Ranking, SpreadTree},
+    ranking::{Ranking, SpreadTree},
     state::{Candidate, NodeLoad, State, check_placement_rules},
 };
 use identity::Identities;
@@ -285,7 +285,7 @@ fn keep_by_rank<'a>(
     let template = &service.spec.template;
     let ranking = Ranking::new(state, Candidate { template, service: service.id, slot: Slot::Replica(1) });
     let rank = |node: &Node, load: &NodeLoad, next: Option<&Replica<'_>>| {
-        next.map(|next| (ranking.rank(node, load, load.reserved, DeviceFit::default()), next.slot))
+        next.map(|next| (ranking.rank_to_keep(node, load), next.slot))
     };
     let mut tree = SpreadTree::new(
         &Vec::from_iter(0..nodes.len()),

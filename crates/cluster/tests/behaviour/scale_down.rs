@@ -106,6 +106,19 @@ fn replicas_that_do_not_answer_go_first() {
 }
 
 #[test]
+fn the_first_slot_stays_also_on_the_busier_node() {
+    let mut world = World::at_newest_level(2);
+    set_availability(&mut world, 1, Availability::Drained);
+    world.apply("shop", vec![("web", replicated("web:1", 1)), ("db", replicated("db:1", 3))]).unwrap();
+    world.run_for(60_000);
+    set_availability(&mut world, 1, Availability::Active);
+    scale(&mut world, 2);
+    assert_eq!(list_nodes(&world, WEB), [0, 1]);
+    scale(&mut world, 1);
+    assert_eq!(list_nodes(&world, WEB), [0]);
+}
+
+#[test]
 fn a_packed_service_stays_packed() {
     let mut world = World::at_newest_level(2);
     deploy(
