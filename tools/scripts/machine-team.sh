@@ -45,6 +45,9 @@ test_colleague() {
 
     token=$(sh -c "$(read_ci_page 'wharf auth token add')" 2>"$work/output" </dev/null) || die "FAILED: token add: $(cat "$work/output")"
     reject warning
+    # The stack has a wildcard host and an external volume, which the admin has to allow on purpose.
+    expect "To add them: wharf permit add shop"
+    succeed sh -c "$(sed -n 's/.*To add them: //p' "$work/output")"
     equals "all controllers admit CI" "$(count_admitting 0.0.0.0/0)" 3
     succeed as_colleague env --chdir "$root_dir/tests/package/project" WHARF_TOKEN="$token" REGISTRY="$subnet.11:5000" \
         sh -c "$(read_ci_page 'wharf apply')"
