@@ -44,6 +44,7 @@ pub const EXCEPTIONS: &[Exception] = &[
         "cause",
         "errors of rustls, which the HTTP client gives only as text",
     ),
+    allow("crates/image/src/registry/error.rs", "detail", "answer of a registry"),
     allow(
         "crates/image/src/registry/http.rs",
         "cause",
