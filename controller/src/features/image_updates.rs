@@ -35,11 +35,12 @@ use wharf_cluster::{
     command::Command,
     data_effects::{DeclaredVolumes, apply_command, list_images_to_read},
     image_updates::{
-        create_check_result, create_update, find_data_obstacle, find_due_image, find_policy, is_check_due,
+        create_check_result, create_update, find_data_obstacle, find_due_image, is_check_due,
         list_volumes_to_back_up,
     },
     model::{ImageCheckResult, Service},
     state::{Rejection, State},
+    update_policy::find_policy,
 };
 use wharf_proto::remarks::list_remarks;
 use wharf_units::text::clean_output_line;

@@ -12,24 +12,18 @@
 //! of its versions, such as a database migration.
 //!
 //! * `advice`: the next step of a person
-//! * `policy`: the settings of a service, from its spec or from the labels of other tools
 //! * `choice`: which of a registry's images are candidates
-//! * `companions`: the other services that get the same image in the same change
 //! * `kept_images`: keeps an unchanged file from undoing an update
 
 mod advice;
 mod choice;
-mod companions;
 mod kept_images;
-mod policy;
 
 pub use advice::Advice;
 pub use choice::{
     ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_check_result, list_platforms,
 };
-pub(crate) use companions::list_preceding_jobs;
 pub use kept_images::keep_followed_images;
-pub use policy::{WATCHTOWER_PREFIX, find_policy};
 
 use crate::{
     access::{Refusal, are_updates_guarded},
@@ -43,9 +37,9 @@ use crate::{
         TaskState, has_same_digest,
     },
     state::{State, dependency::is_one_shot},
+    update_policy::{find_active_policy, find_policy, list_companions},
 };
 use advice::{create_update_command, list_update_commands};
-use companions::list_companions;
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 use wharf_units::CommandLine;
 
@@ -108,18 +102,6 @@ impl Assessment {
     fn with_remedy(self, text: &'static str, commands: impl IntoIterator<Item = CommandLine>) -> Self {
         Assessment { remedy: Some(Advice { text, commands: commands.into_iter().collect() }), ..self }
     }
-}
-
-fn find_active_policy(state: &State, service: &Service) -> Option<ImagePolicy> {
-    if service.removing { None } else { find_policy(state, &service.spec) }
-}
-
-/// Returns the services that get the new images which the checks of `service` find, without a person.
-pub(crate) fn list_updated_services<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
-    if find_active_policy(state, service).is_none_or(|policy| policy.report_only) {
-        return Vec::new();
-    }
-    [service].into_iter().chain(list_companions(state, service)).collect()
 }
 
 /// Returns the state of a service; `None` if it follows no images.

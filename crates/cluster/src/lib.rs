@@ -50,6 +50,7 @@ pub mod state;
 mod text;
 pub mod timetable;
 pub mod trust;
+pub mod update_policy;
 pub mod versions;
 
 pub use model::{expand, keywords, local_name};

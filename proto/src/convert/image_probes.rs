@@ -4,9 +4,7 @@
 use crate::v1;
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    ids::Timestamp,
-    image_updates::{ImageVariant, WATCHTOWER_PREFIX},
-    model::ImageParts,
+    ids::Timestamp, image_updates::ImageVariant, model::ImageParts, update_policy::WATCHTOWER_PREFIX,
     versions::VersionRange,
 };
 

@@ -24,13 +24,14 @@ use wharf_cluster::{
     event::Event,
     feasibility::{Candidate, check_placement_rules, find_eligible_slots},
     ids::{ServiceId, TaskId, Timestamp},
-    image_updates::{Assessment, assess, find_policy},
+    image_updates::{Assessment, assess},
     list_skipped_slots,
     model::{self, MASK, Mode, NodeState, RestartCondition, Slot, TaskState},
     orchestrator::{find_monitored_task, find_unreplaced_tasks, list_repeated_failures},
     scheduler::{NoEligibleNode, explain_no_eligible_node},
     state::State,
     timetable::Timetable,
+    update_policy::find_policy,
 };
 use wharf_engine::redact_written_settings;
 use wharf_proto::v1;

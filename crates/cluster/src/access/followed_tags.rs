@@ -16,9 +16,9 @@ use super::{
     privileges::list_container_privileges,
 };
 use crate::{
-    image_updates::list_updated_services,
     model::{AccessKind, AccessValue, ContainerSpec, Service, ServiceName, StackSpec, mounts_socket},
     state::State,
+    update_policy::list_updated_services,
 };
 use std::collections::BTreeSet;
 use wharf_units::CommandLine;

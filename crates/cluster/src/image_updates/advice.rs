@@ -1,7 +1,6 @@
 //! The next step of a person whose service does not get a new image by itself.
 
-use super::list_preceding_jobs;
-use crate::{model::Service, state::State};
+use crate::{model::Service, state::State, update_policy::list_preceding_jobs};
 use std::fmt;
 use wharf_units::CommandLine;
 

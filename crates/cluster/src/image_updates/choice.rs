@@ -8,12 +8,13 @@
 //! The choice does no I/O. If it lacks information, it returns a `Question` as its error. The caller asks the
 //! registry, adds the result to `RegistryAnswers`, and calls it again.
 
-use super::{is_new_image, list_names_to_check, policy::find_restraining_label};
+use super::{is_new_image, list_names_to_check};
 use crate::{
     ids::Timestamp,
     level::Level,
     model::{ExcludedImage, Exclusion, ImageCheckResult, ImageFindings, ImageParts, ImagePolicy, Service},
     state::State,
+    update_policy::find_restraining_label,
     versions::Version,
 };
 use std::{

@@ -7,13 +7,14 @@
 //! The *companions* of a service are the services that get each new image together with it. A *one-shot* job
 //! runs once for each of its versions, such as a database migration.
 
-use super::{companions::list_companions, find_policy, list_volumes_to_back_up};
+use super::list_volumes_to_back_up;
 use crate::{
     model::{
         Condition, DataId, DataRecord, ImageParts, ImagePolicy, Rollout, RolloutState, Service, ServiceName,
         ServiceSpec, StackSpec,
     },
     state::{State, dependency::is_one_shot},
+    update_policy::{find_policy, list_companions},
 };
 use std::collections::BTreeMap;
 use wharf_units::CommandLine;

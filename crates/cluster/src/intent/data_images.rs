@@ -9,9 +9,9 @@ use crate::{
     access::is_pushed_to_cluster,
     command::Command,
     handlers::derive_events,
-    image_updates::find_policy,
     model::{DataId, DataRecord, DataWriter, ImageParts, PullPolicy, ServiceName, ServiceSpec, StackSpec},
     state::State,
+    update_policy::find_policy,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

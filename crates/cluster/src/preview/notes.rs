@@ -8,7 +8,6 @@
 use super::{Note, NoteKind, Severity, splits, standbys};
 use crate::{
     canary,
-    image_updates::list_preceding_jobs,
     model::{
         ContainerSpec, DataId, DirectoryKey, ImageVolumeScope, Mode, MountKind, Order, Service, Slot,
         StackSpec, Task,
@@ -19,6 +18,7 @@ use crate::{
     state::{
         Candidate, State, eligibility::lacks_matching_node, services::canaries::list_versions_to_compare,
     },
+    update_policy::list_preceding_jobs,
 };
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_units::CommandLine;

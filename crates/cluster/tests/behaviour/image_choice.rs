@@ -9,9 +9,10 @@ use wharf_cluster::{
     ids::Timestamp,
     image_updates::{
         Assessment, ImageVariant, Question, RegistryAnswers, Stage, assess, choose_images,
-        create_check_result, find_policy, is_check_due,
+        create_check_result, is_check_due,
     },
     model::{ImageCheckResult, ImageLabels, ImageParts, ImagePolicy, ServiceSpec},
+    update_policy::find_policy,
     versions::VersionRange,
 };
 

@@ -12,11 +12,12 @@ use wharf_cluster::{
     command::Command,
     ids::Timestamp,
     image_updates::{
-        Assessment, Stage, assess, create_update, find_due_image, find_policy, is_check_due, is_new_image,
+        Assessment, Stage, assess, create_update, find_due_image, is_check_due, is_new_image,
         keep_followed_images, list_names_to_check, list_volumes_to_back_up,
     },
     level::Level,
     model::{ImageCheckResult, ImageLabels, ImagePolicy, RolloutState, ServiceSpec, StackSpec},
+    update_policy::find_policy,
     versions::VersionRange,
 };
 

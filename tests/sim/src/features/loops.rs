@@ -13,15 +13,14 @@ use wharf_cluster::{
     command::{Command, DeploymentStep, Preparation, SourceChange},
     handlers::derive_events,
     ids::{ServiceId, Timestamp},
-    image_updates::{
-        create_update, find_due_image, find_policy, is_check_due, is_new_image, keep_followed_images,
-    },
+    image_updates::{create_update, find_due_image, is_check_due, is_new_image, keep_followed_images},
     model::{BackupResult, Blob, CanaryVerdict, CopyMode, Deployment, ImageCheckResult, NodeState, Source},
     routing::Routing,
     scaling::{Loads, Purpose, Scaler},
     sleep::is_about_to_run,
     sources::{adapt_for_preview, judge_trial, plan_cleanups, plan_poll, separate_networks},
     state::State,
+    update_policy::find_policy,
 };
 use wharf_controller::{
     features::problems::{Examiner, Facts, Measurements},

@@ -7,10 +7,11 @@ use wharf_cluster::{
     data_effects::{apply_command, list_images_to_read},
     ids::ServiceId,
     image_updates::{
-        create_check_result, create_update, find_data_obstacle, find_due_image, find_policy, is_new_image,
+        create_check_result, create_update, find_data_obstacle, find_due_image, is_new_image,
         list_names_to_check,
     },
     model::ImageFindings,
+    update_policy::find_policy,
 };
 
 /// Checks each service that follows its tag, and updates it if a new image is due. Returns the output.

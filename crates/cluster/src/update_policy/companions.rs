@@ -14,7 +14,7 @@ use crate::{
 ///
 /// * services of its stack with the same image and the same update policy, unless their rollout is paused
 /// * the one-shot jobs that `service` or these services wait for
-pub(super) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+pub(crate) fn list_companions<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     // Older controllers can update only one service in a command.
     if state.level() < Level::JOINT_IMAGE_UPDATES {
         return Vec::new();

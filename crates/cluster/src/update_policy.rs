@@ -2,11 +2,17 @@
 //!
 //! The policy comes from `x-wharf-update` in the Compose file. If an admin has enabled that, it can also come
 //! from the labels of Watchtower, a tool that updates Docker containers.
+//!
+//! * `companions`: the other services that get the same image in the same change
+
+mod companions;
+
+pub(crate) use companions::{list_companions, list_preceding_jobs};
 
 use crate::{
     error::InvalidValue,
     ids::{Millis, Timestamp},
-    model::{ImageLabels, ImagePolicy, Schedule, ServiceSpec},
+    model::{ImageLabels, ImagePolicy, Schedule, Service, ServiceSpec},
     state::State,
     timetable::{ScheduleError, Timetable, format_time},
     versions::VersionRange,
@@ -35,6 +41,18 @@ pub fn find_policy(state: &State, spec: &ServiceSpec) -> Option<ImagePolicy> {
     // A new image would run a job again, and no rollout would check it. So jobs only get reports.
     policy.report_only |= spec.mode.is_job();
     Some(policy)
+}
+
+pub(crate) fn find_active_policy(state: &State, service: &Service) -> Option<ImagePolicy> {
+    if service.removing { None } else { find_policy(state, &service.spec) }
+}
+
+/// Returns the services that get the new images which the checks of `service` find, without a person.
+pub(crate) fn list_updated_services<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+    if find_active_policy(state, service).is_none_or(|policy| policy.report_only) {
+        return Vec::new();
+    }
+    [service].into_iter().chain(list_companions(state, service)).collect()
 }
 
 /// Returns the policy that the labels of a service give it. `settings` are the admin's settings for such
@@ -74,7 +92,7 @@ fn read_labels(settings: &ImageLabels, spec: &ServiceSpec) -> Option<ImagePolicy
 
 /// Returns the name of a Watchtower label of an image that forbids an automatic update. A label that the
 /// service also has is ignored, and so are all labels if the service has an explicit policy.
-pub(super) fn find_restraining_label<'a>(
+pub(crate) fn find_restraining_label<'a>(
     spec: &ServiceSpec,
     of_image: &'a BTreeMap<String, String>,
 ) -> Option<&'a String> {
@@ -178,7 +196,7 @@ impl ImagePolicy {
     }
 
     /// Returns a message that says when the maintenance window opens, or `None` if it is open.
-    pub(super) fn describe_closed_window(&self, now: Timestamp) -> Option<String> {
+    pub(crate) fn describe_closed_window(&self, now: Timestamp) -> Option<String> {
         // The window is open for one minute after each time of its cron expression, so the search begins a
         // minute ago.
         let last_minute = now.minus(MINUTE);
@@ -189,7 +207,7 @@ impl ImagePolicy {
         }
     }
 
-    pub(super) fn format_time(&self, time: Timestamp) -> String {
+    pub(crate) fn format_time(&self, time: Timestamp) -> String {
         format_time(time, &self.time_zone).unwrap_or_default()
     }
 }
