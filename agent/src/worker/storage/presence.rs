@@ -178,6 +178,10 @@ fn find_loss(memory: &Memory, look: &Look) -> Option<Loss> {
     if is_other_disk && abandoned.is_some_and(is_abandoned) && seen.has_files && !is_recent {
         return Some(Loss::Covered(now.mount_point.clone()));
     }
+    let is_back = |name: &&String| now.disks.contains(*name) && !seen.disks.contains(*name);
+    if let Some(name) = abandoned.filter(|_| seen.has_files).and_then(|old| old.disks.iter().find(is_back)) {
+        return Some(Loss::Covered(memory.path.join(name)));
+    }
     let was_cleared = seen.scratch.is_some() && now.scratch != seen.scratch;
     let was_emptied = now.identity == seen.identity && now.mount_point == seen.mount_point;
     let may_be_written = memory.awaits_files && now.mount_point == seen.mount_point;
@@ -540,6 +544,25 @@ mod tests {
         assert_eq!(check(&mut memory, bare(), &task("1", &[])), Some(Loss::Unmounted("/srv/db".into())));
         assert_eq!(memory.check(bare(), &task("1", &[]), Precision::Rough), None);
         assert!(memory.sighting.unwrap().disks.is_empty());
+    }
+
+    #[test]
+    fn a_disk_within_the_path_that_was_given_up_does_not_hide_later_data() {
+        let mut mounted = look("/", 5, Some(1));
+        mounted.sighting.disks.insert("db".to_owned());
+        let mut memory = Memory { path: "/srv".into(), ..remember(mounted.clone()) };
+        let bare = Look { bare_mount_point: Some("/srv/db".into()), ..look("/", 5, Some(1)) };
+        assert!(check(&mut memory, bare, &task("1", &[])).is_some());
+        memory.accept(1);
+        assert_eq!(check(&mut memory, look("/", 5, Some(2)), &task("1", &[])), None);
+        assert_eq!(
+            check(&mut memory, mounted.clone(), &task("1", &[])),
+            Some(Loss::Covered("/srv/db".into()))
+        );
+        memory.accept(2);
+        for _ in 0..2 {
+            assert_eq!(check(&mut memory, mounted.clone(), &task("1", &[])), None);
+        }
     }
 
     #[test]
