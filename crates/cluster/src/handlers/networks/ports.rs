@@ -38,14 +38,11 @@ pub(crate) fn assign_numbers<'a>(
         .extend(state.services().flat_map(|service| list_port_numbers(&service.spec.template.container)));
     // Whoever has a port of the proxies gets the requests for all routes. So these ports are skipped, unless
     // the user has chosen a range that contains them.
-    let options = &state.proxy_settings().options;
-    let is_of_proxies = |number: &u16| {
-        state.level() >= Level::RESERVED_PROXY_PORTS
-            && [options.http_port, options.https_port].contains(number)
-    };
+    let is_reserved =
+        |number: &u16| state.level() >= Level::RESERVED_PROXY_PORTS && is_of_proxies(state, *number);
     for (range, port) in unassigned {
         let mut numbers =
-            range.numbers().filter(|number| port.published_range.is_some() || !is_of_proxies(number));
+            range.numbers().filter(|number| port.published_range.is_some() || !is_reserved(number));
         // `insert` returns true for a number that was free, and marks it as used.
         let free_number = numbers.find(|number| used_numbers.insert((*number, port.protocol)));
         port.published = Some(free_number.ok_or_else(|| {
@@ -53,6 +50,11 @@ pub(crate) fn assign_numbers<'a>(
         })?);
     }
     Ok(())
+}
+
+fn is_of_proxies(state: &State, number: u16) -> bool {
+    let options = &state.proxy_settings().options;
+    [options.http_port, options.https_port].contains(&number)
 }
 
 /// Returns whether a port is published on every node, and has no number there yet.
@@ -79,10 +81,13 @@ fn reuse_old_numbers(
         .collect();
     for port in container.ports.iter_mut().filter(|port| needs_number(port)) {
         let allowed_range = port.published_range.unwrap_or(dynamic_ports);
+        // Such a port needs no permit, so it must not inherit the number that an admin's spec had.
+        let avoids_proxies = port.published_range.is_none() && state.level() >= Level::RENUMBERED_PROXY_PORTS;
         let is_same_port = |(old, number): &(&Port, u16)| {
             old.target == port.target
                 && old.protocol == port.protocol
                 && allowed_range.numbers().contains(number)
+                && !(avoids_proxies && is_of_proxies(state, *number))
         };
         if let Some(index) = reusable.iter().position(is_same_port) {
             let (_, number) = reusable.remove(index);

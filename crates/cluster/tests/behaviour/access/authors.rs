@@ -223,6 +223,17 @@ fn no_user_gets_a_port_of_the_proxies_without_a_permit() {
 }
 
 #[test]
+fn a_user_inherits_no_port_of_the_proxies_from_an_admin() {
+    let mut world = World::at_newest_level(1);
+    let port = Port { published: None, mode: PortMode::Ingress, ..host_port(0) };
+    let spec = create_service(|container| container.ports = vec![port]);
+    deploy_web(&mut world, "admin", spec.clone());
+    assert_eq!(set_proxy_port(&mut world, 30_000), "");
+    deploy_web(&mut world, USER, modify(spec, |spec| spec.template.container.init = true));
+    assert_eq!(world.service("shop/web").spec.template.container.ports[0].published, Some(30_001));
+}
+
+#[test]
 fn the_id_of_a_csi_volume_needs_its_own_permit_and_is_used_once() {
     let mut world = World::at_newest_level(1);
     let create = |name: &str| {
