@@ -11,6 +11,7 @@ It works in an overlay of the clone, so it uses what is built already, and leave
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -178,6 +179,8 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    # The overlay can have gigabytes, so `timeout` and `kill` must lead to its removal, as Ctrl+C does.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         main()
     except KeyboardInterrupt:
