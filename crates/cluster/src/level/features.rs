@@ -330,8 +330,8 @@ impl Level {
     pub const BUILD_BASES: Level = Level::NINTH;
     /// A refusal that names a newer option says that the client may lack it. The state stores refusals.
     pub const CLIENT_UPGRADE_ADVICE: Level = Level::NINTH;
-    /// A service records that an automatic image update was stopped for the sake of its data, and which images
-    /// users may have pushed.
+    /// A service records that an automatic image update was stopped for the sake of its data, and which
+    /// images users may have pushed.
     pub const GUARDED_IMAGE_UPDATES: Level = Level::NINTH;
     /// A port without a number or range does not keep an old number that the proxies have.
     pub const RENUMBERED_PROXY_PORTS: Level = Level::NINTH;
