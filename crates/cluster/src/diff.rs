@@ -16,7 +16,7 @@ pub use objects::{diff_networks, diff_volumes};
 pub(crate) use settings::{Setting, collect_settings, split_map_entry};
 pub(crate) use values::Notation;
 
-use crate::model::{ServiceSpec, TaskTemplate};
+use crate::model::{ServiceSpec, TaskTemplate, strip_digest};
 use difference::is_sensitive;
 use settings::Settings;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,10 +71,6 @@ fn take_step_builds(from: &mut ServiceSpec, to: &ServiceSpec) -> Vec<Difference>
         }
     }
     found
-}
-
-fn strip_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(name, _)| name)
 }
 
 /// Returns `from` with what the leader has recorded about the writing of `to`: the author, the hints for

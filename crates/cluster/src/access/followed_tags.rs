@@ -16,7 +16,9 @@ use super::{
     privileges::list_container_privileges,
 };
 use crate::{
-    model::{AccessKind, AccessValue, ContainerSpec, Service, ServiceName, StackSpec, mounts_socket},
+    model::{
+        AccessKind, AccessValue, ContainerSpec, Service, ServiceName, StackSpec, mounts_socket, strip_digest,
+    },
     state::State,
     update_policy::list_updated_services,
 };
@@ -205,7 +207,7 @@ pub fn check_source_images(state: &State, stack: &StackSpec) -> Result<(), Refus
         let (name, container) = (ServiceName::new(&stack.name, name), &spec.template.container);
         let images = list_new_root_images(state, &name, container).into_iter();
         for image in images.filter(|image| !built.contains(image)) {
-            let tag = image.split_once('@').map_or(image, |(tag, _)| tag);
+            let tag = strip_digest(image);
             for rights in list_account_rights(state) {
                 let Some((owner, push)) = find_unpermitted_push(state, &rights, tag) else { continue };
                 let gains = list_gains(state, &rights, &stack.name, container).join(", ");

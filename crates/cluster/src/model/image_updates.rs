@@ -227,6 +227,11 @@ impl ImageHistory {
     }
 }
 
+/// Returns the name of an image without its digest.
+pub(crate) fn strip_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
+}
+
 /// Returns whether two names are pinned to the same image.
 pub(crate) fn has_same_digest(first: &str, second: &str) -> bool {
     let digest = ImageParts::split(first).digest;

@@ -9,7 +9,9 @@ use crate::{
     data_effects::{DataEffect, DeclaredVolumes, EffectKind, list_data_effects},
     event::Event,
     handlers::derive_rollback,
-    model::{DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Stack, has_same_digest},
+    model::{
+        DataId, ImageParts, Progress, Service, ServiceName, ServiceSpec, Stack, has_same_digest, strip_digest,
+    },
     planted_bugs::{self, Bug},
     state::{
         State,
@@ -387,8 +389,4 @@ fn get_image(spec: &ServiceSpec) -> &str {
 
 fn get_repository(spec: &ServiceSpec) -> &str {
     ImageParts::split(get_image(spec)).repository
-}
-
-fn strip_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(tagged, _)| tagged)
 }
