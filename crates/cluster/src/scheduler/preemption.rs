@@ -181,6 +181,7 @@ fn plan_on_node<'a>(
         victims = preemptor.list_victims(entry.node.id);
         victims
             .retain(|victim| load.tasks.contains(&victim.id) && !view.claims.promised.contains(&victim.id));
+        victims.retain(|victim| !state.would_drive_away(victim, task));
         for victim in &victims {
             state.release_capacity(&mut load, victim);
         }

@@ -17,7 +17,9 @@
 use super::{Candidate, NodeLoad, Reason, State};
 use crate::{
     ids::{NodeId, ServiceId},
-    model::{Affinity, DesiredState, Distance, Mode, Service, ServiceName, ServiceSpec, Slot, Task},
+    model::{
+        Affinity, DesiredState, Distance, Mode, Service, ServiceName, ServiceSpec, Slot, Task, TaskTemplate,
+    },
 };
 use std::collections::BTreeSet;
 
@@ -97,9 +99,7 @@ impl State {
         // The rest checks the `Far` rules whose neighbour is this service. They must not keep a task from the
         // node with its data, or a global service from its node. In these cases, the rule's owner moves
         // instead.
-        let container = &candidate.template.container;
-        let writes_data = container.writes_data() || service.has_image_volumes(container);
-        if writes_data || matches!(candidate.slot, Slot::Node(_)) {
+        if ignores_far_rules(service, candidate.template, candidate.slot) {
             return Ok(());
         }
         for (owner, rule) in self.list_affinities_about(service) {
@@ -108,6 +108,18 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the successor of `neighbour` would return to its node in spite of a `Far` rule of
+    /// `task`, which would then have to move. If `task` preempted it, the two would take turns for ever.
+    pub(crate) fn would_drive_away(&self, neighbour: &Task, task: &Task) -> bool {
+        let (Some(service), Some(template)) = (self.service(neighbour.service), self.template_of(neighbour))
+        else {
+            return false;
+        };
+        let mut rules = self.list_affinities_about(service);
+        ignores_far_rules(service, template, neighbour.slot)
+            && rules.any(|(owner, rule)| owner.id == task.service && rule.requires(Distance::Far))
     }
 
     /// Returns whether a task should move, because its node breaks a required affinity of its service. Only
@@ -216,4 +228,10 @@ impl State {
         }
         self.priorities.remove(&(service.priority(), service.id));
     }
+}
+
+/// Returns whether a task is placed without regard to the `Far` rules about its service.
+fn ignores_far_rules(service: &Service, template: &TaskTemplate, slot: Slot) -> bool {
+    let container = &template.container;
+    container.writes_data() || service.has_image_volumes(container) || matches!(slot, Slot::Node(_))
 }

@@ -259,6 +259,23 @@ fn a_service_inherits_the_priority_of_running_services_that_need_it() {
 }
 
 #[test]
+fn a_task_displaces_no_neighbour_that_would_return_and_drive_it_away() {
+    let mut world = World::at_newest_level(1);
+    let monitor = modify(global("web:1"), |spec| spec.template.placement.priority = -1);
+    world.apply("shop", vec![("monitor", monitor.clone())]).unwrap();
+    world.run_for(MINUTE);
+    let app = modify(sized(1, 0, 0), |spec| {
+        spec.template.placement.affinities.push(Affinity::new(Distance::Far, "monitor", true));
+    });
+    world.apply("shop", vec![("app", app), ("monitor", monitor)]).unwrap();
+    for _ in 0..50 {
+        world.run_round();
+    }
+    assert_eq!(list_victims(&world), [""; 0]);
+    assert_eq!((world.running("shop/monitor").len(), count_running(&world, "shop")), (1, 0));
+}
+
+#[test]
 fn a_task_displaces_others_to_follow_its_neighbour() {
     let mut world = World::at_newest_level(2);
     let create_stack = |cache| vec![("app", near_cache(sized(1, 350, 10))), ("cache", cache)];
