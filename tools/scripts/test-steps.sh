@@ -49,12 +49,16 @@ check_division() {
     shards check-division target/test-names.json
 }
 
-# build_programs_of_tests PROGRAM...: builds these test programs, and Wharf's own.
+# Test programs that start none of Wharf's programs.
+pure_tests=(behaviour codec compose labels proto)
+
+# build_programs_of_tests PROGRAM...: builds these test programs, and Wharf's own if they start them.
 build_programs_of_tests() {
-    local targets=("${@/#/--test=}")
+    local name own=() targets=("${@/#/--test=}")
+    for name in "$@"; do [[ " ${pure_tests[*]} " == *" $name "* ]] || own=("${program_targets[@]}"); done
     # Cargo builds the unit tests only together with all others.
     [[ " $* " != *" unit "* ]] || targets=(--tests)
-    build_tests "${program_targets[@]}" "${targets[@]}"
+    build_tests "${own[@]}" "${targets[@]}"
 }
 
 # shellcheck disable=SC2046 # Names have no spaces.
