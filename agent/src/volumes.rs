@@ -7,6 +7,7 @@
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
 //! * `standby`: copies on a second node, which can take over
 //! * `quota`: size limits; `progress`: notices whether work advances
+//! * `trash`: deleted volumes that can still come back; `room`: frees space; `removed`: deletes directories
 //! * `plugins`: Docker's volume plugins; `csi`: CSI drivers
 
 pub(crate) mod csi;
@@ -15,6 +16,9 @@ pub(crate) mod mirror;
 pub(crate) mod plugins;
 pub(crate) mod progress;
 pub(crate) mod quota;
+pub(crate) mod removed;
 pub(crate) mod restic;
+pub(crate) mod room;
 pub(crate) mod snapshots;
 pub(crate) mod standby;
+pub(crate) mod trash;

@@ -21,8 +21,9 @@ use wharf_proto::v1::{FileUpdates, StreamData, TaskPart, VolumeReply};
 
 use crate::spec::anonymous_volumes_dir;
 use crate::volumes::mirror::{Replica, Scanner, UpdateSink};
+use crate::volumes::room::check_free_space;
 use crate::worker::Worker;
-use crate::worker::storage::volume_job::files::{check_free_space, send_round};
+use crate::worker::storage::volume_job::files::send_round;
 
 /// Name of the directory of the first checkpoint. The last one is beside it, and refers to it.
 pub(super) const FIRST_CHECKPOINT: &str = "first";

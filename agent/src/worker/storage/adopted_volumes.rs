@@ -11,9 +11,9 @@ use anyhow::{Result, ensure};
 use tokio::time::sleep;
 
 use super::named_volumes::{IncomingVolume, is_mounted};
-use super::volume_job::files::{check_free_space, measure_disk};
 use crate::network::ports::NodePort;
 use crate::spec::volume_data_dir;
+use crate::volumes::room::{check_free_space, measure_disk};
 use crate::volumes::standby;
 use crate::worker::Worker;
 

@@ -13,13 +13,12 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::mount::{MntFlags, umount2};
 use wharf_cluster::local_name::SEPARATOR;
 use wharf_files::if_exists;
-use wharf_files::mount_table::read_mounts;
 
+use crate::volumes::removed::create_unique_name;
+pub(super) use crate::volumes::removed::{delete_removed_data, list_mounts_below, move_to_removed};
 use crate::volumes::snapshots::SNAPSHOTS_DIR;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
-/// Prefix of directories whose data is being deleted.
-const REMOVED_PREFIX: &str = ".going-";
 /// Prefix of the directories of unfinished copies, such as volumes that are being moved to this node.
 const INCOMING_PREFIX: &str = ".arriving-";
 /// Prefix of the directories of copies that are being backed up.
@@ -30,16 +29,6 @@ const MOVE_NUMBER_FILE: &str = "brought-by";
 /// Returns whether something is mounted at or below a directory.
 pub(in crate::worker) fn is_mounted(directory: &Path) -> io::Result<bool> {
     Ok(!list_mounts_below(directory)?.is_empty())
-}
-
-/// Returns the mount points at and below a directory, the latest first.
-pub(super) fn list_mounts_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let Some(directory) = if_exists(directory.canonicalize())? else { return Ok(Vec::new()) };
-    let mount_points = read_mounts("self")?.into_iter().map(|mount| mount.mount_point);
-    let mut below: Vec<PathBuf> =
-        mount_points.filter(|mount_point| mount_point.starts_with(&directory)).collect();
-    below.reverse();
-    Ok(below)
 }
 
 /// Unmounts all volumes, so that the content of other file systems is not deleted with them. Blocks.
@@ -103,15 +92,6 @@ pub(super) fn mark_snapshots_removed(volumes: &Path, name: &str) -> io::Result<(
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the volume's name is not valid"));
     }
     move_to_removed(volumes, &volumes.join(name).join(SNAPSHOTS_DIR))
-}
-
-/// Renames a directory, so that [`delete_removed_data`] deletes it. Blocks.
-pub(super) fn move_to_removed(volumes: &Path, directory: &Path) -> io::Result<()> {
-    if_exists(fs::rename(directory, volumes.join(create_unique_name(REMOVED_PREFIX)))).map(drop)
-}
-
-fn create_unique_name(prefix: &str) -> String {
-    format!("{prefix}{:032x}", fastrand::u128(..))
 }
 
 /// Directory with an unfinished copy of a volume. It is deleted on drop, unless it was renamed, as by
@@ -208,26 +188,6 @@ pub(in crate::worker) fn mark_incomplete_removed(volumes: &Path) {
             && let Err(error) = move_to_removed(volumes, &entry.path())
         {
             tracing::warn!(path = %entry.path().display(), %error, "cannot remove an incomplete volume");
-        }
-    }
-}
-
-/// Deletes the data of removed volumes. Blocks until it is done.
-pub(super) fn delete_removed_data(volumes: &Path) {
-    let Ok(entries) = fs::read_dir(volumes) else { return };
-    for entry in entries.flatten() {
-        if !entry.file_name().to_string_lossy().starts_with(REMOVED_PREFIX) {
-            continue;
-        }
-        let path = entry.path();
-        // The content of a mounted file system does not belong to the agent, and is never deleted.
-        let deleted = match list_mounts_below(&path) {
-            Ok(mounts) if mounts.is_empty() => wharf_image::remove_tree(&path),
-            Ok(_) => Err(io::Error::new(io::ErrorKind::ResourceBusy, "a file system is mounted in it")),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = if_exists(deleted) {
-            tracing::warn!(path = %path.display(), %error, "cannot delete all data of a removed volume; it is retried later");
         }
     }
 }

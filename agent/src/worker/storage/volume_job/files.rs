@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
-use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags, ioctl_ficlone, renameat_with, statvfs, statx};
+use rustix::fs::{AtFlags, CWD, RenameFlags, StatxFlags, ioctl_ficlone, renameat_with, statx};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use wharf_cluster::backup::STATE_FILE;
@@ -34,14 +34,13 @@ use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
+use crate::volumes::room::make_room;
 use crate::volumes::snapshots::Snapshots;
 use crate::volumes::standby;
 use crate::worker::Worker;
 
 /// Size above which updates are sent in a message.
 const MESSAGE_SIZE: usize = 256 << 10;
-/// A copy leaves a tenth of the disk free for the containers, but at most this number of bytes.
-const MAX_RESERVE: u64 = 1 << 30;
 
 /// Later use of a copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -202,7 +201,7 @@ impl JobFiles {
         let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
         // The backup of a directory in place always needs a copy.
         let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
-        check_free_space(copy.directory(), bytes).map_err(|error| {
+        make_room(self.worker.volumes_dir(), bytes).map_err(|error| {
             if purpose == Purpose::Saving && !is_in_place {
                 io::Error::other(format!("{error}; a backup with \"programs: run\" needs no copy"))
             } else {
@@ -462,25 +461,4 @@ fn can_clone(original: &Path, directory: &Path) -> bool {
         Ok(find_mount(original)? == find_mount(directory)? && ioctl_ficlone(&target, &source).is_ok())
     };
     try_clone().unwrap_or(false)
-}
-
-/// Returns the free bytes of a disk, and those of them that no copy may take.
-pub(in crate::worker) fn measure_disk(directory: &Path) -> io::Result<(u64, u64)> {
-    let disk = statvfs(directory)?;
-    let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE);
-    Ok((disk.f_bavail.saturating_mul(disk.f_frsize), reserve))
-}
-
-/// Fails if a copy of this size would fill the disk, which the running containers need.
-pub(in crate::worker) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
-    let (free, reserve) = measure_disk(directory)?;
-    let needed = bytes.saturating_add(reserve);
-    if bytes == 0 || needed <= free {
-        return Ok(());
-    }
-    Err(io::Error::other(format!(
-        "the copy needs {} MiB of disk space with a reserve, and {} MiB are free: free some space",
-        needed >> 20,
-        free >> 20
-    )))
 }

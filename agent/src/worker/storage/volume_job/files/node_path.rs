@@ -16,8 +16,9 @@ use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree, visit_tree};
 use wharf_proto::project::CONTENT_NAME;
 
-use super::{JobFiles, NodePath, check_free_space};
+use super::{JobFiles, NodePath};
 use crate::volumes::mirror::{Replica, Scanner};
+use crate::volumes::room::make_room;
 use crate::worker::storage::data_memory::identify_path;
 use crate::worker::storage::mounted_volumes::mount_without_links;
 use crate::worker::storage::named_volumes::{IncomingVolume, list_mounts_below};
@@ -99,7 +100,7 @@ impl JobFiles {
     pub(super) fn save_node_path(&self, snapshot: &str) -> io::Result<()> {
         let source = self.find_data()?;
         let copy = IncomingVolume::create(self.worker.volumes_dir(), &self.name)?;
-        check_free_space(copy.directory(), measure(&source)?)?;
+        make_room(self.worker.volumes_dir(), measure(&source)?)?;
         self.copy_tree(source, self.locate_files(copy.directory().join("_data")))?;
         copy.sync()?;
         self.snapshots().add(snapshot, copy.directory()).map(drop)

@@ -1,0 +1,117 @@
+//! Space on the disk of the volumes. Data that is kept only in case somebody wants it back gives way to
+//! everything else. All functions block.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use rustix::fs::statvfs;
+use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
+
+use super::removed::delete_removed_data;
+use super::trash::Trash;
+
+/// A copy leaves a tenth of the disk free for the containers, but at most this number of bytes.
+const MAX_RESERVE: u64 = 1 << 30;
+/// A fiftieth of the inodes is kept free, but at most this number.
+const MAX_INODE_RESERVE: u64 = 20_000;
+
+/// Keeps two callers from each giving up data for the same lack of space.
+static MAKING_ROOM: Mutex<()> = Mutex::new(());
+
+/// Data that can give way.
+pub(crate) struct Expendable {
+    /// Directory with its files.
+    pub(crate) directory: PathBuf,
+    /// Gives it up, with `move_to_removed`, and records that for users.
+    pub(crate) give_up: Box<dyn FnOnce() -> io::Result<()>>,
+}
+
+/// Returns the data that can give way, in the order in which it does.
+fn list_expendable(volumes: &Path) -> io::Result<Vec<Expendable>> {
+    let deleted = Trash::of(volumes).list_directories()?.into_iter().map(|directory| {
+        let (trash, evicted) = (Trash::of(volumes), directory.clone());
+        Expendable { directory, give_up: Box::new(move || trash.evict(&evicted)) }
+    });
+    Ok(deleted.collect())
+}
+
+/// Makes sure that the disk of `volumes` can take `bytes` more, and still has its reserve. For that it gives
+/// up as little as possible, and nothing if that would not suffice.
+///
+/// With 0 bytes, it restores as much of the reserve as it can, and a full disk is no error.
+pub(crate) fn make_room(volumes: &Path, bytes: u64) -> io::Result<()> {
+    let disk = volumes.ancestors().find(|path| path.exists()).unwrap_or(volumes);
+    if !is_short(disk, bytes)? {
+        return Ok(());
+    }
+    let _making_room = MAKING_ROOM.lock();
+    let expendable = list_expendable(volumes)?;
+    if bytes == 0 && expendable.is_empty() {
+        return Ok(());
+    }
+    release_space(volumes, disk)?;
+    if bytes == 0 || can_suffice(disk, bytes, &expendable)? {
+        for data in expendable {
+            if !is_short(disk, bytes)? {
+                break;
+            }
+            (data.give_up)()?;
+            release_space(volumes, disk)?;
+        }
+    }
+    check_free_space(disk, bytes)
+}
+
+fn is_short(disk: &Path, bytes: u64) -> io::Result<bool> {
+    let found = statvfs(disk)?;
+    let lacks_inodes = found.f_favail < (found.f_files / 50).min(MAX_INODE_RESERVE);
+    Ok(lacks_inodes || count_missing_bytes(disk, bytes)? > 0)
+}
+
+fn count_missing_bytes(disk: &Path, bytes: u64) -> io::Result<u64> {
+    let (free, reserve) = measure_disk(disk)?;
+    Ok(bytes.saturating_add(reserve).saturating_sub(free))
+}
+
+fn can_suffice(disk: &Path, bytes: u64, expendable: &[Expendable]) -> io::Result<bool> {
+    let mut missing = count_missing_bytes(disk, bytes)?;
+    for data in expendable {
+        if missing == 0 {
+            break;
+        }
+        // Data that has gone meanwhile frees nothing.
+        let files = FileHandle::open_local(&data.directory, /* follow */ false).ok();
+        let size = files.and_then(|files| measure_tree(files).ok()).unwrap_or_default();
+        missing = missing.saturating_sub(size.bytes);
+    }
+    Ok(missing == 0)
+}
+
+/// Deletes the files that were removed. btrfs and XFS count their space as free only after a commit.
+fn release_space(volumes: &Path, disk: &Path) -> io::Result<()> {
+    delete_removed_data(volumes);
+    Ok(rustix::fs::syncfs(File::open(disk)?)?)
+}
+
+/// Returns the free bytes of a disk, and those of them that no copy may take.
+pub(crate) fn measure_disk(directory: &Path) -> io::Result<(u64, u64)> {
+    let disk = statvfs(directory)?;
+    let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 10).min(MAX_RESERVE);
+    Ok((disk.f_bavail.saturating_mul(disk.f_frsize), reserve))
+}
+
+/// Fails if a copy of this size would fill the disk, which the running containers need.
+pub(crate) fn check_free_space(directory: &Path, bytes: u64) -> io::Result<()> {
+    let (free, reserve) = measure_disk(directory)?;
+    let needed = bytes.saturating_add(reserve);
+    if bytes == 0 || needed <= free {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the copy needs {} MiB of disk space with a reserve, and {} MiB are free: free some space",
+        needed >> 20,
+        free >> 20
+    )))
+}
