@@ -66,6 +66,7 @@ pub fn describe_node(
         limits_sources: true,
         has_directories: true,
         runs_pre_start: true,
+        keeps_points: true,
         keeps_standbys: can_keep_standbys(host),
         boot_id: wharf_proto::project::read_boot_id().unwrap_or_default(),
         // The background updates that `spawn_updates` starts set the other fields.

@@ -254,7 +254,7 @@ impl Job {
                 self.worker.refresh_volumes().await;
             }
             Step::UndoReplace(snapshot) => self.use_files(move |files| files.undo_restore(&snapshot)).await?,
-            Step::TaskMove(_) => bail!("the leader has requested a step of another job"),
+            Step::Point(_) | Step::TaskMove(_) => bail!("the leader has requested a step of another job"),
             Step::RunCommand(request) => self.run_command(request).await?,
         }
         Ok(reply)

@@ -399,6 +399,12 @@ impl Level {
     pub const UNTRUSTED_VOLUME_NAMES: Level = Level::NINTH;
 }
 
+/// Features of level 9 for the restore points on nodes.
+impl Level {
+    /// A node says whether its agent takes the steps of restore points.
+    pub const NODE_POINTS: Level = Level::NINTH;
+}
+
 /// Features of level 9 for networks.
 impl Level {
     /// The container of a single replica has its fixed address itself.

@@ -115,6 +115,7 @@ impl NodeDescription {
             unreached_nodes,
             has_project_files,
             runs_pre_start,
+            keeps_points,
             limits_sources,
             has_directories,
             keeps_standbys,
@@ -123,6 +124,9 @@ impl NodeDescription {
             limitations,
             missing_programs,
         } = self;
+        if *keeps_points {
+            return Level::NODE_POINTS;
+        }
         if !missing_programs.is_empty() {
             return Level::MISSING_PROGRAMS;
         }
@@ -164,6 +168,7 @@ impl NodeDescription {
     #[must_use]
     pub fn lowered_to(&self, level: Level) -> NodeDescription {
         let mut lowered = self.clone();
+        lowered.keeps_points &= level >= Level::NODE_POINTS;
         lowered.runs_pre_start &= level >= Level::PRE_START;
         if level < Level::MISSING_PROGRAMS {
             lowered.missing_programs.clear();

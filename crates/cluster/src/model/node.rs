@@ -196,6 +196,9 @@ pub struct NodeDescription {
     /// True if the agent runs the steps of `pre_start`. (Since feature level 8.)
     #[serde(skip_serializing_if = "is_default")]
     pub runs_pre_start: bool,
+    /// True if the agent takes the steps of restore points. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_points: bool,
     /// True if the agent can limit published ports to source addresses. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]
     pub limits_sources: bool,

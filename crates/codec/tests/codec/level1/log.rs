@@ -101,6 +101,7 @@ fn node_commands() -> Vec<Command> {
         unreached_nodes: Vec::new(),
         has_project_files: false,
         runs_pre_start: false,
+        keeps_points: false,
         limits_sources: false,
         trouble_cause: None,
         has_directories: false,
