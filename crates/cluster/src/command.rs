@@ -179,6 +179,8 @@ pub enum Command {
     /// Replaces every task of a service without a change of its spec. For a job with a schedule, starts an
     /// execution.
     RestartService { service: ServiceName },
+    /// Stops or starts services of a stack; all of them if none is named. (Since feature level 9.)
+    SwitchServices { stack: String, services: Vec<String>, switch: crate::model::Switch },
     /// Takes releases of a stack back, as the leader has planned it. (Since feature level 8.)
     RollBack { rollback: Box<Rollback> },
     /// Proposed by orchestrators: the progress of services in their releases. (Since feature level 8.)

@@ -102,6 +102,8 @@ pub enum Event {
     /// The removal of a service started. It ends when its tasks have ended. `volumes` is true if its
     /// anonymous volumes are removed then.
     ServiceRemoving { id: ServiceId, volumes: bool },
+    /// A person has stopped a service, or has started it (`None`). (Since feature level 9.)
+    ServiceSwitched { id: ServiceId, stop: Option<crate::model::Stop> },
     /// A service was removed.
     ServiceRemoved { id: ServiceId },
     /// The state of a rollout changed.

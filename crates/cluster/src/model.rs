@@ -72,6 +72,7 @@ mod source;
 mod stack;
 mod standalone_container;
 mod standby;
+mod stop;
 mod subnet;
 mod task;
 mod template;
@@ -202,6 +203,7 @@ pub use standby::{
     format_kept_snapshot_name,
 };
 pub(crate) use standby::{KEPT_PREFIX, format_epoch, parse_epoch};
+pub use stop::{Stop, Switch};
 pub use subnet::{IPV6_PREFIX_LENGTH, Subnet, SubnetError, ipv6_of};
 pub use task::{
     Connections, DesiredState, Exit, Hindrances, Slot, StopReason, Task, TaskMove, TaskState, TaskStatus,

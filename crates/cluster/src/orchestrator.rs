@@ -24,7 +24,7 @@
 //! * `rebalanced`: completes the moves of a rebalancing
 //! * `lost_tasks`: tasks on nodes that are down and may return; `node_trouble`: tasks on nodes with a full
 //!   disk, for example
-//! * `stop_order`: stops tasks before the tasks that they depend on
+//! * `stopped`: services that must have no tasks; `stop_order`: stops tasks before those that they depend on
 //! * `reaper`: deletes the records of ended tasks and removed services
 //! * `unreplaced_tasks`: finds failed tasks that get no successor, for users
 //! * `context`: queries that these modules share; `reconciliation`: collects their changes
@@ -58,6 +58,7 @@ mod run;
 mod scale_down;
 mod scheduled_job;
 mod stop_order;
+mod stopped;
 mod unreplaced_tasks;
 mod verdict;
 
@@ -161,8 +162,17 @@ fn reconcile_service(context: &Context<'_>, changes: &mut ReconciliationBuilder)
         }
         return;
     }
+    // The node of a standalone container stops and starts it, and its task goes on.
+    let is_stopped = context.state.is_stopped(context.service) && !context.service.is_standalone();
+    if is_stopped {
+        stopped::reconcile(context, changes);
+    }
     if let Some(run) = context.service.spec.run {
         run::reconcile(context, run, changes);
+        reaper::delete_ended_tasks(context, changes);
+        return;
+    }
+    if is_stopped {
         reaper::delete_ended_tasks(context, changes);
         return;
     }

@@ -122,7 +122,9 @@ impl Routing {
             Event::ServiceCreated { id, spec, .. }
             | Event::ServiceUpdated { id, spec, .. }
             | Event::ServiceRenamed { id, spec, .. } => self.is_affected_by_spec(*id, spec),
-            Event::ServiceRemoving { id, .. } | Event::ServiceRemoved { id } => self.inputs.contains_key(id),
+            Event::ServiceRemoving { id, .. }
+            | Event::ServiceRemoved { id }
+            | Event::ServiceSwitched { id, .. } => self.inputs.contains_key(id),
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),
             Event::TaskReported { report } => self.depends_on_task(state.task(report.task)),
             Event::TaskPlaced { id, .. }

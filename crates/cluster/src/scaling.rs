@@ -308,7 +308,7 @@ fn limit_to_quotas(state: &State, service: &Service, wanted: u32) -> u32 {
 
 /// Returns the services whose number of tasks follows their load, with their settings.
 pub fn list_scaled_services(state: &State) -> impl Iterator<Item = (&Arc<Service>, &ScalePolicy)> {
-    let services = state.services().filter(|service| !service.removing);
+    let services = state.services().filter(|service| !service.removing && !state.is_stopped(service));
     services.filter_map(|service| Some((service, service.spec.active_scale()?)))
 }
 

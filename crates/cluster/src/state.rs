@@ -16,6 +16,7 @@
 //! * `slot_claims`, `replaced_writers`: tasks of a slot, or with the same data, that must not run at the same
 //!   time
 //! * `own_files`: tasks that continue with the root filesystem of an earlier task
+//! * `stops`: services that must have no tasks for now
 //! * [`dependency`]: unmet conditions of `depends_on`
 
 pub(crate) mod access;
@@ -73,6 +74,7 @@ mod snapshot;
 pub(crate) mod sources;
 pub(crate) mod stack_specs;
 mod stop_reason;
+mod stops;
 pub(crate) mod tasks;
 mod time_reset;
 pub(crate) mod volumes;

@@ -85,6 +85,7 @@ impl View for v1::Service {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
             | Event::ServiceScaled { id, .. }
+            | Event::ServiceSwitched { id, .. }
             | Event::ScalingExplained { id, .. }
             | Event::ServiceRenamed { id, .. }
             | Event::ServiceRemoving { id, .. }

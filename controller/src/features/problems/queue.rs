@@ -91,6 +91,7 @@ impl Queue {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
             | Event::ServiceScaled { id, .. }
+            | Event::ServiceSwitched { id, .. }
             | Event::ServiceRenamed { id, .. }
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }

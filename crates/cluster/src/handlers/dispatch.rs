@@ -58,6 +58,9 @@ impl Command {
                 services::scaling::explain(*service, *obstacle, awake_reason)
             }
             Command::RestartService { service } => services::restart(service),
+            Command::SwitchServices { stack, services: names, switch } => {
+                services::stops::switch(stack, names, *switch)
+            }
             Command::RollBack { rollback } => releases::rollbacks::roll_back(rollback),
             Command::ReportProgress { stack, reports } => releases::record_progress(stack, reports),
             Command::FailRelease { service, version, message, pauses, lacks_earlier_version } => {

@@ -25,6 +25,7 @@ pub(super) mod runs;
 pub(super) mod scaling;
 pub(super) mod single_services;
 pub(super) mod stacks;
+pub(super) mod stops;
 
 use super::{
     networks,

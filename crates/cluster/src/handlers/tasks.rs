@@ -63,7 +63,7 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
         let has_usable_template = service.templates.contains_key(&task.template_version) && !service.removing;
         // A new task must not have the desired state `Shutdown` or `Remove`.
         let is_created_stopped = task.desired > DesiredState::Running;
-        if has_same_task || !has_usable_template || is_created_stopped {
+        if has_same_task || !has_usable_template || is_created_stopped || state.is_stopped(service) {
             continue;
         }
         if !created.insert((task.service, task.slot, task.template_version)) {
@@ -133,7 +133,8 @@ pub(crate) fn place(placements: &[(TaskId, NodeId)]) -> Handler<'_> {
         let mut events = Vec::with_capacity(placements.len());
         for (id, node_id) in placements {
             let (Some(task), Some(node)) = (state.task(*id), state.node(*node_id)) else { continue };
-            let needs_node = task.node.is_none() && task.is_wanted() && !placed.contains(id);
+            let is_stopped = state.service(task.service).is_some_and(|service| state.is_stopped(service));
+            let needs_node = task.node.is_none() && task.is_wanted() && !placed.contains(id) && !is_stopped;
             // If a lost task of the slot has returned with its node, this task is not placed until an
             // orchestrator has chosen which of the two keeps the slot.
             if !needs_node || state.has_returned_predecessor(task) {
@@ -339,15 +340,16 @@ pub(crate) fn set_desired(tasks: &[(TaskId, DesiredState)]) -> Handler<'_> {
     })
 }
 
-/// Returns whether a task may start: its service is not being removed, no other task has to end first, and
-/// this command has started no other task of the slot. If so, the slot is added to `started_slots`. Below
-/// feature level 4, only the legacy rule is checked.
+/// Returns whether a task may start: its service is not stopped or being removed, no other task has to end
+/// first, and this command has started no other task of the slot. If so, the slot is added to
+/// `started_slots`. Below feature level 4, only the legacy rule is checked.
 fn try_claim_slot(state: &State, task: &Task, started_slots: &mut BTreeSet<(ServiceId, Slot)>) -> bool {
     if uses_legacy_slot_rule(state) {
         return !state.is_occupied(task.service, task.slot, Some(task.id));
     }
-    let is_removed = state.service(task.service).is_none_or(|service| service.removing);
-    !is_removed
+    let is_ending =
+        state.service(task.service).is_none_or(|service| service.removing || state.is_stopped(service));
+    !is_ending
         && state.find_blocking_task(task.into()).is_none()
         && started_slots.insert((task.service, task.slot))
 }

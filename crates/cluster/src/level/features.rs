@@ -422,3 +422,9 @@ impl Level {
     /// A drain can move the replicas of a node within the budgets of their services.
     pub const PACED_DRAINS: Level = Level::NINTH;
 }
+
+/// Features of level 9 for stopping.
+impl Level {
+    /// A service can be stopped and started without a change of its spec.
+    pub const STOPS: Level = Level::NINTH;
+}

@@ -144,7 +144,7 @@ impl ServiceSpec {
 /// State of a service as a whole. `State::activity` returns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// A user has chosen no tasks, or the service is being removed. Nothing starts it by itself.
+    /// The service is stopped or being removed, or a user has chosen no tasks. No request starts it.
     Stopped,
     /// The service is wanted, but has no task until something needs it.
     Asleep,

@@ -266,6 +266,9 @@ pub struct Service {
     /// True if the service's anonymous volumes are removed together with it. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub removes_volumes: bool,
+    /// Set while a person has stopped the service. Decisions ask `State::is_stopped`. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stop: Option<super::Stop>,
     /// Creation time.
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.

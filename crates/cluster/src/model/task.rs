@@ -134,6 +134,8 @@ pub enum StopReason {
     NodeTroubled,
     /// The run of a job with a schedule no longer needs the task. (Since feature level 6.)
     RunEnded,
+    /// The service was stopped. The slot gets its next task at the start. (Since feature level 9.)
+    ServiceStopped,
 }
 
 /// Changes to a task's networks since its creation, by the full name of the network:

@@ -142,7 +142,12 @@ impl<'a> Context<'a> {
         let is_given_up = self.service.is_rolling_back()
             && self.service.writes_data(version)
             && self.state.level() >= Level::RELEASES;
-        if is_complete || is_given_up || !self.service.templates.contains_key(&version) {
+        // After a stop, nothing serves that a gradual update could protect, and the old version must not run
+        // once more: the data may have changed meanwhile.
+        let is_due = previous.stop_reason == Some(StopReason::ServiceStopped)
+            && !self.is_update_held()
+            && !self.service.runs_canary();
+        if is_complete || is_given_up || is_due || !self.service.templates.contains_key(&version) {
             self.service.template_version
         } else {
             version

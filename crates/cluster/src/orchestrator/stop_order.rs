@@ -48,6 +48,14 @@ pub(super) fn find_removal_delay(context: &Context<'_>) -> Option<StopDelay> {
         .or_else(|| find_driver_removal_delay(context))
 }
 
+/// Returns the delay for the tasks of a stopped service; `None` if they may stop now. Stopped services that
+/// depend on it end first.
+pub(super) fn find_stop_delay(context: &Context<'_>) -> Option<StopDelay> {
+    let state = context.state;
+    let dependents = state.dependents_of(&context.service.name).filter(|other| state.is_stopped(other));
+    find_delay(context, dependents.flat_map(|other| state.tasks_of(other.id)))
+}
+
 /// Returns the delay if the removed service is a CSI driver that still has to unmount or detach a volume. It
 /// waits only for attachments whose tasks have ended or are being removed too, and for at most
 /// `MAX_DRIVER_DELAY`.
@@ -163,7 +171,7 @@ fn list_dependencies<'a>(state: &'a State, mut open: Vec<&'a Service>) -> BTreeS
 /// Returns the time by which the end of a task is reported that was asked to stop.
 pub(super) fn find_latest_end(state: &State, task: &Task) -> Timestamp {
     let grace = state.template_of(task).map_or(Millis::ZERO, |template| template.container.stop_grace_period);
-    task.stopping.plus(grace).plus(END_REPORT_DELAY)
+    task.stopping.plus(state.find_stop_timeout(task).unwrap_or(grace)).plus(END_REPORT_DELAY)
 }
 
 /// Returns whether tasks that depend on `task` may still need it: its container runs, as far as the state

@@ -79,7 +79,8 @@ pub fn find_unreplaced_tasks(state: &State, service: &Service) -> Vec<TaskId> {
     // * The single task of `wharf run` or `docker run` never gets a successor.
     // * A job with a schedule or with parameters reports failures as the results of its runs.
     // * A job that a rollback has restored does not run.
-    if service.removing || service.is_run() || service.spec.has_runs() || service.skips_run() {
+    let is_ending = service.removing || state.is_stopped(service);
+    if is_ending || service.is_run() || service.spec.has_runs() || service.skips_run() {
         return Vec::new();
     }
     // The context requires limits, but the functions used here ignore them.

@@ -503,14 +503,16 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the condition of `depends_on` that the tasks wait for. Only the first tasks of a template
-    /// wait.
+    /// wait, and the first ones after a stop.
     fn find_unmet_dependency(&self) -> Option<String> {
         if self.service.spec.depends_on.is_empty() {
             return None;
         }
         let mut others = self.state.tasks_of(self.service.id);
         let is_equivalent = |version| self.service.has_equivalent_templates(version, self.version);
-        let has_started = others.any(|task| task.node.is_some() && is_equivalent(task.template_version));
+        let has_started = others.any(|task| {
+            task.node.is_some() && is_equivalent(task.template_version) && !self.state.precedes_stop(task)
+        });
         if has_started {
             None
         } else {

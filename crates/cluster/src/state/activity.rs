@@ -18,7 +18,7 @@ impl State {
             service.spec.mode,
             Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. }
         );
-        if service.removing {
+        if service.removing || self.is_stopped(service) {
             Activity::Stopped
         } else if service.spec.is_asleep() {
             Activity::Asleep

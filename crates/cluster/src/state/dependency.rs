@@ -205,9 +205,12 @@ fn list_tasks<'a>(state: &'a State, service: &Service, versions: Versions) -> Ve
             versions == Versions::Any || service.has_equivalent_templates(*version, service.template_version)
         })
         .collect();
+    // What has run before a stop says nothing about the time after it, unless its work is done.
+    let has_result = |task: &Task| task.status.state == TaskState::Complete && may_complete(service);
     let tasks = state.tasks_of(service.id);
     tasks
         .filter(|task| task.desired != DesiredState::Remove && accepted.contains(&task.template_version))
+        .filter(|task| has_result(task) || !state.precedes_stop(task))
         .collect()
 }
 
@@ -237,6 +240,9 @@ fn find_unmet_condition(
     };
     if is_met && versions == Versions::Any {
         return None;
+    }
+    if service.stop.is_some() && (!is_met || service.has_open_update()) {
+        return dependency.required.then(|| format!("{goal}: it is stopped"));
     }
     if service.is_paused() {
         return dependency.required.then(|| format!("{goal}: its update has failed and is paused"));

@@ -27,6 +27,7 @@ impl State {
                     | StopReason::NodeTroubled
                     | StopReason::VolumeHeld
                     | StopReason::NamespacesLost
+                    | StopReason::ServiceStopped
             )
         );
         let has_taken_over =

@@ -144,12 +144,17 @@ impl ReconcileQueue {
             return;
         };
         self.add_dependencies_being_removed(state, service);
-        // On a node that is drained or shuts down, the dependencies also wait for the end of this task.
-        if node.is_some_and(|node| node.must_release_tasks()) {
-            let names =
-                service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));
-            self.services.extend(names.filter_map(|name| Some(state.service_named(&name)?.id)));
+        // In a stop, and on a node that is drained or shuts down, the dependencies also wait for the end of
+        // this task.
+        if state.is_stopped(service) || node.is_some_and(|node| node.must_release_tasks()) {
+            self.add_dependencies(state, service);
         }
+    }
+
+    /// Adds the services that `service` depends on.
+    pub(crate) fn add_dependencies(&mut self, state: &State, service: &Service) {
+        let names = service.spec.depends_on.keys().map(|name| ServiceName::new(&service.name.stack, name));
+        self.services.extend(names.filter_map(|name| Some(state.service_named(&name)?.id)));
     }
 
     /// Adds the dependencies of `service` that are being removed together with it. They wait for the end of

@@ -25,6 +25,9 @@ impl State {
         if is_node_lost {
             return StopReason::NodeLost;
         }
+        if self.is_stopped(service) {
+            return StopReason::ServiceStopped;
+        }
         if node.is_some_and(|node| node.availability == Availability::Drained) {
             return StopReason::NodeDrained;
         }
@@ -166,6 +169,7 @@ impl State {
             StopReason::Restarted => "replaced by a restart".to_owned(),
             StopReason::ScaledDown => "the service was scaled down".to_owned(),
             StopReason::ServiceRemoved => "the service was removed".to_owned(),
+            StopReason::ServiceStopped => "the service was stopped".to_owned(),
             StopReason::NodeDrained => format!("node {} was drained", node()),
             StopReason::NodeShutDown => format!("the machine of node {} shut down", node()),
             StopReason::NodeLost => {

@@ -152,6 +152,7 @@ fn visit_cluster(info: &mut ClusterInfo, visit: Visit<'_>) {
 fn visit_service(service: &mut Service, visit: Visit<'_>) {
     visit_all([&mut service.created, &mut service.updated, &mut service.handled_until], visit);
     visit_all(&mut service.change.skipped_since, visit);
+    visit_all(service.stop.iter_mut().map(|stop| &mut stop.since), visit);
     for (version, mut template) in service.templates.clone() {
         visit(&mut template.created);
         service.templates.insert(version, template);

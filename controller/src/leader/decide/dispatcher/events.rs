@@ -110,6 +110,7 @@ impl DispatcherState {
             | Event::ServiceRemoved { .. }
             | Event::RolloutChanged { .. }
             | Event::ServiceScaled { .. }
+            | Event::ServiceSwitched { .. }
             | Event::NodeDescribed { .. }
             | Event::NodeStateChanged { .. }
             | Event::AvailabilityChanged { .. }

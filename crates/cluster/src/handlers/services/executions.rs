@@ -74,7 +74,10 @@ pub(crate) fn end(id: ServiceId, number: u64, result: ExecutionState, message: &
 /// Returns a job, if it has not handled this time of its schedule yet.
 fn find_due_job(state: &State, id: ServiceId, due: Timestamp) -> Option<&Arc<Service>> {
     state.service(id).filter(|service| {
-        !service.removing && service.spec.active_schedule().is_some() && due > service.handled_until
+        !service.removing
+            && !state.is_stopped(service)
+            && service.spec.active_schedule().is_some()
+            && due > service.handled_until
     })
 }
 

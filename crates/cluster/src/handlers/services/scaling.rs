@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub(crate) fn scale(id: ServiceId, version: u64, replicas: u32, reason: &Arc<str>) -> Handler<'_> {
     Rules::for_controllers(Level::SIXTH).with_events(move |state| {
         let Some(service) = state.service(id) else { return Vec::new() };
-        let is_outdated = service.version != version || service.removing;
+        let is_outdated = service.version != version || service.removing || state.is_stopped(service);
         let is_within_limits =
             service.spec.active_scale().is_some_and(|policy| policy.limit(replicas) == replicas);
         if is_outdated || !is_within_limits || count_replicas(&service.spec) == replicas {

@@ -306,6 +306,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         waits: Vec::new(),
         removing: false,
         removes_volumes: false,
+        stop: None,
         created: now,
         updated: now,
         executions: Vec::new(),

@@ -338,7 +338,10 @@ fn set_desired_state(state: &mut State, id: TaskId, desired: DesiredState) {
     // The desired state changes from `Ready` or `Running` to `Shutdown` or `Remove`.
     let is_first_stop_request = task.desired <= DesiredState::Running && desired > DesiredState::Running;
     // Below feature level 5, some controllers may have a version without the field `stop_reason`.
-    let records_reason = is_first_stop_request && state.level >= Level::STOP_REASONS && !task.is_final();
+    // A task that has ended gets a reason only from a stop of its service, which decides about its successor.
+    let is_stopped = || state.service(task.service).is_some_and(|service| state.is_stopped(service));
+    let records_reason =
+        is_first_stop_request && state.level >= Level::STOP_REASONS && (!task.is_final() || is_stopped());
     let stop_reason =
         if records_reason { Some(state.find_stop_reason(task, desired)) } else { task.stop_reason };
     if let Some(task) = get_mut(&mut state.tasks, &id) {
