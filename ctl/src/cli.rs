@@ -62,8 +62,8 @@ pub use registry_user::{GrantArgs, RegistryUserCommand};
 pub use shortcut::{Shortcut, suggest_alternative};
 pub use source::{SourceCommand, SourceSettings};
 pub use stack::{
-    Apply, ComposeFileArgs, Config, ConfigFormat, Down, Download, Plan, ResolveImage, Rm, RolloutCommand,
-    Scale, Update,
+    Apply, ComposeFileArgs, Config, ConfigFormat, Down, Download, Outdated, Plan, ResolveImage, Rm,
+    RolloutCommand, Scale, Update,
 };
 pub use store::{CreateFile, Recipient, SecretCommand, StoredFileCommand};
 pub use task::{

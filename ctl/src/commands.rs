@@ -128,6 +128,7 @@ async fn execute<'a>(
         Command::Describe(args) => queries::describe::describe(open_client()?, &args).await,
         Command::Scale(args) => services::scale::scale(open_client()?, args, wait_timeout).await,
         Command::Rm(args) => stacks::rm::remove(open_client()?, args, wait_timeout).await,
+        Command::Outdated(args) => stacks::outdated::list(open_client()?, &args).await,
         Command::Update(args) => services::update::update(open_client()?, args, wait_timeout).await,
         Command::Down(args) => stacks::down::remove_stacks(open_client, args, wait_timeout).await,
         Command::Download(args) => stacks::download::download(open_client()?, &args).await,

@@ -1,12 +1,12 @@
 //! Handles requests of `wharf image` for the images of a node. Requests of the Docker Engine API are
 //! interactions (`interact::images`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use wharf_build::exec::Builder;
+use wharf_cluster::image_updates::find_named_version;
 use wharf_cluster::model::{MAX_IMAGE_VOLUMES, PullPolicy};
 use wharf_cluster::versions::VersionRange;
 use wharf_image::{ImageName, ImagesError, Platform, PushError, StoredImage};
@@ -24,10 +24,6 @@ use super::{ImageError, ImageSource, PullProgress};
 
 /// Interval at which the progress of a pull is sent.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// Label in which an image names its version.
-const VERSION_LABEL: &str = "org.opencontainers.image.version";
-/// Largest number of characters of that version that are reported.
-const MAX_VERSION_LENGTH: usize = 64;
 
 /// Handles a request and sends the replies.
 pub(crate) async fn serve(
@@ -84,8 +80,9 @@ async fn probe(images: &Arc<dyn ImageSource>, request: &ProbeImage) -> Result<Re
         for text in &request.platforms {
             let Ok(platform) = text.parse() else { continue };
             if let Some(found) = images.probe_variant(&request.name, &platform).await? {
-                let variant =
-                    ImageVariant::new(found.id.to_string(), found.is_native, found.created, &found.labels);
+                let version = find_named_version(&request.name, &found.labels, &found.environment);
+                let id = found.id.to_string();
+                let variant = ImageVariant::new(id, found.is_native, found.created, &found.labels, version);
                 reply.variants.insert(text.clone(), variant);
             }
         }
@@ -111,20 +108,13 @@ async fn list_volumes(images: &Arc<dyn ImageSource>, name: &str) -> Result<Reply
             variant = images.probe_variant(name, &Platform::linux(architecture)).await?;
         }
     }
-    let version = variant.as_ref().map(|variant| find_version(&variant.labels)).unwrap_or_default();
+    let version = variant
+        .as_ref()
+        .map(|found| find_named_version(name, &found.labels, &found.environment))
+        .unwrap_or_default();
     let built = variant.as_ref().and_then(|variant| variant.created).map_or(0, |millis| millis / 1000);
     let paths = variant.into_iter().flat_map(|variant| variant.volumes).take(MAX_IMAGE_VOLUMES).collect();
     Ok(Reply::Volumes(DeclaredVolumes { paths, version, built }))
-}
-
-/// Returns the version that the labels of an image name, or an empty text.
-fn find_version(labels: &BTreeMap<String, String>) -> String {
-    labels
-        .get(VERSION_LABEL)
-        .into_iter()
-        .flat_map(|version| version.chars())
-        .take(MAX_VERSION_LENGTH)
-        .collect()
 }
 
 /// Pushes the stored image `name` to `target`, a name in the registry that replaces the image's original
@@ -165,7 +155,7 @@ fn describe(stored: &StoredImage) -> NodeImage {
         size: image.size(),
         in_use: stored.in_use,
         used: stored.used_at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
-        version: find_version(&image.config.labels),
+        version: find_named_version(&image.name.to_string(), &image.config.labels, &image.config.env),
         built: u64::try_from(parse_creation_time(image.created.as_deref())).unwrap_or(0),
     }
 }

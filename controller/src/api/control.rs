@@ -68,7 +68,7 @@ use crate::{
     core::Core,
     features::{
         disaster::api as backup,
-        image_updates::settings as image_settings,
+        image_updates::{outdated, settings as image_settings},
         rebalance::api as balance,
         volume_jobs::{api as volume_jobs, state_api as backup_jobs},
     },
@@ -154,6 +154,7 @@ implement_calls! {
         remove_registry(RemoveRegistryRequest) -> WriteResponse = registries::remove;
         log_in(LogInRequest) -> WriteResponse = registries::log_in;
         log_out(LogOutRequest) -> WriteResponse = registries::log_out;
+        list_new_images(ListNewImagesRequest) -> v1::NewImages = outdated::list;
         set_image_updates(SetImageUpdatesRequest) -> v1::ImageUpdateSettings = image_settings::set;
         set_availability(SetAvailabilityRequest) -> WriteResponse = nodes::set_availability;
         plan_node_loss(PlanNodeLossRequest) -> v1::NodeLossPlan = balance::plan_loss;

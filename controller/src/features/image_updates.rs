@@ -6,9 +6,12 @@
 //! the decisions. All results are replicated, so the next leader continues where this one has stopped.
 //!
 //! * `check`: asks a registry for new images
+//! * `outdated`: lists new images for people, also without a policy; `answers`: keeps its requests few
 //! * `settings`: which labels of other tools, such as Watchtower, enable updates
 
+mod answers;
 mod check;
+pub(crate) mod outdated;
 pub(crate) mod settings;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};

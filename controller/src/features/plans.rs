@@ -11,8 +11,8 @@
 //! * `change`: the kinds of changes
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
 //! * `unmentioned`: services of inactive profiles, files that are left out, and other projects of one name
-//! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`: those that need
-//!   the image
+//! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`,
+//!   `major_versions`: those that need the image
 //!
 //! Only an [`ImageReader`] does I/O, so the plans also run without a controller.
 
@@ -21,6 +21,7 @@ mod effects;
 mod image_versions;
 mod image_volumes;
 pub(crate) mod legacy_clients;
+mod major_versions;
 mod notes;
 mod requests;
 mod unmentioned;
@@ -195,6 +196,8 @@ async fn create_plan(
         simulated.map_err(|error| requester.confine_error(state, error))?;
     plan.notes.extend(image_volumes::describe_new_volumes(images, &new_images).await);
     image_versions::name_builds(images, &moved_tags, &mut plan.changes).await;
+    let major_versions = major_versions::list_warnings(images, &data_effects).await;
+    plan.notes.splice(..0, major_versions);
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
     Ok(plan)
 }

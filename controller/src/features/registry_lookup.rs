@@ -18,6 +18,7 @@ use crate::{
 };
 use wharf_cluster::{
     ids::NodeId,
+    image_updates::find_named_version,
     model::{DOCKER_HUB, NodeState, PROBED_REPOSITORY, Service, image_registry},
     state::State,
     trust::choose_trusted_nodes,
@@ -103,7 +104,9 @@ impl LeaderRegistries {
             for text in &request.platforms {
                 if let Some(found) = self.0.probe_variant(&name, &text.parse()?).await? {
                     let id = found.id.to_string();
-                    let variant = ImageVariant::new(id, found.is_native, found.created, &found.labels);
+                    let version = find_named_version(&request.name, &found.labels, &found.environment);
+                    let variant =
+                        ImageVariant::new(id, found.is_native, found.created, &found.labels, version);
                     reply.variants.insert(text.clone(), variant);
                 }
             }
@@ -175,6 +178,13 @@ pub(crate) fn choose_nodes(state: &State, service: Option<&Service>) -> Vec<Node
     chosen.iter().map(|node| node.id).collect()
 }
 
+/// Returns who has chosen the name of a service's image.
+pub(crate) fn find_named_by(service: &Service) -> NamedBy {
+    let template = service.templates.get(&service.template_version);
+    let is_of_admin = service.spec.author.is_admin() && template.is_some_and(|found| found.author.is_admin());
+    if is_of_admin { NamedBy::Admin } else { NamedBy::User }
+}
+
 /// Asks the registry of a service for a digest, tags or variants: first from the leader, then from trusted
 /// nodes. The reply is `Reply::Error` only if the registry has refused the image.
 pub(crate) async fn probe(
@@ -184,9 +194,7 @@ pub(crate) async fn probe(
     request: ProbeImage,
 ) -> Result<NodeImagesReply> {
     let limit = if request.versions.is_empty() { DIGEST_TIMEOUT } else { TAGS_TIMEOUT };
-    let template = service.templates.get(&service.template_version);
-    let is_of_admin = service.spec.author.is_admin() && template.is_some_and(|found| found.author.is_admin());
-    let named_by = if is_of_admin { NamedBy::Admin } else { NamedBy::User };
+    let named_by = find_named_by(service);
     let own_error =
         match limit_time(limit, sessions.extension::<LeaderRegistries>().probe(core, &request, named_by))
             .await

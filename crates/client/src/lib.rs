@@ -30,6 +30,7 @@ pub mod images;
 mod legacy_levels;
 mod legacy_plans;
 pub mod objects;
+pub mod outdated;
 pub mod plan;
 pub mod problems;
 pub mod project;

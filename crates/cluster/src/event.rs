@@ -117,6 +117,8 @@ pub enum Event {
     RollbackAccepted { id: ServiceId },
     /// The file of a service has lost its `failure_action` (`is_default`), or has got one.
     DefaultRollbackSet { id: ServiceId, is_default: bool },
+    /// The file of a service has begun or ceased to name the digest of its image.
+    ImagePinSet { id: ServiceId, is_pinned: bool },
     /// An execution of a job has started, has ended or was skipped.
     ExecutionRecorded { id: ServiceId, execution: Execution },
     /// The reason why tasks of a template version have no node changed. `is_wait` is true if they only wait

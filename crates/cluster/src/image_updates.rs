@@ -13,17 +13,25 @@
 //!
 //! * `advice`: the next step of a person
 //! * `choice`: which of a registry's images are candidates
+//! * `databases`: their major versions; `named_versions`: the version that an image names
 //! * `kept_images`: keeps an unchanged file from undoing an update
+//! * `outdated`: what `wharf outdated` offers, also without a policy
 
 mod advice;
 mod choice;
+mod databases;
 mod kept_images;
+mod named_versions;
+mod outdated;
 
 pub use advice::Advice;
 pub use choice::{
     ImageVariant, Question, RegistryAnswers, Variants, choose_images, create_check_result, list_platforms,
 };
+pub use databases::{describe_major_upgrade, hides_major_version};
 pub use kept_images::keep_followed_images;
+pub use named_versions::find_named_version;
+pub use outdated::{Restriction, find_restriction, select_higher_tags};
 
 use crate::{
     access::{Refusal, are_updates_guarded},

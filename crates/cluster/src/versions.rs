@@ -80,6 +80,12 @@ impl<'a> Version<'a> {
         self.numbers[0]
     }
 
+    /// Returns the numbers that the tag has.
+    #[must_use]
+    pub fn list_numbers(&self) -> &[u64] {
+        &self.numbers[..self.form.parts]
+    }
+
     /// Returns whether a part of the suffix looks like a commit or a time. No later release has it, so the
     /// tag has no successors.
     #[must_use]
@@ -117,6 +123,24 @@ impl<'a> Version<'a> {
         let Form { suffix, is_date, .. } = self.form;
         !is_date && (suffix.starts_with('+') || (suffix.is_empty() && self.builds == [None; 2]))
     }
+}
+
+/// Returns the tags that may name the images of `current` more exactly, the highest first: `2.4` and `2.3` for
+/// `2`, and all releases for `latest`.
+pub fn list_specific_tags<'a>(current: &str, tags: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
+    let current = Version::parse(current);
+    let is_specific = |version: &Version<'_>| match &current {
+        Some(current) => {
+            version.form.parts > current.form.parts
+                && version.form.suffix == current.form.suffix
+                && version.list_numbers().starts_with(current.list_numbers())
+        }
+        None => version.is_release(),
+    };
+    let versions = tags.into_iter().filter_map(|tag| Some((Version::parse(tag)?, tag)));
+    let mut specific = Vec::from_iter(versions.filter(|(version, _)| is_specific(version)));
+    specific.sort_by_key(|(version, tag)| (Reverse((version.rank(), version.form.parts)), *tag));
+    specific.into_iter().map(|(_, tag)| tag).collect()
 }
 
 /// Returns the date at the start of a text, such as `2026-01-30`.

@@ -144,6 +144,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
             is_built: service.build.is_some(),
             // The build adds it.
             base_image: String::new(),
+            is_pinned: service.container.image.contains('@'),
         },
         canary: deploy.canary,
         local_traffic: service.local_traffic,

@@ -119,6 +119,10 @@ async fn make_call(visitor: &Visitor, action: &str, form: &Fields) -> Result<Rep
             api.restart_service(RestartServiceRequest { request_id, service: name.clone() }).await?;
             if action == "run" { format!("Running {name}.") } else { format!("Restarting {name}.") }
         }
+        "check-images" => {
+            visitor.client().list_new_images("", std::time::Duration::ZERO).await?;
+            "Asking the registries for new images.".to_owned()
+        }
         "promote" => {
             api.promote_rollout(PromoteRolloutRequest { request_id, service: name.clone() }).await?;
             format!("The update of {name} continues.")

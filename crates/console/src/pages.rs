@@ -16,6 +16,7 @@ pub(crate) mod source;
 mod stack;
 mod start;
 mod stores;
+mod updates;
 pub(crate) mod volume;
 
 use futures::future::BoxFuture;
@@ -98,6 +99,7 @@ pub(crate) fn load<'a>(visitor: &'a Visitor, route: &'a Route) -> BoxFuture<'a, 
         "routes" => Box::pin(routes::load_list(visitor, filter)),
         "route" => Box::pin(routes::load(visitor, query)),
         "jobs" => Box::pin(jobs::load(visitor, filter)),
+        "updates" => Box::pin(updates::load(visitor, filter)),
         "notifications" => Box::pin(notifications::load(visitor, filter)),
         "logs" => Box::pin(logs::load(visitor, query)),
         "shell" => Box::pin(shell::load(visitor, query.get("task"))),

@@ -43,9 +43,16 @@ Examples:
     Describe(Describe),
     /// Set the number of replicas of services
     Scale(Scale),
-    /// Update the image or environment variables of a service
+    /// List the newer images that registries have for services
     ///
-    /// Shows a plan first, as apply does. The next apply restores the values of the Compose file.
+    /// Shows new images of the same tag, and higher tags of the same form. The exit code is 1 if a registry
+    /// does not answer.
+    Outdated(super::Outdated),
+    /// Install the new images of a stack, or change a service
+    ///
+    /// A stack gets the newer images of its tags in one release. A service gets the given image or
+    /// environment variables, until the next apply restores those of the Compose file. Shows a plan first, as
+    /// apply does.
     Update(Update),
     /// Remove stacks by name, or the stack of a Compose file
     ///

@@ -169,11 +169,25 @@ pub struct Down {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  wharf outdated
+  wharf outdated shop -o json")]
+pub struct Outdated {
+    /// Only check the services of this stack
+    pub stack: Option<String>,
+    /// Output format; name lists the outdated services
+    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
+    pub output: super::Format,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  wharf update shop
   wharf update shop/web --image web:2
   wharf update shop/web --env LEVEL=debug --env-rm TRACE --yes")]
 pub struct Update {
-    /// Service to update
-    #[arg(value_name = "SERVICE")]
+    /// Stack to update; with --image, --env or --env-rm, a service
+    #[arg(value_name = "STACK|SERVICE")]
     pub service: String,
     /// New image
     #[arg(long, value_name = "IMAGE")]

@@ -11,6 +11,7 @@ pub(super) mod download;
 pub(super) mod follow;
 mod git_context;
 pub(super) mod image_names;
+pub(super) mod outdated;
 mod permits;
 pub(super) mod pin;
 pub(super) mod plan;

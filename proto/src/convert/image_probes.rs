@@ -4,12 +4,17 @@
 use crate::v1;
 use std::collections::BTreeMap;
 use wharf_cluster::{
-    ids::Timestamp, image_updates::ImageVariant, model::ImageParts, update_policy::WATCHTOWER_PREFIX,
-    versions::VersionRange,
+    ids::Timestamp,
+    image_updates::ImageVariant,
+    model::ImageParts,
+    update_policy::WATCHTOWER_PREFIX,
+    versions::{VersionRange, list_specific_tags},
 };
 
 /// Largest number of tags in an answer.
 const MAX_TAGS: usize = 1000;
+/// Largest number of more specific tags in an answer. Each may cost a request.
+const MAX_SPECIFIC_TAGS: usize = 8;
 /// Largest number of an image's labels in an answer, and the number of characters that are kept of each name
 /// and value.
 const MAX_LABELS: usize = 32;
@@ -27,8 +32,10 @@ impl v1::ImageTags {
         let current = ImageParts::split(image).tag;
         let all = all.iter().map(String::as_str);
         let higher = range.list_successors(current, all.clone());
+        let specific = list_specific_tags(current, all.clone());
         v1::ImageTags {
             tags: higher.into_iter().take(MAX_TAGS).map(str::to_owned).collect(),
+            specific_tags: specific.into_iter().take(MAX_SPECIFIC_TAGS).map(str::to_owned).collect(),
             other_form: range.find_other_form(current, all).unwrap_or_default().to_owned(),
         }
     }
@@ -39,17 +46,23 @@ impl v1::ImageVariant {
     /// updates. `is_native` is false for an architecture that the platform can merely run, such as 386 on
     /// amd64.
     #[must_use]
-    pub fn new(id: String, is_native: bool, created: Option<u64>, labels: &BTreeMap<String, String>) -> Self {
+    pub fn new(
+        id: String,
+        is_native: bool,
+        created: Option<u64>,
+        labels: &BTreeMap<String, String>,
+        version: String,
+    ) -> Self {
         let shorten = |text: &String| text.chars().take(MAX_LABEL_LENGTH).collect::<String>();
         let labels = labels.iter().filter(|(name, _)| name.starts_with(WATCHTOWER_PREFIX)).take(MAX_LABELS);
         let labels = labels.map(|(name, value)| (shorten(name), shorten(value))).collect();
-        v1::ImageVariant { id, is_native, created: created.unwrap_or_default(), labels }
+        v1::ImageVariant { id, is_native, created: created.unwrap_or_default(), labels, version }
     }
 }
 
 impl From<v1::ImageVariant> for ImageVariant {
     fn from(message: v1::ImageVariant) -> Self {
-        let v1::ImageVariant { id, is_native, created, labels } = message;
+        let v1::ImageVariant { id, is_native, created, labels, .. } = message;
         ImageVariant { id, is_native, created: Timestamp(created), labels }
     }
 }

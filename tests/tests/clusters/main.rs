@@ -77,6 +77,7 @@ mod no_downtime;
 mod node_networks;
 mod notifications;
 mod one_port;
+mod outdated;
 mod overview;
 mod package;
 mod partition;

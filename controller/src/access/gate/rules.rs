@@ -39,6 +39,7 @@ const STACK_METHODS: &[&str] = &[
     "DisconnectTask",
     "DismissNotice",
     "LabelFile",
+    "ListNewImages",
     "Logs",
     "MoveTask",
     "MoveVolume",

@@ -93,6 +93,7 @@ impl View for v1::Service {
             | Event::RolloutChanged { id, .. }
             | Event::RollbackAccepted { id }
             | Event::DefaultRollbackSet { id, .. }
+            | Event::ImagePinSet { id, .. }
             | Event::ExecutionRecorded { id, .. }
             | Event::ImageHistoryChanged { id, .. }
             | Event::UnplacedExplained { id, .. }

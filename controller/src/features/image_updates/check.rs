@@ -27,7 +27,7 @@ const MAX_CACHED_IMAGES: usize = 20_000;
 const SLOW_LIST: Duration = Duration::from_secs(60);
 const LIST_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 
-const UNEXPECTED: &str = "the node has sent an unexpected answer";
+pub(super) const UNEXPECTED: &str = "the node has sent an unexpected answer";
 
 /// Name of an image with its digest, and the platforms whose variants were requested.
 type VariantsKey = (String, Vec<String>);
@@ -66,7 +66,7 @@ impl Check<'_> {
     pub(super) async fn find_new_images(&self, policy: &ImagePolicy) -> Result<ImageFindings> {
         let history = &self.service.image_history;
         let listing_error = match self.list_tags(policy).await {
-            Ok(ImageTags { tags, other_form }) => {
+            Ok(ImageTags { tags, other_form, .. }) => {
                 let other_form = Some(other_form).filter(|tag| !tag.is_empty());
                 return self.choose(policy, RegistryAnswers { tags, other_form, ..Default::default() }).await;
             }
@@ -185,7 +185,7 @@ impl Check<'_> {
     }
 }
 
-fn is_digest(text: &str) -> bool {
+pub(super) fn is_digest(text: &str) -> bool {
     let digits = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or_default();
     matches!(digits.len(), 64 | 128) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -42,6 +42,11 @@ pub trait ImageReader: Sync {
     async fn read_build(&self, _image: &str) -> Option<String> {
         None
     }
+
+    /// Returns the version that an image names, which may be empty, or `None` if it cannot be read.
+    async fn read_version(&self, _image: &str) -> Option<String> {
+        None
+    }
 }
 
 /// Reads images through a trusted node. Only the leader can do that.
@@ -71,6 +76,10 @@ impl ImageReader for NodeImages<'_> {
     async fn read_build(&self, image: &str) -> Option<String> {
         let declared = self.ask(image).await?;
         wharf_client::release_changes::describe_build(&declared.version, declared.built)
+    }
+
+    async fn read_version(&self, image: &str) -> Option<String> {
+        Some(self.ask(image).await?.version)
     }
 }
 

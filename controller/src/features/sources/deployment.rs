@@ -159,6 +159,7 @@ impl Attempt<'_> {
         // Step 2.
         if self.stack.is_unchanged_by(deployment, &prepared.fingerprint)
             && !changes_default_rollback(&core.published.state(), &stack.spec)
+            && !changes_image_pin(&core.published.state(), &stack.spec)
         {
             let step = plan_skip(&core.published.state(), name, prepared, core.proposer.now());
             return self.take_step(step).await;
@@ -295,6 +296,7 @@ impl Attempt<'_> {
             // They lack these hints too, which change nothing by themselves.
             service.rolls_back_by_default = false;
             service.built = false;
+            service.pinned = false;
             service.base_image.clear();
         }
         let fingerprint = vault_key.digest("source/stack", &compared_spec.encode_to_vec());
@@ -428,6 +430,15 @@ fn describe_note(note: &v1::PlannedNote) -> String {
 fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     let lines = texts.filter_map(|text| text.lines().next()).take(MAX_CHANGES);
     lines.map(|line| shorten_text(line, MAX_CHANGE_LENGTH)).collect()
+}
+
+/// Returns whether a commit adds or removes the digest of a running image, which its fingerprint does not show.
+fn changes_image_pin(state: &State, spec: &wharf_proto::v1::StackSpec) -> bool {
+    state.level() >= Level::PINNED_IMAGES
+        && state.services_of(&spec.name).any(|service| {
+            let wanted = spec.services.get(&*service.name.service);
+            wanted.is_some_and(|wanted| wanted.pinned != service.spec.rollback_hints.is_pinned)
+        })
 }
 
 /// Returns whether a commit adds or removes a `failure_action` that equals the default, which its fingerprint

@@ -328,6 +328,8 @@ impl Level {
     pub const EARLIER_VOLUMES: Level = Level::NINTH;
     /// The spec of a service names the base image of its build.
     pub const BUILD_BASES: Level = Level::NINTH;
+    /// The spec of a service says whether its file names the digest of its image.
+    pub const PINNED_IMAGES: Level = Level::NINTH;
     /// A refusal that names a newer option says that the client may lack it. The state stores refusals.
     pub const CLIENT_UPGRADE_ADVICE: Level = Level::NINTH;
     /// A service records that an automatic image update was stopped for the sake of its data, and which

@@ -236,6 +236,9 @@ impl ServiceSpec {
         if *author == super::Author::Admin {
             return Level::STORED_AUTHORITY.max(template.container.level());
         }
+        if rollback_hints.is_pinned {
+            return Level::PINNED_IMAGES.max(template.container.level());
+        }
         if !rollback_hints.base_image.is_empty() {
             return Level::BUILD_BASES.max(template.container.level());
         }
@@ -285,6 +288,9 @@ impl ServiceSpec {
             if apparmor.as_deref() == Some(super::APPARMOR_UNCONFINED) {
                 *apparmor = None;
             }
+        }
+        if level < Level::PINNED_IMAGES {
+            self.rollback_hints.is_pinned = false;
         }
         if level < Level::BUILD_BASES {
             self.rollback_hints.base_image.clear();

@@ -209,9 +209,9 @@ impl Baseline {
     }
 }
 
-/// Facts of a service's Compose file that only rollbacks need. A spec that differs in nothing else is no
-/// change. Each `apply` stores `is_default`, and the next change of the service stores both. (Since feature
-/// level 8.)
+/// Facts of a service's Compose file that only rollbacks and updates need. A spec that differs in nothing
+/// else is no change. Each `apply` stores `is_default`, and the next change of the service stores all. (Since
+/// feature level 8.)
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RollbackHints {
@@ -223,6 +223,10 @@ pub struct RollbackHints {
     /// level 9.)
     #[serde(skip_serializing_if = "is_default")]
     pub base_image: String,
+    /// True if the file names the digest of the image, so that `wharf update STACK` leaves it alone. Each
+    /// `apply` stores it. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_pinned: bool,
 }
 
 impl Release {

@@ -130,6 +130,7 @@ impl Event {
             | Event::TemplateCredited { .. }
             | Event::RollbackAccepted { .. }
             | Event::DefaultRollbackSet { .. }
+            | Event::ImagePinSet { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. } => &Services,
             Event::ReleaseBegan { .. }

@@ -62,6 +62,7 @@ mod node_trouble;
 mod nodes;
 mod notices;
 mod one_offs;
+mod outdated;
 mod own_files;
 mod owners_and_issuers;
 mod paced_drains;

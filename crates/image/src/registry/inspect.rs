@@ -36,6 +36,8 @@ pub struct ImageVariant {
     pub created: Option<u64>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
+    /// Its variables, as `NAME=VALUE`.
+    pub environment: Vec<String>,
     /// Paths that it declares as volumes.
     pub volumes: Vec<String>,
 }
@@ -68,6 +70,7 @@ impl RegistryClient {
             is_native: image_platform.architecture == platform.architecture,
             created: created.and_then(|time| time.as_millisecond().try_into().ok()),
             labels: config.config.labels,
+            environment: config.config.env,
             volumes: config.config.volumes,
         }))
     }

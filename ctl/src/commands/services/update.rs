@@ -1,23 +1,26 @@
-//! `wharf update`: changes a single service of a stack.
+//! `wharf update`: changes a single service, or installs the new images of a stack.
 
 use super::rollout::get_service;
 use crate::commands::{
     confirm,
     stacks::{
         follow::{self, Scope},
-        image_names, pin, plan, published,
+        image_names, outdated, pin, plan, published,
     },
 };
 use crate::{
     cli::Update,
-    client::{Client, into_stacks, list_request, request_id},
+    client::{Client, into_services, into_stacks, list_request, request_id},
     failure::{Failure, Result},
     interact::resolve_env,
     names,
     registries::Registries,
 };
 use std::time::Duration;
-use wharf_client::images::{CurrentImages, ShortNames};
+use wharf_client::{
+    images::{CurrentImages, ShortNames},
+    outdated::describe_missing_answer,
+};
 use wharf_proto::v1::{ApplyStackRequest, ContainerSpec, GetRequest, Kind, PlannedNote, StackSpec};
 
 /// Shows the plan for a changed service, asks for confirmation, applies the change, and waits until the new
@@ -27,7 +30,7 @@ use wharf_proto::v1::{ApplyStackRequest, ContainerSpec, GetRequest, Kind, Planne
 /// If the service does not exist, the stack was changed in the meantime, or tasks fail.
 pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration) -> Result<()> {
     if args.image.is_none() && args.env.is_empty() && args.env_rm.is_empty() {
-        return Err(Failure::usage("no change is given; use --image, --env or --env-rm"));
+        return Box::pin(update_stack(client, &args, wait_timeout)).await;
     }
     let name = names::resolve_service(client, &args.service).await?;
     let (stack, short_name) =
@@ -44,6 +47,50 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
         Some(image) => change_image(client, &mut changed, image, &args).await?,
         None => Vec::new(),
     };
+    apply_changes(client, changed, version, notes, &args, wait_timeout).await
+}
+
+/// Gives the services of a stack the new images of their tags, in one release.
+async fn update_stack(client: &Client, args: &Update, wait_timeout: Duration) -> Result<()> {
+    // Without a change for a service, the name means the stack, also if one of its services has that name.
+    let stack = args.service.strip_suffix('/').unwrap_or(&args.service);
+    let services =
+        into_services(client.get(&GetRequest { brief: true, ..list_request(Kind::Service) }).await?);
+    if !services.iter().any(|service| service.stack == stack) {
+        names::resolve_service(client, stack).await?;
+        return Err(Failure::usage(
+            "no change is given; use --image, --env or --env-rm, or name a stack to install its new images",
+        ));
+    }
+    let version = stack_version(client, stack).await?;
+    let mut rows = outdated::check(client, stack).await?;
+    outdated::print_new_images(stack, &rows)?;
+    let changed = client.prepare_new_images(stack, &rows).await?;
+    if !changed.services.is_empty() {
+        apply_changes(client, changed, version, Vec::new(), args, wait_timeout).await?;
+    }
+    outdated::print_lines_to_change(&rows)?;
+    // The update is complete without the higher tags.
+    for row in rows.iter_mut().filter(|row| row.error.is_empty()) {
+        if let Some(reason) = describe_missing_answer(row) {
+            eprintln!("warning: {} was {reason}", row.service);
+            row.tags_error.clear();
+        }
+    }
+    outdated::require_answers(&rows)
+}
+
+/// Plans and applies new specs of some services, if their stack still has `version`, and waits for them.
+async fn apply_changes(
+    client: &Client,
+    changed: StackSpec,
+    version: u64,
+    notes: Vec<PlannedNote>,
+    args: &Update,
+    wait_timeout: Duration,
+) -> Result<()> {
+    let stack = &changed.name.clone();
+    let names = Vec::from_iter(changed.services.keys().map(|name| format!("{stack}/{name}")));
     let mut planned = client.plan_changes(&changed, args.show_values).await?;
     planned.notes.extend(notes);
     if planned.version != version {
@@ -57,10 +104,10 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     }
     plan::check_losses(&planned, args.accept_loss)?;
     confirm("Apply these changes?", args.yes).await?;
-    let before = follow::record_state(client, &[stack]).await?;
+    let before = follow::record_state(client, &[stack.as_str()]).await?;
     let request = ApplyStackRequest {
         request_id: request_id(),
-        // `changes` replaces only the named service, and `spec` would replace the whole stack.
+        // `changes` replaces only the named services, and `spec` would replace the whole stack.
         spec: None,
         expected_version: Some(version),
         changes: Some(changed),
@@ -70,8 +117,11 @@ pub(crate) async fn update(client: &Client, args: Update, wait_timeout: Duration
     if args.detach {
         return Ok(());
     }
-    follow::wait_until_running(client, &Scope::Services(vec![name.clone()]), &before, wait_timeout).await?;
-    published::check_service_ports(client, stack, &name).await
+    follow::wait_until_running(client, &Scope::Services(names.clone()), &before, wait_timeout).await?;
+    for name in &names {
+        published::check_service_ports(client, stack, name).await?;
+    }
+    Ok(())
 }
 
 /// Gives the service in `changed` a new image, with its registry and digest. Returns notes for the plan.

@@ -568,6 +568,10 @@ impl ControlApi for FakeControl {
         Err(Status::unimplemented("not supported by the fake controller"))
     }
 
+    async fn list_new_images(&self, _: Request<v1::ListNewImagesRequest>) -> Reply<v1::NewImages> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
     async fn set_image_updates(
         &self,
         _: Request<v1::SetImageUpdatesRequest>,

@@ -268,6 +268,7 @@ def read_lists(console):
     for name, expected in [
         ("Overview", "Memory in use"),
         ("Stacks", re.compile("shop.*:8080")),
+        ("Updates", re.compile("shop/db.*busybox:1.*outdated.*2", re.S)),
         ("Notifications", "There are no targets"),
         ("Volumes", "shop_data"),
         ("Networks", "shop_default"),

@@ -154,6 +154,7 @@ impl DispatcherState {
             | Event::TemplateCredited { .. }
             | Event::RollbackAccepted { .. }
             | Event::DefaultRollbackSet { .. }
+            | Event::ImagePinSet { .. }
             | Event::ExecutionRecorded { .. }
             | Event::UnplacedExplained { .. }
             | Event::ScalingExplained { .. }

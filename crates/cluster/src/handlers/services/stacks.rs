@@ -124,6 +124,7 @@ fn derive_apply(state: &State, spec: &StackSpec) -> EventsResult {
     events.extend(services::changes::accept_rollbacks(state, spec, &events));
     events.extend(projects::apply_stack(state, spec)?);
     events.extend(derive_default_rollbacks(state, spec));
+    events.extend(derive_image_pins(state, spec));
     Ok(events)
 }
 
@@ -134,6 +135,17 @@ fn derive_default_rollbacks(state: &State, spec: &StackSpec) -> Vec<Event> {
         let is_default = spec.services.get(&*service.name.service)?.rollback_hints.is_default;
         (is_default != service.spec.rollback_hints.is_default)
             .then_some(Event::DefaultRollbackSet { id: service.id, is_default })
+    });
+    events.collect()
+}
+
+/// Returns the events that store which files name a digest. A user who pins the running image changes nothing
+/// else. Below level 9, no spec has the hint.
+fn derive_image_pins(state: &State, spec: &StackSpec) -> Vec<Event> {
+    let events = find_declared_services(state, &spec.name).filter_map(|service| {
+        let is_pinned = spec.services.get(&*service.name.service)?.rollback_hints.is_pinned;
+        (is_pinned != service.spec.rollback_hints.is_pinned)
+            .then_some(Event::ImagePinSet { id: service.id, is_pinned })
     });
     events.collect()
 }

@@ -66,6 +66,9 @@ impl Domain for Services {
             Event::DefaultRollbackSet { id, is_default } => change(&mut state.services, id, |service| {
                 Arc::make_mut(&mut service.spec).rollback_hints.is_default = *is_default;
             }),
+            Event::ImagePinSet { id, is_pinned } => change(&mut state.services, id, |service| {
+                Arc::make_mut(&mut service.spec).rollback_hints.is_pinned = *is_pinned;
+            }),
             Event::TemplateCredited { id, author } => change(&mut state.services, id, |service| {
                 if let Some(template) = service.templates.get_mut(&service.template_version) {
                     template.author = author.clone();

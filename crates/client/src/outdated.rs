@@ -1,0 +1,113 @@
+//! Finds the newer images of services, and prepares the change that installs them.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use tonic::Code;
+use wharf_proto::{
+    display::shorten_image_digest,
+    v1::{GetRequest, Kind, ListNewImagesRequest, Service, ServiceImages, StackSpec},
+};
+
+use crate::{Client, Error, Result, objects::list_request};
+
+/// Pause between two calls while a registry is being asked.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Allowance for the travel time of a call, so that it does not miss an answer to the first one.
+const TRAVEL_TIME: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Returns what registries have for the services of a stack, or of all visible stacks if `stack` is empty.
+    /// Earlier answers up to `max_age` are used. Returns within seconds, so some may still be pending.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn list_new_images(&self, stack: &str, max_age: Duration) -> Result<Vec<ServiceImages>> {
+        let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
+        let request = &ListNewImagesRequest { stack: stack.to_owned(), max_age };
+        match self.call(|mut api| async move { api.list_new_images(request.clone()).await }).await {
+            Ok(list) => Ok(list.services),
+            Err(error) if error.status().is_some_and(|status| status.code() == Code::Unimplemented) => {
+                Err(Error::failed("the controllers are too old to look for new images; upgrade them"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Works as [`Client::list_new_images`], but asks the registries now, and waits up to `timeout` for them.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn check_new_images(&self, stack: &str, timeout: Duration) -> Result<Vec<ServiceImages>> {
+        let began = Instant::now();
+        let mut rows = self.list_new_images(stack, Duration::ZERO).await?;
+        while rows.iter().any(|row| row.is_pending) && began.elapsed() < timeout {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            rows = self.list_new_images(stack, began.elapsed() + TRAVEL_TIME).await?;
+        }
+        Ok(rows)
+    }
+
+    /// Returns the changed services of a stack that installs the new images of `rows`, for
+    /// [`Client::plan_changes`].
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn prepare_new_images(&self, stack: &str, rows: &[ServiceImages]) -> Result<StackSpec> {
+        let installable = Vec::from_iter(rows.iter().filter(|row| row.is_installable));
+        let by_service: BTreeMap<_, _> =
+            installable.iter().map(|row| (&row.service, &row.new_image)).collect();
+        let by_image: BTreeMap<_, _> = installable.iter().map(|row| (&row.image, &row.new_image)).collect();
+        let request = GetRequest { stack: stack.to_owned(), ..list_request(Kind::Service) };
+        let services: Vec<Service> = self.list(&request).await?;
+        let mut changes = StackSpec { name: stack.to_owned(), ..StackSpec::default() };
+        for Service { name, spec, .. } in services {
+            let (Some(present), Some((_, short_name))) = (spec, name.split_once('/')) else { continue };
+            let mut spec = present.clone();
+            if let Some(container) = spec.template.as_mut().and_then(|template| template.container.as_mut()) {
+                if let Some(new) = by_service.get(&name) {
+                    container.image.clone_from(new);
+                }
+                // A step with the image of a service, such as its migration, must not stay behind.
+                let steps = container.hooks.iter_mut().flat_map(|hooks| &mut hooks.pre_start);
+                for image in steps.filter_map(|step| step.image.as_mut()) {
+                    if let Some(new) = by_image.get(&*image) {
+                        image.clone_from(new);
+                    }
+                }
+            }
+            if spec != present {
+                changes.services.insert(short_name.to_owned(), spec);
+            }
+        }
+        Ok(changes)
+    }
+}
+
+/// Describes the new image of a service's tag, as in `17.2 -> 17.4`; empty if there is none.
+#[must_use]
+pub fn describe_new_image(row: &ServiceImages) -> String {
+    if row.new_image.is_empty() {
+        return String::new();
+    }
+    if !row.version.is_empty() && row.version == row.new_version {
+        return format!("new build of {}", row.version);
+    }
+    let name = |version: &str, image: &str| match (version, shorten_image_digest(image)) {
+        ("", "") => "any build".to_owned(),
+        ("", digest) => digest.to_owned(),
+        (version, _) => version.to_owned(),
+    };
+    format!("{} -> {}", name(&row.version, &row.image), name(&row.new_version, &row.new_image))
+}
+
+/// Says what is unknown about a service, and why. Returns `None` if its registry has given all answers.
+#[must_use]
+pub fn describe_missing_answer(row: &ServiceImages) -> Option<String> {
+    if !row.error.is_empty() {
+        return Some(format!("not checked: {}", row.error));
+    }
+    (!row.tags_error.is_empty()).then(|| format!("not checked for higher versions: {}", row.tags_error))
+}

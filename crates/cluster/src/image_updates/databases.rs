@@ -1,0 +1,90 @@
+//! Recognizes a new major version of a well-known database. Such a version refuses the earlier data, or
+//! converts it for good.
+
+use crate::{data_effects::find_program, model::ImageParts, versions::Version};
+
+/// Way in which a database numbers its major versions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Numbering {
+    /// One number, but two before version 10.
+    Postgres,
+    /// An extension of PostgreSQL, whose tags have a word such as `pg17`.
+    PostgresExtension,
+    /// This many numbers.
+    Leading(usize),
+}
+
+fn find_numbering(image: &str) -> Option<Numbering> {
+    Some(match find_program(image) {
+        "postgres" | "postgresql" | "postgis" => Numbering::Postgres,
+        "pgvector" | "pgvecto-rs" | "timescaledb" | "timescaledb-ha" => Numbering::PostgresExtension,
+        "mysql" | "mariadb" | "percona-server" | "mongo" | "mongodb" => Numbering::Leading(2),
+        "redis" | "valkey" | "elasticsearch" | "opensearch" | "influxdb" | "couchdb" | "cassandra" => {
+            Numbering::Leading(1)
+        }
+        _ => return None,
+    })
+}
+
+impl Numbering {
+    /// Returns how many numbers the major version has that begins with `numbers`.
+    fn count_numbers(self, numbers: &[u64]) -> usize {
+        match self {
+            Numbering::Postgres if numbers.first().is_some_and(|first| *first < 10) => 2,
+            Numbering::Postgres | Numbering::PostgresExtension => 1,
+            Numbering::Leading(count) => count,
+        }
+    }
+
+    /// Returns the numbers of the major version in a tag or a version, as far as it has them.
+    fn parse_major(self, text: &str) -> Vec<u64> {
+        if self == Numbering::PostgresExtension {
+            let numbers = text.split(['-', '.']).filter_map(|word| word.strip_prefix("pg")?.parse().ok());
+            return numbers.take(1).collect();
+        }
+        let mut numbers = Version::parse(text).map(|found| found.list_numbers().to_vec()).unwrap_or_default();
+        numbers.truncate(self.count_numbers(&numbers));
+        numbers
+    }
+}
+
+/// Returns whether `image` is a database whose tag does not tell its major version, such as `mysql:8`.
+#[must_use]
+pub fn hides_major_version(image: &str) -> bool {
+    find_numbering(image).is_some_and(|numbering| {
+        let major = numbering.parse_major(ImageParts::split(image).tag);
+        major.len() < numbering.count_numbers(&major)
+    })
+}
+
+/// Returns a warning if the second image is a higher major version of the database in the first. Each comes
+/// with the version that it names for itself, which may be empty.
+#[must_use]
+pub fn describe_major_upgrade(images: [(&str, &str); 2]) -> Option<String> {
+    let program = find_program(images[1].0);
+    let numbering = find_numbering(images[1].0).filter(|own| find_numbering(images[0].0) == Some(*own))?;
+    if numbering != Numbering::Postgres && find_program(images[0].0) != program {
+        return None;
+    }
+    let [before, after] = images.map(|(image, version)| {
+        let of_tag = numbering.parse_major(ImageParts::split(image).tag);
+        let named = numbering.parse_major(version);
+        if named.len() > of_tag.len() && named.starts_with(&of_tag) { named } else { of_tag }
+    });
+    let known = before.len().min(after.len());
+    if after[..known] <= before[..known] {
+        return None;
+    }
+    let [before, after] =
+        [before, after].map(|numbers| Vec::from_iter(numbers.iter().map(u64::to_string)).join("."));
+    Some(match numbering {
+        Numbering::Postgres | Numbering::PostgresExtension => format!(
+            "PostgreSQL {after} is a new major version, and cannot use the data of {before}; stay at {before}, or \
+             move the data with pg_dumpall or pg_upgrade"
+        ),
+        Numbering::Leading(_) => format!(
+            "{program} {after} is a new major version, and may refuse the data of {before}, or convert it for \
+             good; read its notes on upgrading, and make a backup first"
+        ),
+    })
+}

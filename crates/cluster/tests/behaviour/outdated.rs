@@ -1,0 +1,51 @@
+//! The versions that `wharf outdated` names, and the warning about a new major version of a database.
+
+use wharf_cluster::{
+    image_updates::{describe_major_upgrade, find_named_version, select_higher_tags},
+    versions::list_specific_tags,
+};
+
+#[test]
+fn only_a_higher_major_version_of_a_database_gets_a_warning() {
+    let cases = [
+        (("postgres:17.2-alpine", ""), ("postgres:18.0-alpine", ""), true),
+        (("postgres:17.2", ""), ("postgres:17.4", ""), false),
+        (("postgres:18", ""), ("postgres:17", ""), false),
+        (("postgres:9.5", ""), ("postgres:9.6", ""), true),
+        (("postgres:16", ""), ("postgis/postgis:17-3.5", ""), true),
+        (("postgres", "17.4"), ("postgres", "18.0"), true),
+        (("postgres", ""), ("postgres", "18.0"), false),
+        (("pgvector/pgvector:0.8.0-pg16", ""), ("pgvector/pgvector:pg17", ""), true),
+        (("mysql:8", "8.0.40"), ("mysql:8", "8.4.3"), true),
+        (("mysql:8", ""), ("mysql:9", ""), true),
+        (("mysql:8", ""), ("mysql:8.4", ""), false),
+        (("mysql:8.0", ""), ("mariadb:11.4", ""), false),
+        (("redis:7.2", ""), ("redis:7.4", ""), false),
+        (("nginx:1", ""), ("nginx:2", ""), false),
+    ];
+    for (before, after, is_warned) in cases {
+        assert_eq!(describe_major_upgrade([before, after]).is_some(), is_warned, "{before:?} {after:?}");
+    }
+}
+
+#[test]
+fn an_image_does_not_get_the_version_of_its_base() {
+    let labels = [("ref.name", "ubuntu"), ("version", "24.04")];
+    let labels =
+        labels.map(|(name, value)| (format!("org.opencontainers.image.{name}"), value.to_owned())).into();
+    let environment = ["GOSU_VERSION=1.17", "MARIADB_VERSION=1:11.4.2+maria~ubu2404"].map(str::to_owned);
+    let versions =
+        ["mariadb:11", "wiki:2", "ubuntu"].map(|image| find_named_version(image, &labels, &environment));
+    assert_eq!(versions, ["11.4.2", "", "24.04"]);
+}
+
+#[test]
+fn few_tags_are_named() {
+    let successors = ["2021.12", "19.0", "18.1", "17.4", "17.3"].map(str::to_owned);
+    assert_eq!(select_higher_tags("17.2", &successors), ["17.4", "19.0"]);
+    assert_eq!(select_higher_tags("17.2", &successors[3..]), ["17.4"]);
+    assert_eq!(select_higher_tags("2021.1", &successors[..1]), ["2021.12"]);
+    let tags = ["2", "2.3", "2.4", "2.4.0", "2.4-alpine", "3.0"];
+    assert_eq!(list_specific_tags("2", tags), ["2.4.0", "2.4", "2.3"]);
+    assert_eq!(list_specific_tags("2-alpine", tags), ["2.4-alpine"]);
+}
