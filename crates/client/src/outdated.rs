@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const TRAVEL_TIME: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Returns what registries have for the services of a stack, or of all visible stacks if `stack` is empty.
+    /// Returns what registries have for the services of a stack, or of all stacks if `stack` is empty.
     /// Earlier answers up to `max_age` are used. Returns within seconds, so some may still be pending.
     ///
     /// # Errors

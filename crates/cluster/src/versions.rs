@@ -125,8 +125,8 @@ impl<'a> Version<'a> {
     }
 }
 
-/// Returns the tags that may name the images of `current` more exactly, the highest first: `2.4` and `2.3` for
-/// `2`, and all releases for `latest`.
+/// Returns the tags that may name the images of `current` more exactly, the highest first: `2.4` and `2.3`
+/// for `2`, and all releases for `latest`.
 pub fn list_specific_tags<'a>(current: &str, tags: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let current = Version::parse(current);
     let is_specific = |version: &Version<'_>| match &current {

@@ -432,7 +432,7 @@ fn limit_lines<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<String> {
     lines.map(|line| shorten_text(line, MAX_CHANGE_LENGTH)).collect()
 }
 
-/// Returns whether a commit adds or removes the digest of a running image, which its fingerprint does not show.
+/// Returns whether a commit adds or removes the digest of a running image. Its fingerprint hides that.
 fn changes_image_pin(state: &State, spec: &wharf_proto::v1::StackSpec) -> bool {
     state.level() >= Level::PINNED_IMAGES
         && state.services_of(&spec.name).any(|service| {
