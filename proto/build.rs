@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
         .boxed(".wharf.v1.Volume.standby")
+        .boxed(".wharf.v1.Volume.default_backups")
         .boxed(".wharf.v1.Service.scaling")
         .boxed(".wharf.v1.Service.image_update")
         .boxed(".wharf.v1.StreamData.data.usage")

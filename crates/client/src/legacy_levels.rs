@@ -42,6 +42,14 @@ impl Client {
         self.check_level(Some(Level::ONE_OFFS)).await
     }
 
+    /// Checks that the controllers know the default backups of volumes.
+    ///
+    /// # Errors
+    /// As [`Client::check_stack_level`].
+    pub async fn check_default_backup_level(&self) -> Result<()> {
+        self.check_level(Some(Level::DEFAULT_BACKUPS)).await
+    }
+
     /// Fails if the cluster's feature level is below `needed`. `None` means that every level suffices.
     async fn check_level(&self, needed: Option<Level>) -> Result<()> {
         let Some(needed) = needed else { return Ok(()) };
@@ -49,7 +57,7 @@ impl Client {
         let level = controllers.iter().map(|controller| controller.cluster_level).max();
         let Some(level) = level.filter(|level| *level < needed.0.into()) else { return Ok(()) };
         let settings = if needed == Level::DISPOSABLE_PATHS {
-            "the paths of x-wharf-disposable"
+            "the paths of x-wharf-disposable and the settings of nightly backups"
         } else if needed == Level::EIGHTH {
             "pre_start and wharf run --service"
         } else if needed == Level::SEVENTH {

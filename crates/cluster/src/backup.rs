@@ -5,6 +5,7 @@
 mod checks;
 mod cluster_repository;
 mod coverage;
+mod defaults;
 mod labels;
 mod legacy;
 mod node_paths;
@@ -22,6 +23,12 @@ pub use cluster_repository::{
     locate_repository,
 };
 pub use coverage::describe_data_without_backup;
+pub(crate) use coverage::find_omitted_writer;
+pub(crate) use defaults::{Coverage, Omission, assess_coverage};
+pub use defaults::{
+    NIGHTLY_SCHEDULE, add_saved_together, choose_default_backups, find_backup_policy, find_default_start,
+    has_default_backups,
+};
 pub use labels::{
     BackupCommand, CommandTime, choose_copy_mode, find_commands, find_service_without_task,
     list_services_to_keep_awake,
@@ -31,7 +38,7 @@ pub use origin::{
     StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
 };
 pub use repository::Repository;
-pub use restic_errors::{reports_missing_repository, retries_missing_bucket};
+pub use restic_errors::{reports_missing_repository, reports_unknown_format, retries_missing_bucket};
 pub use retention::find_expired;
 
 use crate::{
@@ -67,27 +74,35 @@ pub struct DueBackup {
 pub fn find_due_backups(state: &State, now: Timestamp) -> Vec<DueBackup> {
     let mut backups: Vec<DueBackup> = Vec::new();
     for volume in state.volumes() {
-        let Some((stack, due)) = volume.stack.clone().zip(find_due_time(state, volume, now)) else {
-            continue;
-        };
+        let Some(due) = find_due_time(state, volume, now) else { continue };
+        let stack: Arc<str> = defaults::find_group(volume).into();
         match backups.iter_mut().find(|backup| backup.stack == stack && backup.due == due) {
             Some(backup) => backup.volumes.push(volume.name.clone()),
             None => backups.push(DueBackup { due, stack, volumes: vec![volume.name.clone()] }),
         }
+    }
+    for backup in &mut backups {
+        add_saved_together(state, &mut backup.volumes);
     }
     backups
 }
 
 /// Returns the time in the schedule for which a volume needs a backup now, if there is one.
 fn find_due_time(state: &State, volume: &Volume, now: Timestamp) -> Option<Timestamp> {
-    let schedule = state.active_backup_policy(volume)?.schedule.as_ref()?;
-    // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
-    let is_busy = volume.removing || volume.moving.is_some() || volume.hold.is_some();
     let is_done = volume.backups.last_good.is_some() && planted_bugs::is_active(Bug::BackupMadeOnce);
-    if !volume.data.is_used() || volume.data.is_displaced() || is_busy || is_done {
+    if !volume.can_be_saved_now() || is_done {
         return None;
     }
-    volume.backups.find_due_time(schedule, now)
+    if let Some(schedule) = state.active_backup_policy(volume).and_then(|policy| policy.schedule.as_ref()) {
+        return volume.backups.find_due_time(schedule, now);
+    }
+    // For most of the day, this spares the costlier question whether the volume is covered.
+    let (schedule, since) = state.find_default_backups()?;
+    if Timetable::parse(schedule).ok()?.find_next(volume.backups.handled_until.max(since))? > now {
+        return None;
+    }
+    let start = find_default_start(state, volume)?;
+    volume.backups.find_due_time(schedule, now).filter(|due| *due > start)
 }
 
 /// Returns advice with the command that restores a volume whose node is lost. Returns `None` if the volume
@@ -111,6 +126,13 @@ pub fn list_nodes_with_restic(state: &State) -> BTreeSet<NodeId> {
 }
 
 impl Volume {
+    /// Returns whether the volume has its data, and nothing else works with it.
+    fn can_be_saved_now(&self) -> bool {
+        // A volume has a hold while another operation, such as a restore, keeps tasks from using it.
+        let is_busy = self.removing || self.moving.is_some() || self.hold.is_some();
+        self.data.is_used() && !self.data.is_displaced() && !is_busy
+    }
+
     /// Returns the locations of the repositories that have got a backup of the volume.
     fn list_repositories(&self) -> impl Iterator<Item = &str> {
         let history = &self.backups;

@@ -93,7 +93,7 @@ pub use allowed_sources::{ALLOW_LABEL, AddressRange, AllowedSources, SourceRule}
 pub use audit::{AuditEntry, AuditRecord, AuditResult, AuditServer};
 pub use authority::{Author, Principal};
 pub use backup::{
-    BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, CopyMode,
+    BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, CopyMode, DefaultBackups,
     REPOSITORY_SECRETS, RETENTION_RULES, RepositoryCheck, UnfinishedRestore, UnfinishedWork, can_copy_volume,
     find_pattern_policy,
 };

@@ -1,11 +1,12 @@
 //! *Notices*: risks for data that may be intended. `wharf status` and the console show them, but they are no
 //! problems, and change no exit code. They follow from the state, which only stores their dismissal.
 
+mod backups;
 mod left_behind;
 
 use crate::{
     access::{Action, Rights, find_volume_owner},
-    backup::describe_data_without_backup,
+    backup::{Coverage, assess_coverage, describe_data_without_backup},
     ids::Timestamp,
     model::{DataId, DataRecord, NoticeId, NoticeKind, PREVIEW_MARK, ServiceName, Volume},
     state::{State, VolumeUsers},
@@ -64,6 +65,7 @@ fn list_findings(state: &State, rights: &Rights) -> Vec<Finding> {
         findings.extend(find_bound_service(state, &users, volume));
     }
     findings.extend(state.list_data().filter_map(|(data, record)| find_empty_start(state, data, record)));
+    findings.extend(backups::list(state, &users));
     // A preview is a temporary stack for a Git branch.
     findings.retain(|found| !found.owner.contains(PREVIEW_MARK));
     findings.sort_by_key(|found| found.id.kind);
@@ -77,6 +79,9 @@ fn find_ended_backups(state: &State, users: &VolumeUsers<'_>, volume: &Volume) -
     let had_schedule = volume.backups.handled_until != Timestamp::default();
     let has_schedule = state.active_backup_policy(volume).is_some_and(|policy| policy.schedule.is_some());
     if !had_schedule || has_schedule || volume.backups.last_good.is_none() {
+        return None;
+    }
+    if volume.spec.declines_backups() || assess_coverage(state, volume) != Coverage::Unconcerned {
         return None;
     }
     let name = &volume.name;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use wharf_cluster::{ids::Timestamp, model, timetable::Timetable};
+use wharf_cluster::{backup::find_default_start, ids::Timestamp, model, state::State, timetable::Timetable};
 use wharf_proto::{
     display::format_span,
     remedies::RemedyKind,
@@ -28,6 +28,17 @@ pub fn find_overdue_time(volume: &model::Volume) -> Option<Timestamp> {
     }
     let schedule = volume.spec.backup.as_ref()?.schedule.as_ref()?;
     find_deadline(schedule, &volume.backups)
+}
+
+/// Like [`find_overdue_time`], for a volume with the cluster's default backups. Its first one is not judged,
+/// because the volume may have been written long after the last time of the schedule.
+#[must_use]
+pub fn find_overdue_default_time(state: &State, volume: &model::Volume) -> Option<Timestamp> {
+    let (schedule, _) = state.find_default_backups()?;
+    let start = find_default_start(state, volume)?;
+    let has_begun =
+        volume.backups.handled_until > start && volume.data.is_used() && !volume.data.is_missing();
+    if has_begun { find_deadline(schedule, &volume.backups) } else { None }
 }
 
 /// Returns the time from which the next backup of a schedule is overdue: [`MAX_BACKUP_TIME`] after it is due,

@@ -41,6 +41,7 @@ pub(crate) fn parse_backup_warnings(message: &str) -> BackupWarnings {
     BackupWarnings {
         unshared: unshared.unwrap_or_default().to_owned(),
         registry_failure: registry_failure.unwrap_or_default().to_owned(),
+        same_disk: String::new(),
     }
 }
 

@@ -22,6 +22,7 @@
 //! * `tracker`: joins the problems of all objects to one list, and remembers when each began; `past`: those
 //!   that have ended
 
+mod backup_notices;
 mod backup_warnings;
 mod backups;
 mod causes;
@@ -62,7 +63,9 @@ mod updates;
 mod volume_copies;
 
 pub use backup_warnings::{find_unshared_warning, read_backup_warnings};
-pub use backups::{NodeAbsence, StrandedVolume, find_backup_problem, find_overdue_time};
+pub use backups::{
+    NodeAbsence, StrandedVolume, find_backup_problem, find_overdue_default_time, find_overdue_time,
+};
 pub use certificates::find_certificate_problems;
 pub use clocks::{Timing, find_clock_problem, find_timing_problems};
 pub use crash_loops::is_settled;

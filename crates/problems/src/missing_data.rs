@@ -21,7 +21,8 @@ pub fn find_missing_data_problem(state: &State, data: &DataId) -> Option<Problem
     if volume.is_some_and(|volume| volume.removing) {
         return None;
     }
-    let has_backups = volume.is_some_and(|volume| state.active_backup_policy(volume).is_some());
+    let has_backups =
+        volume.is_some_and(|volume| wharf_cluster::backup::find_backup_policy(state, volume).is_some());
     // A volume whose directory has vanished has the problem that lists its other copies.
     let mut missing = record.list_missing().filter(|id| !record.has_vanished_on(*id));
     let (node, service): (&Node, Option<&Service>) = missing.find_map(|id| {

@@ -8,7 +8,7 @@ use wharf_cluster::{
 };
 use wharf_proto::v1::Notice;
 
-use crate::problem::advise;
+use crate::{backup_notices::list_repository_notices, problem::advise};
 
 /// Returns the notices that a user may see. `stack` limits them to one stack, unless it is empty.
 #[must_use]
@@ -34,5 +34,8 @@ pub fn list_notices(state: &State, rights: &Rights, stack: &str) -> Vec<Notice> 
             text: notice.text,
         }
     };
-    notices::list_notices(state, rights, stack).into_iter().map(convert).collect()
+    let of_data = notices::list_notices(state, rights, stack).into_iter().map(convert);
+    let is_whole_cluster = rights.is_admin() && stack.is_empty();
+    let of_repository = if is_whole_cluster { list_repository_notices(state) } else { Vec::new() };
+    of_repository.into_iter().chain(of_data).collect()
 }

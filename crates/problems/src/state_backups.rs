@@ -64,6 +64,7 @@ mod tests {
             credentials: [].into(),
             history: BackupHistory::default(),
             node: None,
+            default_backups: wharf_cluster::model::DefaultBackups::Undecided,
         }
     }
 

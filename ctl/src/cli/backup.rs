@@ -1,7 +1,7 @@
 //! Arguments of `wharf backup` and `wharf restore`.
 //!
 //! `wharf backup` takes exactly one *action*: a backup file, or one of `REPOSITORY_ACTIONS`. Most other
-//! options belong to one action, and so conflict with the others.
+//! options belong to one action, and so conflict with the others. `--volumes` can also stand alone.
 
 use super::store::parse_key_value;
 use clap::{ArgGroup, Args, ValueEnum};
@@ -13,7 +13,8 @@ const OTHER_ACTIONS: [&str; 5] = ["file", "now", "list", "off", "restic_password
 const REPOSITORY_ACTIONS: [&str; 5] = ["repository", "now", "list", "off", "restic_password"];
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("action").required(true).arg("file").args(REPOSITORY_ACTIONS)))]
+#[command(group(ArgGroup::new("action").arg("file").args(REPOSITORY_ACTIONS)))]
+#[command(group(ArgGroup::new("work").required(true).multiple(true).args(["file", "volumes"]).args(REPOSITORY_ACTIONS)))]
 #[command(group(ArgGroup::new("details").args(["inspect", "list"])))]
 pub struct Backup {
     /// File to write, or - for standard output
@@ -38,19 +39,24 @@ pub struct Backup {
     /// File with access_key, secret_key, ssh_key or known_hosts for the repository; can be repeated
     #[arg(long = "secret-file", value_name = "PURPOSE=FILE", value_parser = parse_key_value, conflicts_with_all = OTHER_ACTIONS)]
     pub secret_files: Vec<(String, String)>,
-    /// Times of the backups in the repository, in UTC
-    #[arg(long, value_name = "CRON", default_value = "@hourly", conflicts_with_all = OTHER_ACTIONS)]
+    /// Times of the backups of the state, in UTC
+    #[arg(long, value_name = "CRON", default_value = "@hourly", requires = "repository", conflicts_with_all = OTHER_ACTIONS)]
     pub schedule: String,
-    /// Numbers of backups to keep, by the rules last, hourly, daily, weekly, monthly and yearly
+    /// Numbers of backups of the state to keep, by the rules last, hourly, daily, weekly, monthly and yearly
     #[arg(
         long,
         value_name = "RULE=NUMBER",
         value_parser = parse_retention_rule,
         value_delimiter = ',',
         default_value = "hourly=24,daily=14,monthly=6",
+        requires = "repository",
         conflicts_with_all = OTHER_ACTIONS
     )]
     pub keep: Vec<(String, u32)>,
+    /// When each written volume is saved: nightly (at 03:00 UTC), off, or at the times of a cron expression
+    /// [default: nightly with the first repository]
+    #[arg(long, value_name = "WHEN", conflicts_with_all = OTHER_ACTIONS, conflicts_with_all = ["inspect", "force"])]
+    pub volumes: Option<String>,
     /// Make a backup in the cluster's repository now
     #[arg(long)]
     pub now: bool,

@@ -21,7 +21,13 @@ impl TryFrom<v1::BackupPolicy> for BackupPolicy {
     type Error = Invalid;
 
     fn try_from(message: v1::BackupPolicy) -> Result<Self, Invalid> {
-        let v1::BackupPolicy { repository, secrets, schedule, keep, programs } = message;
+        let v1::BackupPolicy { repository, secrets, schedule, keep, programs, is_off } = message;
+        if is_off {
+            let is_empty =
+                repository.is_empty() && secrets.is_empty() && keep.is_empty() && programs.is_empty();
+            reject_if(!is_empty || schedule.is_some(), "is_off", "cannot be combined with other settings")?;
+            return Ok(BackupPolicy { is_off, ..BackupPolicy::default() });
+        }
         // A policy with neither a repository nor secrets uses the cluster's repository, and needs no checks
         // here.
         if !repository.is_empty() || !secrets.is_empty() {
@@ -117,6 +123,7 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
             schedule: policy.schedule.as_ref().map(Into::into),
             keep: policy.keep.clone(),
             programs: policy.programs.map_or("", |mode| mode.keyword()).to_owned(),
+            is_off: policy.is_off,
         }
     }
 }

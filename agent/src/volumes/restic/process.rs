@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
-use wharf_cluster::backup::{Repository, reports_missing_repository};
+use wharf_cluster::backup::{Repository, reports_missing_repository, reports_unknown_format};
 use wharf_proto::v1::OpenRepository;
 
 use super::confinement::Confinement;
@@ -164,7 +164,13 @@ impl Launcher {
             return Ok(output.stdout);
         }
         let errors = summarize(&String::from_utf8_lossy(&output.stderr));
-        let reason = if errors.is_empty() { output.status.to_string() } else { errors };
+        let reason = if reports_unknown_format(&errors) {
+            "this restic is too old for the repository: install version 0.14 or newer on the node".to_owned()
+        } else if errors.is_empty() {
+            output.status.to_string()
+        } else {
+            errors
+        };
         let message = format!("restic {name}: {reason}");
         Err(ResticError { code: output.status.code(), output: output.stdout, message })
     }

@@ -8,6 +8,7 @@ use crate::core::Core;
 use std::collections::{BTreeMap, BTreeSet};
 use wharf_cluster::{
     access::{Rights, Subject, find_volume_owner},
+    backup::{find_backup_policy, has_default_backups},
     csi::plan_volume,
     directories::{list_companions, list_inner_volumes, list_nested_volumes},
     model,
@@ -213,10 +214,12 @@ fn convert_copy(copy: &KnownCopy<'_>) -> v1::VolumeCopy {
 /// Converts only the name, the stack and the backups of a volume. This is cheap, because it does not search
 /// the services that use the volume.
 pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volume {
-    let backups_declared = state.active_backup_policy(volume).is_some();
+    let policy = find_backup_policy(state, volume);
+    let backups_declared = policy.is_some();
+    let default_backups = if has_default_backups(state, volume) { policy } else { None };
     // The settings of backups end when the stack that declares them is removed. A failed backup cannot be
     // retried then, so it is hidden.
-    let have_backups_ended = volume.spec.backup.is_some() && !backups_declared;
+    let have_backups_ended = volume.spec.find_wanted_backup().is_some() && !backups_declared;
     let failure = if have_backups_ended { None } else { volume.backups.failure.as_ref() };
     v1::Volume {
         name: volume.name.to_string(),
@@ -226,6 +229,7 @@ pub(crate) fn convert_backups(state: &State, volume: &model::Volume) -> v1::Volu
         failed_backup: failure.map(Into::into),
         backups_paused: volume.backups.paused,
         backups_declared,
+        default_backups: default_backups.map(|policy| Box::new(v1::BackupPolicy::from(&*policy))),
         repository_check: volume.backups.check.as_ref().map(|check| v1::BackupResult {
             at: check.at.0,
             message: check.failure.as_deref().unwrap_or_default().to_owned(),

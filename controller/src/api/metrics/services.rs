@@ -160,7 +160,9 @@ fn find_exit_reason(task: &Task) -> Option<&'static str> {
 }
 
 fn add_backups(page: &mut Page, state: &State, rights: &Rights) {
-    for volume in state.volumes().filter(|volume| state.active_backup_policy(volume).is_some()) {
+    for volume in
+        state.volumes().filter(|volume| wharf_cluster::backup::find_backup_policy(state, volume).is_some())
+    {
         let stack = Subject::Volume(&volume.name).find_owner(state).unwrap_or(RUN_STACK);
         if rights.allows(Action::Read, stack) {
             let labels = Labels::default().with("stack", stack).with("volume", &volume.name);

@@ -12,7 +12,7 @@ use super::Vault;
 use wharf_cluster::{
     backup::Section,
     ids::NodeId,
-    model::{BackupHistory, BackupPolicy, Blob, ClusterRepository},
+    model::{BackupHistory, BackupPolicy, Blob, ClusterRepository, DefaultBackups},
     state::State,
 };
 use wharf_identity::RepositoryKey;
@@ -44,7 +44,14 @@ impl Vault {
             credentials.insert(purpose.clone(), encrypt(purpose, content)?);
         }
         let key = encrypt(KEY, key.bytes())?;
-        Ok(ClusterRepository { policy, key, credentials, history: BackupHistory::default(), node: None })
+        Ok(ClusterRepository {
+            policy,
+            key,
+            credentials,
+            history: BackupHistory::default(),
+            node: None,
+            default_backups: DefaultBackups::Undecided,
+        })
     }
 
     pub(crate) fn read_repository_key(

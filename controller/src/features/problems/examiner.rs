@@ -360,10 +360,12 @@ fn examine_controllers(facts: &Facts) -> Vec<Problem> {
 
 /// Finds failed and overdue backups of a volume.
 fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination {
-    if state.active_backup_policy(volume).is_none() {
+    if wharf_cluster::backup::find_backup_policy(state, volume).is_none() {
         return Examination::default();
     }
-    let overdue = find_overdue_time(volume).filter(|_| !state.is_silent());
+    let overdue =
+        find_overdue_time(volume).or_else(|| wharf_problems::find_overdue_default_time(state, volume));
+    let overdue = if state.is_silent() { None } else { overdue };
     let view = crate::access::views::convert_backups(state, volume);
     let mut problem = find_backup_problem(&view, overdue.is_some_and(|time| time <= now), now);
     // If the volume's node is down or drained, name that node as the cause.

@@ -181,7 +181,7 @@ impl Queue {
             }
             // The problem of a lost node tells about its volumes.
             Event::StandbyPromoted { from, .. } => self.add(Part::Node(*from)),
-            Event::ClusterActivated => self.needs_all = true,
+            Event::ClusterActivated | Event::ClusterRepositorySet { .. } => self.needs_all = true,
             Event::SourceRecorded { source } => self.add(Part::Source(source.name.clone())),
             Event::SourceRemoved { name } => self.add(Part::Source(name.clone())),
             Event::TargetRecorded { target } => self.add(Part::Target(target.spec.name.clone())),
@@ -228,7 +228,9 @@ impl Queue {
 
     fn add_volumes_with_backups(&mut self, state: &State, stack: &str) {
         for volume in state.volumes() {
-            if volume.spec.backup.is_some() && volume.stack.as_deref() == Some(stack) {
+            if (volume.spec.backup.is_some() || state.find_default_backups().is_some())
+                && volume.stack.as_deref() == Some(stack)
+            {
                 self.add(Part::Volume(volume.name.clone()));
             }
         }

@@ -210,7 +210,8 @@ impl<'a> Staging<'a> {
             let declared = spec.volumes.entry(name.to_owned()).or_default();
             // Only a volume that has a node can be backed up or have a standby, so such a volume does not
             // wait for the first write.
-            let needs_node = (declared.backup.is_some() || declared.standby.is_some())
+            let needs_node = (declared.backup.as_ref().is_some_and(|policy| !policy.is_off)
+                || declared.standby.is_some())
                 && directory.binding == Binding::OnWrite;
             let binding = if needs_node { Binding::AtStart } else { directory.binding };
             declared.directory = Some((&DirectorySpec { binding, ..directory.clone() }).into());

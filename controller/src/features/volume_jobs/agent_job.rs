@@ -33,6 +33,8 @@ pub(super) struct AgentJob {
     reports_progress: bool,
     /// False for agents that lose the data of a restore with their stream.
     pub(super) keeps_restores: bool,
+    /// True if the open repository is on the disk that has the volume.
+    pub(super) shares_disk: bool,
     /// False for agents that send only the text of an error.
     names_failures: bool,
     /// Entry in the list of running jobs that shows the progress to users, and the name of the volume.
@@ -60,6 +62,11 @@ struct StepError {
 /// Returns the cause of an error of [`AgentJob::run`].
 pub(super) fn find_step_failure(error: &Error) -> StepFailure {
     error.downcast_ref::<StepError>().map_or(StepFailure::Other, |error| error.failure)
+}
+
+/// Returns the error for a missing repository, with a text in place of that of restic.
+pub(super) fn describe_missing_repository(text: String) -> Error {
+    StepError { failure: StepFailure::NoRepository, error: Error::msg(text) }.into()
 }
 
 impl AgentJob {
@@ -111,6 +118,7 @@ impl AgentJob {
                 reports_progress: reply.reports_progress,
                 keeps_restores: reply.keeps_restores,
                 names_failures: reply.names_failures,
+                shares_disk: false,
                 shown_in: None,
             }),
             Ok(Some(StreamData { data: Some(Data::Error(reason)) })) => {
@@ -145,6 +153,7 @@ impl AgentJob {
             {
                 running.record_progress(volume, progress);
             }
+            self.shares_disk |= reply.shares_disk;
             if reply.done {
                 return Ok(reply);
             }

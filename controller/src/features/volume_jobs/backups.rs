@@ -16,11 +16,14 @@ use super::{
     capture::{OpenVolume, capture},
     csi::DriverSnapshots,
     repositories::{self, Access},
-    sharing::{read_last_warning, warn_if_unshared},
+    sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
 use wharf_cluster::{
     access::Subject,
-    backup::{DueBackup, describe_pause, find_due_backups, format_backup_owner, list_cluster_names},
+    backup::{
+        DueBackup, add_saved_together, describe_pause, find_due_backups, format_backup_owner,
+        list_cluster_names,
+    },
     command::Command,
     ids::Timestamp,
     level::Level,
@@ -54,6 +57,9 @@ pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
 /// Makes the backups that an update of an image needs. Fails unless all are good.
 pub(super) async fn create_before_update(job: &Job, names: &[Arc<str>]) -> Result<()> {
     let state = job.core.published.state();
+    let mut names = names.to_vec();
+    add_saved_together(&state, &mut names);
+    names.truncate(MAX_VOLUMES);
     let found =
         names.iter().filter_map(|name| state.volume(name)).map(|volume| JobVolume::find(&state, volume));
     let volumes = found.collect::<Result<Vec<_>>>()?;
@@ -220,14 +226,22 @@ async fn finish(
         .filter(|_| !volume.is_policy_requested)
         .or_else(|| Some(read_last_warning(&job.core.published.state().volume(&volume.name)?.backups)))
         .unwrap_or_default();
+    let mut same_disk = warn_if_same_disk(job, agent, &location, volume.node);
+    if volume.is_policy_requested {
+        let state = job.core.published.state();
+        let last = state.volume(&volume.name).and_then(|known| known.backups.find_same_disk_warning());
+        last.unwrap_or_default().clone_into(&mut same_disk);
+    }
     let deleted = repositories::delete_expired(job, agent, volume).await;
     if !deleted.is_empty() {
         job.send_note(format!("{}: {deleted}", volume.name));
     }
-    let parts: Vec<&str> =
-        [unshared.as_str(), warning, deleted.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
+    let parts: Vec<&str> = [unshared.as_str(), same_disk.as_str(), warning, deleted.as_str()]
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .collect();
     let message = parts.join("; ").into();
-    let warnings = BackupWarnings { unshared, ..BackupWarnings::default() };
+    let warnings = BackupWarnings { unshared, same_disk, ..BackupWarnings::default() };
     let warnings = warnings.store_at(job.core.published.state().level());
     Ok(BackupResult { at, id: Some(id.into()), message, warnings })
 }

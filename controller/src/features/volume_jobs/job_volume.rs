@@ -13,6 +13,7 @@ use wharf_cluster::{
     access::{Rights, Subject, check_backup_policy},
     backup::{
         Repository, SET_REPOSITORY_COMMAND, Section, advise_restore, check_scheduled_path, choose_copy_mode,
+        find_backup_policy,
     },
     command::Command,
     ids::NodeId,
@@ -109,8 +110,10 @@ impl JobVolume {
     pub(super) fn new(state: &State, volume: &Volume, node: NodeId) -> Self {
         let name = volume.name.to_string();
         let cluster_repository = state.cluster_repository().cloned();
-        // A volume without its own policy gets the default policy, which uses the cluster's repository.
-        let policy = volume.spec.backup.clone().or_else(|| cluster_repository.is_some().then(Arc::default));
+        // A volume without any policy can be saved by hand in the cluster's repository.
+        let policy = find_backup_policy(state, volume)
+            .or_else(|| volume.spec.find_wanted_backup().cloned())
+            .or_else(|| cluster_repository.is_some().then(Arc::default));
         let mode = policy
             .as_ref()
             .and_then(|policy| policy.programs)

@@ -3,19 +3,25 @@
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 
-use super::{Job, JobVolume, agent_job::AgentJob, restore::format_time};
+use super::{
+    Job, JobVolume,
+    agent_job::{AgentJob, describe_missing_repository, find_step_failure},
+    restore::format_time,
+};
 use wharf_cluster::{
     access::Action,
     backup::{
-        StoredBackup, check_backup_permit, find_expired, is_repository_known, list_cluster_names,
-        list_inherited_names, parse_backup_owner,
+        StoredBackup, check_backup_permit, find_backup_policy, find_default_start, find_expired,
+        is_repository_known, list_cluster_names, list_inherited_names, parse_backup_owner,
     },
     command::Command,
     ids::Timestamp,
     level::Level,
     model::{BackupPolicy, RepositoryCheck},
 };
-use wharf_proto::v1::{NoArguments, OpenRepository, RemoveBackups, SavedCopy, volume_step::Step};
+use wharf_proto::v1::{
+    NoArguments, OpenRepository, RemoveBackups, SavedCopy, StepFailure, volume_step::Step,
+};
 
 /// Largest number of expired backups that are deleted after a new backup, so that its result can name them
 /// all. The others are deleted after later backups.
@@ -70,7 +76,13 @@ pub(super) async fn read_list(
     volume: &JobVolume,
     action: Action,
 ) -> Result<Vec<SavedCopy>> {
-    let mut copies = agent.run(Step::ListBackups(volume.source.clone())).await?.copies;
+    let mut copies = match agent.run(Step::ListBackups(volume.source.clone())).await {
+        Ok(reply) => reply.copies,
+        Err(error) if find_step_failure(&error) == StepFailure::NoRepository => {
+            return Err(describe_missing_repository(explain_absence(job, volume)?));
+        }
+        Err(error) => return Err(error),
+    };
     if let Some(rights) = &job.rights {
         let state = job.core.published.state();
         copies.retain(|copy| convert(copy).is_allowed(&state, rights, action, &volume.source));
@@ -88,6 +100,27 @@ pub(super) async fn read_list(
     Ok(copies)
 }
 
+/// Returns whether the repository of a volume may be missing because only its first backup creates it.
+fn awaits_first_backup(job: &Job, volume: &JobVolume) -> bool {
+    !volume.is_policy_requested
+        && volume.source == volume.name
+        && choose_access(job, volume) == Access::Create
+}
+
+/// Returns the text for a repository that does not exist.
+fn explain_absence(job: &Job, volume: &JobVolume) -> Result<String> {
+    let (name, location) = (&volume.source, volume.locate_repository()?);
+    Ok(if awaits_first_backup(job, volume) {
+        format!("volume {name} has no backup yet in {location}; to make one: wharf volume backup {name}")
+    } else {
+        format!(
+            "node {} finds no repository with the backups of {name} at {location}: check that location, and its disk \
+             or server",
+            volume.node_name
+        )
+    })
+}
+
 pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
     let SavedCopy { volume: _, id, created, cluster, stack, by_hand, number: _ } = copy.clone();
     let (stack, node_path) = parse_backup_owner(&stack);
@@ -97,7 +130,13 @@ pub(super) fn convert(copy: &SavedCopy) -> StoredBackup {
 pub(super) async fn list(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     for volume in volumes {
         let mut agent = open(job, volume, Access::Read).await?;
-        job.send_copies(read_list(job, &mut agent, volume, Action::Read).await?);
+        let is_empty = |error: &Error| {
+            find_step_failure(error) == StepFailure::NoRepository && awaits_first_backup(job, volume)
+        };
+        match read_list(job, &mut agent, volume, Action::Read).await {
+            Err(error) if is_empty(&error) => {}
+            listed => job.send_copies(listed?),
+        }
     }
     Ok(())
 }
@@ -123,7 +162,7 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         let Some(current) = state.volume(&volume.name).filter(|found| {
             !found.backups.paused
                 && !found.data.is_missing()
-                && state.active_backup_policy(found) == Some(policy)
+                && find_backup_policy(&state, found).as_deref() == Some(policy)
         }) else {
             return Ok(String::new());
         };
@@ -134,7 +173,9 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
             backup.is_own(&state, current)
                 || (inherited.contains(&backup.cluster) && backup.is_since_creation(current))
         });
-        let expired = find_expired(policy, own, now);
+        // Repositories store whole seconds.
+        let start = find_default_start(&state, current).unwrap_or_default().0 / 1_000;
+        let expired = find_expired(policy, own.filter(|backup| backup.at.0 / 1_000 >= start), now);
         delete_backups(agent, &expired).await
     };
     describe_deletion(delete.await)
@@ -184,6 +225,7 @@ pub(super) async fn delete_expired_in_section(
 pub(super) async fn remove(job: &Job, volumes: &[JobVolume], id: &str) -> Result<()> {
     job.lock_resources(volumes.iter().filter_map(JobVolume::find_repository_resource).collect()).await;
     for volume in volumes {
+        Box::pin(check_first_backup(job, volume)).await?;
         let mut agent = open(job, volume, Access::Write).await?;
         let copies = read_list(job, &mut agent, volume, Action::Deploy).await?;
         let backup = copies.iter().find(|copy| copy.id == id).map(convert).with_context(|| {
@@ -206,6 +248,13 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
     // Each pass takes all remaining volumes that share the repository of the first one.
     while let Some(&first) = rest.first() {
         let same: Vec<_> = rest.extract_if(.., |other| other.shares_repository_with(first)).collect();
+        // That is no failed check, and is not recorded.
+        if let Err(reason) = Box::pin(check_first_backup(job, first)).await
+            && find_step_failure(&reason) == StepFailure::NoRepository
+        {
+            failures.push(format!("{reason:#}"));
+            continue;
+        }
         let failure = check_repository(job, first).await.err();
         // If the request has named the repository, the result says nothing about the volumes' own repository,
         // so it is not recorded.
@@ -218,6 +267,14 @@ pub(super) async fn check(job: &Job, volumes: &[JobVolume]) -> Result<()> {
         }
     }
     if failures.is_empty() { Ok(()) } else { Err(anyhow!(failures.join("; "))) }
+}
+
+/// Fails if a volume has no backup yet. Its agent would take the missing repository for a lost one.
+async fn check_first_backup(job: &Job, volume: &JobVolume) -> Result<()> {
+    if awaits_first_backup(job, volume) {
+        read_list(job, &mut open(job, volume, Access::Read).await?, volume, Action::Read).await?;
+    }
+    Ok(())
 }
 
 async fn check_repository(job: &Job, volume: &JobVolume) -> Result<()> {

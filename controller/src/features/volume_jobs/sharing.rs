@@ -59,6 +59,22 @@ pub(super) async fn warn_if_unshared(job: &Job, location: &str, writer: NodeId, 
     Some(warning)
 }
 
+/// Warns the client if `agent` has found the repository on the disk of the data. Returns the warning, which
+/// is empty if all is well.
+pub(super) fn warn_if_same_disk(job: &Job, agent: &AgentJob, location: &str, node: NodeId) -> String {
+    if !agent.shares_disk {
+        return String::new();
+    }
+    let warning = format!(
+        "the repository {} is on the same disk as the data of node {}, so both are lost together: use another \
+         machine, with SFTP or S3",
+        wharf_units::text::quote_word(location),
+        job.core.published.state().node_name(node)
+    );
+    job.send_note(format!("warning: {warning}"));
+    warning
+}
+
 /// Returns the warning of the last backup, which stays until a node has found a backup.
 pub(super) fn read_last_warning(history: &BackupHistory) -> String {
     history.last_good.as_ref().map(read_backup_warnings).unwrap_or_default().unshared

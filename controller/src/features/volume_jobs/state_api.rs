@@ -12,10 +12,13 @@ use crate::{
     features::volume_jobs::{Job, StateWork},
     leader::dispatcher::require_sessions,
 };
-use wharf_cluster::level::Level;
+use wharf_cluster::{
+    level::Level,
+    model::{BackupPolicy, DefaultBackups},
+};
 use wharf_proto::{
     convert::convert_cluster_repository,
-    v1::{BackupJobRequest, VolumeJobProgress, backup_job_request::What},
+    v1::{self, BackupJobRequest, VolumeJobProgress, backup_job_request::What},
 };
 
 /// Starts a job. The returned stream shows the progress.
@@ -33,12 +36,17 @@ pub(crate) async fn start_job(
             Level::CLUSTER_REPOSITORY
         )));
     }
+    let choice = request.default_backups.map(|choice| convert_choice(call, choice)).transpose()?;
     // `location` is the address of a new repository, for the audit log.
     let (work, location) = match request.what {
         Some(What::SetRepository(new)) => {
             let repository =
                 core.vault.encrypt_repository(&state, convert_cluster_repository(&new)?, &new)?;
-            (StateWork::SetRepository(Box::new(repository)), new.repository)
+            (StateWork::SetRepository(Box::new(repository), choice), new.repository)
+        }
+        Some(What::KeepRepository(_)) => {
+            let choice = choice.ok_or_else(|| Status::invalid_argument("default_backups: is missing"))?;
+            (StateWork::SetDefaultBackups(choice), String::new())
         }
         Some(What::RemoveRepository(_)) => (StateWork::RemoveRepository, String::new()),
         Some(What::CreateBackup(_)) => (StateWork::CreateBackup, String::new()),
@@ -48,7 +56,7 @@ pub(crate) async fn start_job(
         }
     };
     // Audited now, because the job uploads the state even if the new settings are not stored in the end.
-    if matches!(work, StateWork::SetRepository(_) | StateWork::CreateBackup) {
+    if matches!(work, StateWork::SetRepository(..) | StateWork::CreateBackup) {
         call.record_decision(audit::describe("cluster.backup", location), Ok(())).await?;
     }
     let (client, stream) = mpsc::unbounded_channel();
@@ -61,4 +69,17 @@ pub(crate) async fn start_job(
     let job = Job::new(core.clone(), sessions, running, Some((client, call.rights().clone())));
     tokio::spawn(work.run(job, call.clone(), request_id));
     Ok(Box::pin(UnboundedReceiverStream::new(stream)))
+}
+
+fn convert_choice(call: &Call, choice: v1::DefaultBackups) -> Result<DefaultBackups, Status> {
+    if call.core.published.state().level() < Level::DEFAULT_BACKUPS {
+        return Err(Status::failed_precondition(format!(
+            "default backups of volumes need feature level {}: upgrade all controllers",
+            Level::DEFAULT_BACKUPS
+        )));
+    }
+    let policy =
+        BackupPolicy::try_from(v1::BackupPolicy { schedule: choice.schedule, ..Default::default() })?;
+    let since = call.core.proposer.now();
+    Ok(policy.schedule.map_or(DefaultBackups::Off, |schedule| DefaultBackups::On { schedule, since }))
 }

@@ -18,7 +18,7 @@ use super::{
     registry_backups::store_registry,
     repositories::{self, Access},
     running::LIST,
-    sharing::{read_last_warning, warn_if_unshared},
+    sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
 use crate::{
     access::Call,
@@ -27,11 +27,14 @@ use crate::{
     leader::dispatcher::Sessions,
 };
 use wharf_cluster::{
-    backup::{SET_REPOSITORY_COMMAND, STATE_TAG, Section, list_cluster_names, list_nodes_with_restic},
+    backup::{
+        SET_REPOSITORY_COMMAND, STATE_TAG, Section, choose_default_backups, list_cluster_names,
+        list_nodes_with_restic,
+    },
     command::Command,
     event::Event,
     ids::{NodeId, RequestId, Timestamp},
-    model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository},
+    model::{BackupHistory, BackupPolicy, BackupResult, BackupWarnings, ClusterRepository, DefaultBackups},
     state::{State, apply},
     trust::choose_trusted_nodes,
 };
@@ -44,7 +47,9 @@ const CHUNK_SIZE: usize = 256 << 10;
 
 /// Request of an admin.
 pub(crate) enum StateWork {
-    SetRepository(Box<ClusterRepository>),
+    /// Without a choice of the default backups, the present one stays.
+    SetRepository(Box<ClusterRepository>, Option<DefaultBackups>),
+    SetDefaultBackups(DefaultBackups),
     RemoveRepository,
     CreateBackup,
     ListBackups,
@@ -54,7 +59,8 @@ impl StateWork {
     /// Returns the word for the job in the list of jobs.
     pub(crate) fn describe_job_kind(&self) -> &'static str {
         match self {
-            StateWork::SetRepository(_) | StateWork::CreateBackup => "backup of the state",
+            StateWork::SetRepository(..) | StateWork::CreateBackup => "backup of the state",
+            StateWork::SetDefaultBackups(_) => "change of settings",
             StateWork::RemoveRepository => "removal",
             StateWork::ListBackups => LIST,
         }
@@ -63,7 +69,10 @@ impl StateWork {
     /// Does the work, and sends the result to the client of `job`.
     pub(crate) async fn run(self, job: Job, call: Call, request: RequestId) {
         let work = match self {
-            StateWork::SetRepository(repository) => set_repository(&job, &call, request, *repository).boxed(),
+            StateWork::SetRepository(repository, choice) => {
+                set_repository(&job, &call, request, *repository, choice).boxed()
+            }
+            StateWork::SetDefaultBackups(choice) => set_default_backups(&job, &call, request, choice).boxed(),
             StateWork::RemoveRepository => remove_repository(&job, &call, request).boxed(),
             StateWork::CreateBackup => create(&job, /* due */ None).boxed(),
             StateWork::ListBackups => list(&job).boxed(),
@@ -90,19 +99,56 @@ async fn set_repository(
     call: &Call,
     request: RequestId,
     mut repository: ClusterRepository,
+    choice: Option<DefaultBackups>,
 ) -> Result<()> {
     job.core.published.state().check_active("make backups")?;
     job.lock_resources([Resource::StateBackups].into()).await;
     // The schedule begins now. The node of the previous settings is tried first.
     repository.history = BackupHistory { handled_until: job.core.proposer.now(), ..BackupHistory::default() };
     repository.node = job.core.published.state().cluster_repository().and_then(|previous| previous.node);
+    repository.default_backups =
+        choose_default_backups(&job.core.published.state(), choice, job.core.proposer.now());
     let stored = store(job, Arc::new(repository.clone()), Access::Create).await;
     let (result, node) =
         stored.context("the cluster's settings were not changed, because the first backup has failed")?;
     repository.history.last_good = Some(result);
     repository.node = Some(node);
+    record_settings(job, call, request, repository).await
+}
+
+async fn set_default_backups(
+    job: &Job,
+    call: &Call,
+    request: RequestId,
+    choice: DefaultBackups,
+) -> Result<()> {
+    job.lock_resources([Resource::StateBackups].into()).await;
+    let mut repository = Arc::unwrap_or_clone(find_repository(job)?);
+    repository.default_backups =
+        choose_default_backups(&job.core.published.state(), Some(choice), job.core.proposer.now());
+    record_settings(job, call, request, repository).await
+}
+
+/// Stores the settings, and tells the client what they mean for volumes.
+async fn record_settings(
+    job: &Job,
+    call: &Call,
+    request: RequestId,
+    repository: ClusterRepository,
+) -> Result<()> {
+    let note = match &repository.default_backups {
+        DefaultBackups::On { schedule, .. } => format!(
+            "each written volume is saved at \"{}\" (UTC) and kept for 7 days and 4 weeks, unless its file says otherwise",
+            schedule.cron
+        ),
+        DefaultBackups::Undecided | DefaultBackups::Off => {
+            "only the volumes with a schedule in x-wharf-backup are saved".to_owned()
+        }
+    };
     let command = Command::SetClusterRepository { repository: Some(Arc::new(repository)) };
-    call.propose(request, command).await.map(drop).map_err(|status| convert_status(&status))
+    call.propose(request, command).await.map_err(|status| convert_status(&status))?;
+    job.send_note(note);
+    Ok(())
 }
 
 async fn remove_repository(job: &Job, call: &Call, request: RequestId) -> Result<()> {
@@ -187,15 +233,16 @@ async fn store(
     }
     let unshared = warn_if_unshared(job, &location, node, &id).await;
     let unshared = unshared.unwrap_or_else(|| read_last_warning(&repository.history));
+    let same_disk = warn_if_same_disk(job, &agent, &repository.policy.repository, node);
     // A failure must not cost the cluster its backups of the state, so it is a warning, which becomes a
     // problem.
     let (images, registry_failure) = match Box::pin(store_registry(job, &repository, upload)).await {
         Ok(images) => (images, String::new()),
         Err(failure) => (String::new(), failure),
     };
-    let parts = [&unshared, &images, &registry_failure, &deleted].map(String::as_str);
+    let parts = [&unshared, &same_disk, &images, &registry_failure, &deleted].map(String::as_str);
     let message = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ").into();
-    let warnings = BackupWarnings { unshared, registry_failure }.store_at(state.level());
+    let warnings = BackupWarnings { unshared, registry_failure, same_disk }.store_at(state.level());
     job.send_copies(copies);
     Ok((BackupResult { at, id: Some(id.into()), message, warnings }, node))
 }

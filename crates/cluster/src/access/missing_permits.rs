@@ -93,7 +93,7 @@ fn list_setting_privileges(state: &State, rights: &Rights, spec: &StackSpec) -> 
     let mut needed = Vec::new();
     for volume in spec.volumes.values().filter(|volume| !volume.external) {
         needed.extend(list_volume_privileges(volume));
-        if let Some(policy) = &volume.backup {
+        if let Some(policy) = volume.find_wanted_backup() {
             needed.push(to_backup_privilege(policy));
         }
     }

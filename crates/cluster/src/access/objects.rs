@@ -356,7 +356,7 @@ pub(crate) fn check_volume(
     secrets
         .map(|name| Subject::File(FileKind::Secret, name))
         .try_for_each(|secret| secret.check_use(state, rights, stack))?;
-    spec.backup.as_ref().map_or(Ok(()), |policy| check_backup_policy(state, rights, stack, policy))
+    spec.find_wanted_backup().map_or(Ok(()), |policy| check_backup_policy(state, rights, stack, policy))
 }
 
 /// Checks that a non-admin user may use a repository and its secrets for the volumes of a stack.

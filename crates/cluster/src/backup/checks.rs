@@ -3,7 +3,7 @@
 //! A repository is checked after its first backup, and then weekly. Volumes that reach the same repository in
 //! the same way share one check.
 
-use super::{Repository, locate_repository};
+use super::{Repository, defaults::find_group, find_backup_policy, locate_repository};
 use crate::{
     ids::{NodeId, Timestamp},
     level::Level,
@@ -34,9 +34,9 @@ pub struct DueCheck {
 /// What volumes must have in common to share a check.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct GroupKey<'a> {
-    stack: &'a Arc<str>,
+    stack: &'a str,
     location: String,
-    secrets: &'a BTreeMap<String, String>,
+    secrets: BTreeMap<String, String>,
     /// Only set for a repository in a directory, which may be a different directory on each node.
     node: Option<NodeId>,
 }
@@ -66,21 +66,22 @@ pub fn find_due_checks(state: &State, now: Timestamp) -> Vec<DueCheck> {
         group.volumes.push(volume.name.clone());
     }
     let due = groups.into_iter().filter(|(_, group)| group.is_due);
-    due.map(|(key, group)| DueCheck { stack: key.stack.clone(), volumes: group.volumes }).collect()
+    due.map(|(key, group)| DueCheck { stack: key.stack.into(), volumes: group.volumes }).collect()
 }
 
 /// Returns `None` unless the volume has scheduled backups, a ready node, and a backup in its present
 /// repository.
-fn find_group_key<'a>(state: &'a State, volume: &'a Volume) -> Option<GroupKey<'a>> {
-    let policy = state.active_backup_policy(volume).filter(|policy| policy.schedule.is_some())?;
-    let stack = volume.stack.as_ref()?;
+fn find_group_key<'a>(state: &State, volume: &'a Volume) -> Option<GroupKey<'a>> {
+    volume.backups.last_good.as_ref()?;
+    let policy = find_backup_policy(state, volume).filter(|policy| policy.schedule.is_some())?;
+    let stack = find_group(volume);
     let node = find_ready_node(state, volume)?;
-    let location = locate_repository(state, policy, &volume.name)?;
+    let location = locate_repository(state, &policy, &volume.name)?;
     if volume.removing || !volume.had_backup_in(&location) {
         return None;
     }
     let node = is_directory(&location).then_some(node);
-    Some(GroupKey { stack, location, secrets: &policy.secrets, node })
+    Some(GroupKey { stack, location, secrets: policy.secrets.clone(), node })
 }
 
 /// Directory that the scheduled backups of a volume need on its node, and that has none of them yet.

@@ -1,11 +1,11 @@
 //! Writes a hint for users that lists what has no backup: volumes, bind mounts, and the replicated state of
 //! the cluster. A missing backup may be intended, so it is only a hint, and is not reported as a problem.
 
-use super::locate_repository;
+use super::{Coverage, assess_coverage, find_backup_policy, locate_repository};
 use crate::{
     access::{Action, Rights, find_service_owner, find_volume_owner},
     ids::NodeId,
-    model::{DirectoryEvidence, PREVIEW_MARK, Volume},
+    model::{DataRecord, DirectoryEvidence, PREVIEW_MARK, ServiceName, Volume},
     state::State,
 };
 use std::{collections::BTreeSet, path::Path};
@@ -23,9 +23,16 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
             && !owner.contains(PREVIEW_MARK)
             && rights.allows(Action::Read, owner)
     };
-    let volumes =
-        state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)));
-    let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
+    let (mut volumes, mut awaited) = (Vec::new(), Vec::new());
+    for volume in state.volumes().filter(|volume| lacks_backup(volume) && is_shown(find_volume_owner(volume)))
+    {
+        match assess_coverage(state, volume) {
+            Coverage::Unconcerned => volumes.push(volume.name.to_string()),
+            Coverage::Covered => awaited.push(volume.name.to_string()),
+            // It has a notice of its own, with the reason.
+            Coverage::Omitted(_) => {}
+        }
+    }
     let elsewhere = state
         .volumes()
         .filter(|volume| has_backups_only_elsewhere(state, volume) && is_shown(find_volume_owner(volume)));
@@ -37,6 +44,7 @@ pub fn describe_data_without_backup(state: &State, rights: &Rights, stack: &str)
     let parts = [
         lacks_repository.then(|| "the cluster's state".to_owned()),
         join_names("volume", &volumes, limit),
+        join_names("volume", &awaited, limit).map(|names| format!("{names} before the first scheduled one")),
         join_names("volume", &elsewhere, limit).map(|names| format!("{names} in the present repository")),
         join_names("bind mount", &list_bind_mounts(state, &is_shown), limit),
     ];
@@ -63,6 +71,7 @@ fn lacks_backup(volume: &Volume) -> bool {
     // The backups of a volume with data on several nodes can only be from before that.
     let has_backup = volume.backups.last_good.is_some() && volume.data.count_homes() <= 1;
     volume.spec.can_hold_data()
+        && !volume.spec.declines_backups()
         && (volume.data.is_used() || volume.csi.is_some())
         && !volume.removing
         && !has_backup
@@ -75,9 +84,36 @@ fn has_backups_only_elsewhere(state: &State, volume: &Volume) -> bool {
     if volume.backups.repositories.is_empty() || volume.removing || lacks_backup(volume) {
         return false;
     }
-    let policy = state.active_backup_policy(volume);
-    let location = policy.and_then(|policy| locate_repository(state, policy, &volume.name));
+    let policy = find_backup_policy(state, volume);
+    let location = policy.and_then(|policy| locate_repository(state, &policy, &volume.name));
     location.is_some_and(|location| !volume.had_backup_in(&location))
+}
+
+/// Returns whether a notice names an absolute path, because the default backups leave it out.
+fn has_own_notice(state: &State, path: &str) -> bool {
+    let record = state.find_data(&crate::model::DataId::parse(path));
+    record.is_some_and(|record| find_omitted_writer(state, path, record).is_some())
+}
+
+/// Returns a service that has written an absolute path, which the default backups leave out. Returns `None`
+/// if they are off, or if the backups of a volume contain the path.
+pub(crate) fn find_omitted_writer<'a>(
+    state: &State,
+    path: &str,
+    record: &'a DataRecord,
+) -> Option<&'a ServiceName> {
+    state.find_default_backups()?;
+    let writer = record
+        .list_writers()
+        .iter()
+        .rev()
+        .find(|writer| !writer.is_run() && state.service_named(&writer.service).is_some())?;
+    let contains_path = |volume: &Volume| {
+        volume.spec.find_node_path().is_some_and(|outer| Path::new(path).starts_with(outer))
+            && volume.data.is_on(writer.node)
+            && find_backup_policy(state, volume).is_some()
+    };
+    (record.is_written() && !state.volumes().any(|volume| contains_path(volume))).then_some(&writer.service)
 }
 
 /// Returns the writable bind mounts with data of the stacks for which `is_shown` is true, unless the backups
@@ -104,6 +140,7 @@ fn list_bind_mounts(state: &State, is_shown: &dyn Fn(&str) -> bool) -> Vec<Strin
                 && directory.evidence != DirectoryEvidence::Placed
                 && state.may_be_written(&crate::model::DataId::parse(&path))
                 && !is_saved(&path, directory.node)
+                && !has_own_notice(state, &path)
             {
                 found.insert(format!("{path} on {}", state.node_name(directory.node)));
             }

@@ -1,7 +1,7 @@
 //! Decides who may copy and restore a volume that mounts a directory of its node. The agent does that as
 //! root, so it needs the permit with which a container could read and write the directory.
 
-use super::StoredBackup;
+use super::{StoredBackup, has_default_backups};
 use crate::{
     access::{Privilege, Refusal, check_privilege, find_volume_owner, is_permitted, to_backup_privilege},
     ids::NodeId,
@@ -48,7 +48,9 @@ pub fn check_scheduled_path(state: &State, volume: &Volume) -> Result<(), Refusa
             Author::User(_) => false,
             Author::Unrecorded => is_probably_of_admin(state, volume, policy),
         });
-        if is_of_admin { Ok(()) } else { Err(refusal) }
+        // Without the permit, only a volume that an admin's service has written gets default backups.
+        let is_default = volume.spec.backup.is_none() && has_default_backups(state, volume);
+        if is_of_admin || is_default { Ok(()) } else { Err(refusal) }
     })
 }
 

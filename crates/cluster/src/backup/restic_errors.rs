@@ -26,3 +26,10 @@ pub fn retries_missing_bucket(line: &str) -> bool {
     line.starts_with("Stat(<config/>) returned error, retrying")
         && line.trim_end().trim_end_matches('.').ends_with("specified bucket does not exist")
 }
+
+/// Returns whether restic's error says that the repository has a newer format than it knows. Versions before
+/// 0.14 cannot read the compressed repositories that later ones create.
+#[must_use]
+pub fn reports_unknown_format(errors: &str) -> bool {
+    errors.contains("config cannot be loaded: unsupported repository version")
+}

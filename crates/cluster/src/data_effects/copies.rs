@@ -28,7 +28,11 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
         };
         // Backups only pause during a `down`.
         let returns = before.stack(comparison.stack).is_none() && after.find_declaring_stack(new).is_some();
-        let policy = if returns { old.spec.backup.as_deref() } else { before.active_backup_policy(old) };
+        let policy = if returns {
+            old.spec.find_wanted_backup().map(|policy| &**policy)
+        } else {
+            before.active_backup_policy(old)
+        };
         // They are also for what is written later.
         if let Some(policy) = policy
             && after

@@ -12,6 +12,7 @@ use serde_json::Value;
 /// Prefixes of paths in a serialized volume, with their names in Compose. The first match counts.
 const VOLUME_NAMES: &[(&str, &str)] = &[
     ("options.", "driver_opts."),
+    ("backup.is_off", "x-wharf-backup.off"),
     ("backup.schedule.cron", "x-wharf-backup.schedule"),
     ("backup.schedule.", "x-wharf-backup."),
     ("backup.", "x-wharf-backup."),

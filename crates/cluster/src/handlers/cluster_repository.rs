@@ -10,7 +10,7 @@ use crate::{
     event::Event,
     ids::{NodeId, Timestamp},
     level::Level,
-    model::{AuditEntry, BackupPolicy, BackupResult, ClusterRepository},
+    model::{AuditEntry, BackupPolicy, BackupResult, ClusterRepository, DefaultBackups},
     state::{Rejection, State, cluster_repository::redact_repository},
 };
 use std::sync::Arc;
@@ -26,7 +26,10 @@ pub(crate) fn set(repository: Option<&Arc<ClusterRepository>>) -> Handler<'_> {
             redact_repository(repository);
         }
     };
-    Rules::for_admins(Level::SEVENTH, audit).with_secrets(redact).with_effects(move |state| {
+    let is_decided =
+        repository.is_some_and(|repository| repository.default_backups != DefaultBackups::Undecided);
+    let level = if is_decided { Level::DEFAULT_BACKUPS } else { Level::SEVENTH };
+    Rules::for_admins(level, audit).with_secrets(redact).with_effects(move |state| {
         if repository.is_none() {
             check_removal(state)?;
         }

@@ -389,5 +389,5 @@ fn keeps_settings(volume: &Volume, wanted: &VolumeSpec, stack: &Arc<str>) -> boo
         return volume.spec == *wanted;
     }
     let adopts_directory = wanted.directory.is_some() && volume.stack.is_none();
-    wanted.backup.is_none() && !adopts_directory
+    wanted.find_wanted_backup().is_none() && !adopts_directory
 }

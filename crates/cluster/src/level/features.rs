@@ -407,6 +407,12 @@ impl Level {
     pub const NODE_POINTS: Level = Level::NINTH;
 }
 
+/// Features of level 9 for backups.
+impl Level {
+    /// The cluster backs up each written volume, unless its file declines that.
+    pub const DEFAULT_BACKUPS: Level = Level::NINTH;
+}
+
 /// Features of level 9 for networks.
 impl Level {
     /// The container of a single replica has its fixed address itself.

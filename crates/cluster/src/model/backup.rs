@@ -39,6 +39,18 @@ impl VolumeSpec {
         find_node_path(&self.driver, &self.options)
     }
 
+    /// Returns the declared settings for backups, unless they only decline the default ones.
+    #[must_use]
+    pub fn find_wanted_backup(&self) -> Option<&Arc<BackupPolicy>> {
+        self.backup.as_ref().filter(|policy| !policy.is_off)
+    }
+
+    /// Returns whether the volume has `x-wharf-backup: false`.
+    #[must_use]
+    pub fn declines_backups(&self) -> bool {
+        self.backup.as_ref().is_some_and(|policy| policy.is_off)
+    }
+
     /// Returns whether nodes can make snapshots and backups of the volume.
     #[must_use]
     pub fn can_be_copied(&self) -> bool {
@@ -94,6 +106,10 @@ pub struct BackupPolicy {
     /// Writer of these settings. Only controllers set it. (Since feature level 9.)
     #[serde(skip_serializing_if = "is_default")]
     pub author: Author,
+    /// True for `x-wharf-backup: false`, with which a volume declines the [`DefaultBackups`]. The other
+    /// settings are then empty. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_off: bool,
 }
 
 impl BackupPolicy {
@@ -117,6 +133,26 @@ pub struct ClusterRepository {
     pub history: BackupHistory,
     /// Node that has stored the last good backup of the state.
     pub node: Option<NodeId>,
+    /// Backups of the volumes whose files have no schedule. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub default_backups: DefaultBackups,
+}
+
+/// Whether the cluster backs up written volumes without being asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DefaultBackups {
+    /// The repository is from below feature level 9. The backups cost space, so they wait for an admin.
+    #[default]
+    Undecided,
+    /// An admin has declined them.
+    Off,
+    /// They are made.
+    On {
+        /// Times of the backups.
+        schedule: Schedule,
+        /// Time at which they were turned on.
+        since: Timestamp,
+    },
 }
 
 /// What happens to the containers that use a volume while it is copied.
@@ -154,6 +190,9 @@ pub struct BackupWarnings {
     /// The backup of the state lacks the images, because that of the registry has failed.
     #[serde(skip_serializing_if = "is_default")]
     pub registry_failure: String,
+    /// The repository is on the disk that has the data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub same_disk: String,
 }
 
 impl BackupWarnings {
@@ -196,6 +235,10 @@ pub struct BackupHistory {
     /// Work that has to be finished even if its job ends. (Since feature level 8.)
     #[serde(skip_serializing_if = "is_default")]
     pub unfinished: Option<Arc<UnfinishedWork>>,
+    /// Time at which the volume has lost its own schedule to the [`DefaultBackups`], which delete no earlier
+    /// backup. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_schedule_ended: Option<Timestamp>,
 }
 
 impl BackupHistory {

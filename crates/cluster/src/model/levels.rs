@@ -64,6 +64,9 @@ impl VolumeSpec {
         if directory.as_ref().is_some_and(|directory| directory.is_file) {
             return Level::PROJECT_FILE_VOLUMES;
         }
+        if self.declines_backups() {
+            return Level::DEFAULT_BACKUPS;
+        }
         if backup.as_ref().is_some_and(|policy| !is_default(&policy.author)) {
             return Level::STORED_AUTHORITY;
         }

@@ -16,11 +16,21 @@ pub enum NoticeKind {
     BoundToNode,
     /// Its written files were deleted while no service had them, and a service has started without them.
     StartedEmpty,
+    /// It has been written, and the cluster's default backups leave it out.
+    NotSaved,
+    /// Its backups are on the disk that has the data.
+    SameDisk,
 }
 
 impl NoticeKind {
-    const ALL: [NoticeKind; 4] =
-        [NoticeKind::LeftBehind, NoticeKind::BackupsEnded, NoticeKind::BoundToNode, NoticeKind::StartedEmpty];
+    const ALL: [NoticeKind; 6] = [
+        NoticeKind::NotSaved,
+        NoticeKind::SameDisk,
+        NoticeKind::LeftBehind,
+        NoticeKind::BackupsEnded,
+        NoticeKind::BoundToNode,
+        NoticeKind::StartedEmpty,
+    ];
 
     /// Returns the word in ids and JSON.
     #[must_use]
@@ -30,6 +40,8 @@ impl NoticeKind {
             NoticeKind::BackupsEnded => "backups-ended",
             NoticeKind::BoundToNode => "bound-to-node",
             NoticeKind::StartedEmpty => "started-empty",
+            NoticeKind::NotSaved => "not-saved",
+            NoticeKind::SameDisk => "same-disk",
         }
     }
 }

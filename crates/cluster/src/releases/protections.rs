@@ -22,7 +22,10 @@ pub(super) fn restore_protections(
         let volume = state.volume(name).filter(|volume| !volume.removing);
         let is_own = has_placeholder(name)
             || volume.is_some_and(|volume| volume.stack.as_deref() == Some(&*stack.name));
-        if !is_own || earlier.external || (earlier.backup.is_none() && earlier.standby.is_none()) {
+        if !is_own
+            || earlier.external
+            || (earlier.find_wanted_backup().is_none() && earlier.standby.is_none())
+        {
             continue;
         }
         let bare = || VolumeSpec { backup: None, standby: None, ..earlier.clone() };
@@ -30,10 +33,9 @@ pub(super) fn restore_protections(
         if present.external {
             continue;
         }
-        if let Some(backup) = earlier.backup.as_ref().filter(|backup| can_back_up(state, backup))
+        if let Some(backup) = earlier.find_wanted_backup().filter(|backup| can_back_up(state, backup))
             && present
-                .backup
-                .as_ref()
+                .find_wanted_backup()
                 .is_none_or(|later| later.schedule.is_none() && backup.schedule.is_some())
         {
             present.backup = Some(backup.clone());

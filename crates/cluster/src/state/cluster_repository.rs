@@ -1,7 +1,11 @@
 //! The cluster's repository for backups, and the results of the backups of the state.
 
 use super::{State, domain::Domain, history::Content, redaction::redact_blob};
-use crate::{event::Event, model::ClusterRepository};
+use crate::{
+    event::Event,
+    ids::Timestamp,
+    model::{ClusterRepository, DefaultBackups, Schedule},
+};
 use std::sync::Arc;
 
 impl State {
@@ -9,6 +13,15 @@ impl State {
     #[must_use]
     pub fn cluster_repository(&self) -> Option<&Arc<ClusterRepository>> {
         self.cluster_repository.as_ref()
+    }
+
+    /// Returns the schedule of the default backups of volumes and the time of its start, if they are on.
+    #[must_use]
+    pub fn find_default_backups(&self) -> Option<(&Schedule, Timestamp)> {
+        match &self.cluster_repository()?.default_backups {
+            DefaultBackups::On { schedule, since } => Some((schedule, *since)),
+            DefaultBackups::Undecided | DefaultBackups::Off => None,
+        }
     }
 }
 

@@ -12,8 +12,8 @@ use super::{SnapshotItem, State};
 use crate::{
     ids::Timestamp,
     model::{
-        AccessValue, BackupHistory, ClusterInfo, Deployment, FormerPreview, NotifyTarget, ProxyRecord,
-        Service, Source, Task, Volume,
+        AccessValue, BackupHistory, ClusterInfo, DefaultBackups, Deployment, FormerPreview, NotifyTarget,
+        ProxyRecord, Service, Source, Task, Volume,
     },
 };
 use std::{
@@ -108,7 +108,11 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
         SnapshotItem::Project(_, record) => visit_all(&mut record.uploaded, visit),
         SnapshotItem::Volume(volume) => visit_volume(Arc::make_mut(volume), visit),
         SnapshotItem::ClusterRepository(repository) => {
-            visit_backups(&mut Arc::make_mut(repository).history, visit);
+            let repository = Arc::make_mut(repository);
+            visit_backups(&mut repository.history, visit);
+            if let DefaultBackups::On { since, .. } = &mut repository.default_backups {
+                visit(since);
+            }
         }
         SnapshotItem::Network(network) => visit(&mut Arc::make_mut(network).created),
         SnapshotItem::Registry(registry) => visit(&mut Arc::make_mut(registry).updated),
@@ -199,6 +203,7 @@ fn visit_volume(volume: &mut Volume, visit: Visit<'_>) {
 
 fn visit_backups(backups: &mut BackupHistory, visit: Visit<'_>) {
     visit(&mut backups.handled_until);
+    visit_all(&mut backups.own_schedule_ended, visit);
     visit_all(backups.last_good.iter_mut().chain(&mut backups.failure).map(|result| &mut result.at), visit);
     visit_all(backups.check.iter_mut().map(|check| &mut check.at), visit);
 }

@@ -54,10 +54,10 @@ impl State {
     }
 
     /// Returns the settings for a volume's backups, as long as its stack declares the volume. Without the
-    /// stack, the secrets of the backups are gone.
+    /// stack, the secrets of the backups are gone. `backup::find_backup_policy` adds the cluster's default.
     #[must_use]
     pub fn active_backup_policy<'a>(&self, volume: &'a Volume) -> Option<&'a BackupPolicy> {
-        let policy = volume.spec.backup.as_deref()?;
+        let policy: &BackupPolicy = volume.spec.find_wanted_backup()?;
         self.find_declaring_stack(volume).is_some().then_some(policy)
     }
 

@@ -27,6 +27,7 @@ fn create_command(world: &World) -> Command {
         credentials: [("secret_key".to_owned(), vec![2].into())].into(),
         history: BackupHistory { handled_until: world.now, ..BackupHistory::default() },
         node: None,
+        default_backups: wharf_cluster::model::DefaultBackups::Undecided,
     };
     Command::SetClusterRepository { repository: Some(Arc::new(repository)) }
 }

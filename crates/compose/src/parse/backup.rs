@@ -21,9 +21,14 @@ pub(super) fn parse_backup(
     root: &Object<'_>,
     report: &mut Report,
 ) -> Option<BackupPolicy> {
-    let section = field.parse_object(report)?;
     // A node can back up only a volume that is a directory on that node.
-    if !wharf_cluster::model::can_copy_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts) {
+    let can_copy =
+        wharf_cluster::model::can_copy_volume(volume.plugin().unwrap_or_default(), &volume.driver_opts);
+    if matches!(field.raw_text(), Some("false" | "False" | "FALSE")) {
+        return can_copy.then(|| BackupPolicy { is_off: true, ..BackupPolicy::default() });
+    }
+    let section = field.parse_object(report)?;
+    if !can_copy {
         field.error_hint(
             report,
             "is not possible with a driver or driver_opts other than size or o: bind",

@@ -44,6 +44,9 @@ impl Print for StandbyPolicy {
 
 impl Print for BackupPolicy {
     fn print(&self) -> Value {
+        if self.is_off {
+            return Value::Bool(false);
+        }
         let schedule = self.schedule.clone().unwrap_or_default();
         Mapping::default()
             .with_set("repository", &self.repository)

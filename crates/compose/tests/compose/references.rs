@@ -97,8 +97,11 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     ("x-wharf-schedule.suspended", "With `true`, no run starts."),
     ("time_zone", "Time zone of the schedule, such as `America/New_York`. The default is `UTC`."),
-    ("x-wharf-backup", "Backups of the volume, with restic."),
-    ("x-wharf-backup.keep", "Which backups stay. The default is all."),
+    ("x-wharf-backup", "Backups of the volume, with restic. `false` declines the nightly ones."),
+    (
+        "x-wharf-backup.keep",
+        "Which backups stay. The default is 7 days and 4 weeks of nightly backups, and otherwise all.",
+    ),
     (
         "x-wharf-backup.programs",
         "What happens to the containers during the last changes. The default is `pause`.",
@@ -109,7 +112,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     (
         "x-wharf-backup.schedule",
-        "Times of the backups, as `30 2 * * *`. Without it, backups are made by hand.",
+        "Times of the backups, as `30 2 * * *`. Without it, the cluster's repository gets the nightly ones, and another one only those made by hand.",
     ),
     ("x-wharf-backup.secrets", "Names of the secrets that open the repository."),
     ("x-wharf-standby", "A copy of the volume on a second node, which takes over if the first is lost."),

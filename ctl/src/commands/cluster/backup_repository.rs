@@ -19,10 +19,11 @@ use crate::{
 };
 use argon2::{Algorithm, Argon2, Params, Version};
 use std::{fs, path::Path};
-use wharf_cluster::backup::Section;
+use wharf_cluster::backup::{NIGHTLY_SCHEDULE, Section};
 use wharf_identity::RepositoryKey;
 use wharf_proto::v1::{
-    BackupJobRequest, NewClusterRepository, NoArguments, SavedCopy, Schedule, backup_job_request::What,
+    BackupJobRequest, DefaultBackups, NewClusterRepository, NoArguments, SavedCopy, Schedule,
+    backup_job_request::What,
 };
 
 /// Shortest password. A node receives derived passwords, and could use them to test guesses offline.
@@ -41,11 +42,11 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
         return print_line(&key.derive_password(&Section::Volume(volume).to_path()));
     }
     if args.off {
-        run_job(open_client()?, What::RemoveRepository(NoArguments {})).await?;
+        run_job(open_client()?, What::RemoveRepository(NoArguments {}), args).await?;
         return print_line("the cluster has no repository any more; its backups were not deleted");
     }
     if args.list {
-        let backups = run_job(open_client()?, What::ListBackups(NoArguments {})).await?;
+        let backups = run_job(open_client()?, What::ListBackups(NoArguments {}), args).await?;
         return match args.output {
             InspectFormat::Json => print_value(&backups, Format::Json),
             InspectFormat::Table => print_line(&format_backups(&backups)),
@@ -53,9 +54,10 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
     }
     let what = match &args.repository {
         Some(location) => What::SetRepository(read_settings(location, args)?),
+        None if args.volumes.is_some() => What::KeepRepository(NoArguments {}),
         None => What::CreateBackup(NoArguments {}),
     };
-    for backup in run_job(open_client()?, what).await? {
+    for backup in run_job(open_client()?, what, args).await? {
         print_sentence(&format!("created backup {} of the cluster's state", backup.id))?;
     }
     if let Some(location) = &args.repository {
@@ -70,10 +72,23 @@ pub(super) async fn run<'a>(open_client: impl Fn() -> Result<&'a Client>, args: 
 
 /// Has the cluster run an operation on its repository, and shows the progress until it ends. Returns the
 /// backups that the operation has created or listed.
-async fn run_job(client: &Client, what: What) -> Result<Vec<SavedCopy>> {
-    let request = BackupJobRequest { request_id: request_id(), what: Some(what) };
+async fn run_job(client: &Client, what: What, args: &Backup) -> Result<Vec<SavedCopy>> {
+    let default_backups = args.volumes.as_deref().map(parse_default_backups);
+    if default_backups.is_some() {
+        client.check_default_backup_level().await?;
+    }
+    let request = BackupJobRequest { request_id: request_id(), what: Some(what), default_backups };
     let call = |mut api: Api, request| async move { api.run_backup_job(request).await };
     Ok(follow_job(client.write(request, call).await?).await?.copies)
+}
+
+fn parse_default_backups(word: &str) -> DefaultBackups {
+    let cron = match word {
+        "off" => None,
+        "nightly" => Some(NIGHTLY_SCHEDULE),
+        cron => Some(cron),
+    };
+    DefaultBackups { schedule: cron.map(|cron| Schedule { cron: cron.to_owned(), ..Schedule::default() }) }
 }
 
 fn read_settings(location: &str, args: &Backup) -> Result<NewClusterRepository> {

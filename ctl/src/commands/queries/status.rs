@@ -24,7 +24,7 @@ use wharf_units::text::clean_output_line;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Largest number of consequences below one problem, without `-o wide`.
 const MAX_CONSEQUENCES: usize = 10;
-/// Largest number of notices with an id, without `-o wide`.
+/// Largest number of notices beside the line about missing backups, without `-o wide`.
 const MAX_NOTICES: usize = 10;
 
 /// Prints the problems.
@@ -123,7 +123,7 @@ fn format_notices(list: &Problems, is_wide: bool) -> String {
     if !list.without_backup.is_empty() {
         lines.push(style.wrap("", 2, &[(Ink::Plain, &list.without_backup)]));
     }
-    let notices = Vec::from_iter(list.notices.iter().filter(|notice| !notice.id.is_empty()));
+    let notices = Vec::from_iter(list.notices.iter().filter(|notice| notice.kind != "no-backup"));
     let shown = if is_wide { notices.len() } else { notices.len().min(MAX_NOTICES) };
     for notice in &notices[..shown] {
         lines.push(style.wrap("notice: ", 2, &[(Ink::Plain, &clean_output_line(&notice.text))]));

@@ -88,7 +88,7 @@ pub(super) fn check_policy(
             owner.name
         )));
     }
-    if policy.uses_cluster_repository() && state.cluster_repository().is_none() {
+    if policy.uses_cluster_repository() && !policy.is_off && state.cluster_repository().is_none() {
         let words = Vec::from_iter(SET_REPOSITORY_COMMAND.split(' ').skip(1));
         return Err(RejectionKind::NoRepository.advise(state.level(), [words.as_slice()], |[command]| {
             format!(

@@ -281,6 +281,7 @@ fn unplace_volume(state: &mut State, name: &Arc<str>, node: NodeId) {
 fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, spec: &VolumeSpec) {
     let now = state.now;
     let follows_settings = state.level() >= Level::VOLUME_ADOPTION;
+    let has_default_backups = state.find_default_backups().is_some();
     let Some(volume) = get_mut(&mut state.volumes, name) else {
         state.volumes.insert(name.clone(), Arc::new(new_volume(name, stack, spec, now)));
         return;
@@ -289,6 +290,9 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     if find_schedule(&volume.spec) != find_schedule(spec) {
         volume.backups.handled_until = now;
         volume.backups.attempts = 0;
+        if has_default_backups && find_schedule(spec).is_none() {
+            volume.backups.own_schedule_ended = Some(now);
+        }
     }
     if find_repository(&volume.spec) != find_repository(spec) {
         volume.backups.check = None;

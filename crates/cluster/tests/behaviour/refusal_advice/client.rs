@@ -116,6 +116,7 @@ fn translate(world: &World, arguments: &[&str]) -> Command {
                 credentials: [].into(),
                 history: BackupHistory::default(),
                 node: None,
+                default_backups: wharf_cluster::model::DefaultBackups::Undecided,
             };
             Command::SetClusterRepository { repository: Some(Arc::new(repository)) }
         }

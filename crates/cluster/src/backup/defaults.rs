@@ -1,0 +1,185 @@
+//! Decides which volumes get the cluster's *default backups*: those that nobody has asked for.
+//!
+//! They must not give a user or a node more than it has. So a volume needs the permits with which its file
+//! could declare backups, unless an admin has deployed one of its writers, and it must be on a trusted node.
+
+use super::check_path_permit;
+use crate::{
+    access::{find_volume_owner, is_permitted, to_backup_privilege},
+    ids::{NodeId, Timestamp},
+    level::Level,
+    model::{BackupPolicy, DataId, DefaultBackups, PREVIEW_MARK, RUN_STACK, Schedule, Service, Volume},
+    state::State,
+};
+use std::sync::Arc;
+
+/// Usual times of the default backups, in UTC.
+pub const NIGHTLY_SCHEDULE: &str = "0 3 * * *";
+/// Numbers of default backups that are kept.
+const KEPT: [(&str, u32); 2] = [("daily", 7), ("weekly", 4)];
+
+/// Reason why written data gets no default backups, although its file does not decline them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Omission {
+    /// It belongs to a plugin or to a mounted file system.
+    Storage,
+    /// It is a directory of the node, which may be far larger than the repository.
+    NodePath,
+    /// It has different data on several nodes.
+    SeveralNodes,
+    /// This node would get the password of the volume's backups.
+    Untrusted(NodeId),
+    /// Its stack may not use the cluster's repository.
+    RepositoryPermit,
+    /// Its stack may not read its directory.
+    PathPermit,
+}
+
+/// What the default backups do with a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// They are off, the volume has nothing to save, or its file says otherwise.
+    Unconcerned,
+    Covered,
+    Omitted(Omission),
+}
+
+/// Returns the default backups after an admin has changed the settings of the cluster's repository. Without a
+/// `choice`, a first repository gets nightly ones, and the setting of an earlier one stays.
+#[must_use]
+pub fn choose_default_backups(
+    state: &State,
+    choice: Option<DefaultBackups>,
+    now: Timestamp,
+) -> DefaultBackups {
+    match (choice, state.cluster_repository()) {
+        // The backups that were made so far keep expiring.
+        (Some(DefaultBackups::On { schedule, .. }), _) => DefaultBackups::On {
+            schedule,
+            since: state.find_default_backups().map_or(now, |(_, since)| since),
+        },
+        (Some(choice), _) => choice,
+        (None, Some(previous)) => previous.default_backups.clone(),
+        (None, None) if state.level() < Level::DEFAULT_BACKUPS => DefaultBackups::Undecided,
+        (None, None) => {
+            let schedule = Schedule { cron: NIGHTLY_SCHEDULE.to_owned(), ..Schedule::default() };
+            DefaultBackups::On { schedule, since: now }
+        }
+    }
+}
+
+/// Returns the settings with which the cluster may back up a volume by itself: those of its file, completed
+/// or replaced by the default. Returns `None` if it may not.
+#[must_use]
+pub fn find_backup_policy(state: &State, volume: &Volume) -> Option<Arc<BackupPolicy>> {
+    let declared = state.active_backup_policy(volume).and(volume.spec.backup.as_ref());
+    let Some((schedule, _)) = state.find_default_backups() else { return declared.cloned() };
+    if !has_default_backups(state, volume) {
+        return declared.cloned();
+    }
+    let mut policy = declared.map(|policy| BackupPolicy::clone(policy)).unwrap_or_default();
+    policy.schedule = Some(schedule.clone());
+    if policy.keep.is_empty() {
+        policy.keep = KEPT.into_iter().map(|(rule, count)| (rule.to_owned(), count)).collect();
+    }
+    Some(Arc::new(policy))
+}
+
+/// Returns whether a volume is saved at the times of the cluster's default backups.
+#[must_use]
+pub fn has_default_backups(state: &State, volume: &Volume) -> bool {
+    assess_coverage(state, volume) == Coverage::Covered
+}
+
+/// Returns the time before which a volume's default backups are not due, and delete nothing. Earlier backups
+/// were made under rules that may have kept them for longer. Returns `None` if it has no default backups.
+#[must_use]
+pub fn find_default_start(state: &State, volume: &Volume) -> Option<Timestamp> {
+    let (_, since) = state.find_default_backups()?;
+    let start = since.max(volume.created).max(volume.backups.own_schedule_ended.unwrap_or_default());
+    has_default_backups(state, volume).then_some(start)
+}
+
+/// Appends the other volumes with default backups in the stacks of those among `names` that have them. Only
+/// the newest backup of a day is kept, so one of a single volume would end that day's common moment.
+pub fn add_saved_together(state: &State, names: &mut Vec<Arc<str>>) {
+    let named = names.iter().filter_map(|name| state.volume(name));
+    let covered = named.filter(|volume| has_default_backups(state, volume));
+    let stacks = Vec::from_iter(covered.map(|volume| find_group(volume)).filter(|stack| *stack != RUN_STACK));
+    if stacks.is_empty() {
+        return;
+    }
+    for volume in state.volumes().filter(|volume| stacks.contains(&find_group(volume))) {
+        let is_possible = volume.can_be_saved_now() && !volume.backups.paused;
+        if is_possible && !names.contains(&volume.name) && has_default_backups(state, volume) {
+            names.push(volume.name.clone());
+        }
+    }
+}
+
+/// Returns the stack with whose volumes a volume is saved. An external volume goes with its last writer.
+pub(super) fn find_group(volume: &Volume) -> &str {
+    let writer = volume.data.find_last_writer().filter(|writer| !writer.is_run());
+    let of_writer = writer.map(|writer| &*writer.service.stack);
+    volume.stack.as_deref().or(of_writer).unwrap_or_else(|| find_volume_owner(volume))
+}
+
+pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
+    if state.find_default_backups().is_none() || !is_worth_saving(state, volume) {
+        return Coverage::Unconcerned;
+    }
+    let is_declared = volume.spec.backup.is_some();
+    let leaves_schedule_open =
+        |policy: &BackupPolicy| policy.uses_cluster_repository() && policy.schedule.is_none();
+    if is_declared && !state.active_backup_policy(volume).is_some_and(leaves_schedule_open) {
+        return Coverage::Unconcerned;
+    }
+    // Like declared backups, the default ones end with the services.
+    let writers = list_writing_services(state, volume);
+    if writers.is_empty() {
+        return Coverage::Unconcerned;
+    }
+    // The permits for declared backups were checked with the file.
+    let is_allowed = is_declared || writers.iter().any(|service| service.spec.author.is_admin());
+    let is_untrusted = |node: &NodeId| state.node(*node).is_some_and(|node| !state.is_trusted(node));
+    let privilege = to_backup_privilege(&BackupPolicy::default());
+    let omission = if !volume.spec.can_be_copied() {
+        Omission::Storage
+    } else if !is_declared && volume.spec.find_node_path().is_some() && volume.find_origin().is_none() {
+        Omission::NodePath
+    } else if volume.data.count_homes() > 1 {
+        Omission::SeveralNodes
+    } else if let Some(node) = volume.data.list_homes().find(is_untrusted) {
+        Omission::Untrusted(node)
+    } else if !is_allowed && !is_permitted(state, find_volume_owner(volume), &privilege) {
+        Omission::RepositoryPermit
+    } else if !is_allowed && check_path_permit(state, volume).is_err() {
+        Omission::PathPermit
+    } else {
+        return Coverage::Covered;
+    };
+    Coverage::Omitted(omission)
+}
+
+/// Returns whether a volume has data that is meant to last. One that has a backup counts even if it is
+/// unwritten, or the last common moment of its stack would stay at that backup.
+fn is_worth_saving(state: &State, volume: &Volume) -> bool {
+    let has_data =
+        volume.backups.last_good.is_some() || state.may_be_written(&DataId::Volume(volume.name.clone()));
+    let is_temporary = volume.spec.is_anonymous() || find_volume_owner(volume).contains(PREVIEW_MARK);
+    has_data && !is_temporary && !volume.removing
+}
+
+/// Returns the existing services that have written a volume. Writers are only recorded since feature level
+/// 9, so without any, those that mount it count.
+fn list_writing_services<'a>(state: &'a State, volume: &Volume) -> Vec<&'a Arc<Service>> {
+    let recorded = volume.data.list_writers();
+    if recorded.is_empty() {
+        return state
+            .services_using_volume(&volume.name)
+            .iter()
+            .filter_map(|name| state.service_named(name))
+            .collect();
+    }
+    recorded.iter().filter_map(|writer| state.service_named(&writer.service)).collect()
+}
