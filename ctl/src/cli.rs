@@ -27,6 +27,7 @@ mod remedies;
 mod shortcut;
 mod source;
 mod stack;
+mod stop;
 mod store;
 mod task;
 mod volume;
@@ -65,6 +66,7 @@ pub use stack::{
     Apply, ComposeFileArgs, Config, ConfigFormat, Down, Download, Outdated, Plan, ResolveImage, Rm,
     RolloutCommand, Scale, Update,
 };
+pub use stop::{Start, Stop};
 pub use store::{CreateFile, Recipient, SecretCommand, StoredFileCommand};
 pub use task::{
     Attach, Commit, Cp, DetachArgs, Diff, Exec, Export, Inspect, Kill, Move, Pause, PortForward, PortPair,

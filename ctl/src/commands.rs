@@ -144,6 +144,8 @@ async fn execute<'a>(
         Command::PortForward(args) => tasks::port_forward::forward_ports(open_client()?, &args).await,
         Command::Diff(args) => tasks::diff::print_changes(open_client()?, &args).await,
         Command::Inspect(args) => queries::inspect::inspect(open_client()?, &args).await,
+        Command::Stop(args) => services::stop::stop(open_client()?, args, wait_timeout).await,
+        Command::Start(args) => services::stop::start(open_client()?, args, wait_timeout).await,
         Command::Restart(args) => services::restart::restart(open_client()?, args, wait_timeout).await,
         Command::Move(args) => tasks::moves::move_task(open_client()?, args, wait_timeout).await,
         Command::Rebalance(args) => cluster::rebalance::rebalance(open_client()?, args, wait_timeout).await,

@@ -53,6 +53,7 @@ pub fn strip_digest(image: &str) -> &str {
 
 /// Formats the numbers of running and desired tasks of a service. The first case that applies is shown:
 ///
+/// * `stopped`, or `stopping` while a task runs: a person has stopped the service
 /// * `idle`: a job with a schedule or with parameters is between its runs
 /// * `asleep`: autoscaling has scaled the service to zero
 /// * `2/3, 1 unknown`: the node of a running task does not answer
@@ -62,7 +63,9 @@ pub fn strip_digest(image: &str) -> &str {
 /// * `2/3, 1 done`: some tasks have completed
 pub fn format_running(service: &Service) -> String {
     let Service { running, desired, finished, .. } = service;
-    if service.has_runs() && *desired == 0 {
+    if service.stopped != 0 {
+        String::from(if *running == 0 { "stopped" } else { "stopping" })
+    } else if service.has_runs() && *desired == 0 {
         "idle".to_owned()
     } else if service.activity() == Some(Activity::Asleep) {
         "asleep".to_owned()
@@ -94,14 +97,17 @@ fn is_server(service: &Service) -> bool {
 }
 
 /// Formats the numbers of running and desired tasks of a stack with `separator` between them, and its
-/// sleeping services.
+/// sleeping and stopped services.
 #[must_use]
 pub fn format_stack_running(stack: &Stack, separator: &str) -> String {
-    let Stack { running, desired, asleep, .. } = stack;
-    match asleep {
-        0 => format!("{running}{separator}{desired}"),
-        _ if *desired == 0 => "asleep".to_owned(),
-        _ => format!("{running}{separator}{desired}, {asleep} asleep"),
+    let Stack { running, desired, asleep, stopped, .. } = stack;
+    let absent = [(*asleep, "asleep"), (*stopped, "stopped")].into_iter().filter(|(count, _)| *count > 0);
+    match &Vec::from_iter(absent)[..] {
+        [(_, word)] if *desired == 0 => (*word).to_owned(),
+        absent => {
+            let parts = absent.iter().map(|(count, word)| format!("{count} {word}"));
+            Vec::from_iter([format!("{running}{separator}{desired}")].into_iter().chain(parts)).join(", ")
+        }
     }
 }
 
@@ -120,7 +126,7 @@ pub fn describe_scaling(service: &Service) -> String {
     let settings = Vec::from_iter(settings.iter().map(|(key, value)| format!("{key} {value}"))).join(", ");
     let scaling = service.scaling.as_deref();
     let awake_reason = scaling.map_or("", |scaling| scaling.awake_reason.as_str());
-    let state = if policy.suspended {
+    let state = if policy.suspended || service.stopped != 0 {
         "stopped by hand".to_owned()
     } else if service.activity() == Some(Activity::Asleep) {
         "asleep".to_owned()

@@ -94,7 +94,7 @@ fn format_changes(style: &impl PlanStyle, plan: &PlanStackResponse) -> Vec<Strin
     let width = plan.changes.iter().map(|change| change.service.len()).max().unwrap_or(0);
     for change in &plan.changes {
         let verb = match change.action.as_str() {
-            "create" => Some("starts"),
+            "create" | "start" => Some("starts"),
             "update" => Some("replaces"),
             "scale" => Some("starts or stops"),
             "remove" => Some("stops"),
@@ -153,7 +153,7 @@ fn format_remark(style: &impl PlanStyle, remark: &Remark) -> String {
 /// Returns an action with the sign and the colour that it has in a diff.
 fn format_action(style: &impl PlanStyle, action: &str) -> String {
     let (sign, tone) = match action {
-        "create" => ('+', Tone::Good),
+        "create" | "start" => ('+', Tone::Good),
         "update" | "scale" => ('~', Tone::Careful),
         "remove" => ('-', Tone::Bad),
         _ => (' ', Tone::Quiet),

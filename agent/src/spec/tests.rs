@@ -26,6 +26,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         survives_unhealthy_start: false,
         restart: None,
         keeps_files: false,
+        stop_timeout: None,
         predecessors: Vec::new(),
         moving: None,
         origin: None,

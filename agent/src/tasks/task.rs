@@ -112,6 +112,8 @@ pub struct TaskAssignment {
     pub restart: Option<RestartPolicy>,
     /// Set if the root filesystem stays when the task ends, for its restart. May change when it has to stop.
     pub keeps_files: bool,
+    /// Time that a person has given the task to stop, instead of its grace period. Set when it has to stop.
+    pub stop_timeout: Option<std::time::Duration>,
     /// Earlier tasks of the slot, the oldest first. The task continues with the root filesystem of the first
     /// that has one. May change until the task starts.
     pub predecessors: Vec<TaskId>,
@@ -280,6 +282,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             // An agent that does not know the policy leaves the restart to the controllers.
             restart: message.restart.and_then(|policy| policy.try_into().ok()),
             keeps_files: message.keeps_files,
+            stop_timeout: message.stop_timeout.map(std::time::Duration::from_millis),
             predecessors: message.predecessors.iter().filter_map(|id| id.parse().ok()).collect(),
             moving: message.moving.map(AssignedMove::from),
             origin: message.origin,

@@ -440,7 +440,9 @@ impl Runner {
 
     /// Returns the signal that asks the container to stop, and the time until it is killed.
     pub(super) fn stop_settings(&self) -> (i32, Duration) {
-        find_stop_settings(self.prepared.as_ref())
+        let (signal, grace) = find_stop_settings(self.prepared.as_ref());
+        let chosen = self.assignment.borrow().task.as_ref().and_then(|task| task.stop_timeout);
+        (signal, chosen.unwrap_or(grace))
     }
 
     /// Runs the `pre_stop` hooks, sends the signal, and kills the container after the grace period. A

@@ -6,6 +6,7 @@
 //! * [`objects`], [`watch`]: lists of objects, and their changes; [`Session`]: interactions with tasks and
 //!   nodes
 //! * [`removals`]: what the removal of a node, a stack or volumes would lose
+//! * [`stops`]: stops and starts services and containers
 //! * [`problems`]: what is wrong in the cluster
 //! * [`apply`]: from a Compose file to a running stack, with the steps in [`decryption`], [`images`] and
 //!   [`rollout`]
@@ -39,6 +40,7 @@ pub mod removals;
 pub mod rollout;
 mod session;
 pub mod step_images;
+pub mod stops;
 pub mod watch;
 
 pub use client::{Api, Client, MAX_MESSAGE_BYTES, Transport, create_api, request_id};

@@ -468,8 +468,12 @@ impl RolloutWatcher<'_> {
             {
                 service.up_to_date = service.running;
             }
-            // `has_runs` means a job that runs by a schedule or on request.
-            let mut status = if service.has_runs() && !service.removing {
+            let mut status = if service.stopped != 0 && !service.removing {
+                status::stopped_status(
+                    &service,
+                    change.is_some_and(|(release, change)| is_pending(release, change)),
+                )
+            } else if service.has_runs() && !service.removing {
                 let last_run_before_change = self.before.runs.get(&service.name).copied().unwrap_or(0);
                 scheduled_job_status(&service, last_run_before_change)
             } else if let Some((release, change)) = change {

@@ -441,6 +441,9 @@ fn assess_excluded(service: &Service, ExcludedImage { image, reason }: &Excluded
 /// Returns why a service is not ready for an update. In these situations, the result of the rollout would not
 /// tell whether the new image works.
 fn find_obstacle(state: &State, service: &Service) -> Option<String> {
+    if let Some(reason) = state.explain_stop(&service.name.stack) {
+        return Some(reason);
+    }
     let is_changing = |other: &&Arc<Service>| {
         !other.spec.mode.is_job() && other.rollout.as_ref().is_some_and(|rollout| rollout.state.is_active())
     };

@@ -124,6 +124,8 @@ pub enum Action {
     Scale,
     /// Other settings change, and no task is replaced.
     Configure,
+    /// The service is stopped, and starts without another change.
+    Start,
     /// The service is removed.
     Remove,
     /// No change.

@@ -93,7 +93,9 @@ pub(crate) fn find_needed(state: &State) -> BTreeMap<ServiceId, String> {
         return reasons;
     }
     let linked = state.services().filter(|service| list_links(state, service).next().is_some());
-    for dependent in linked.filter(|service| !service.removing && is_active(state, service)) {
+    for dependent in
+        linked.filter(|service| !service.removing && !state.is_stopped(service) && is_active(state, service))
+    {
         follow_links(state, dependent, &mut visited, |needed, link, owner| {
             if !needed.spec.can_sleep() {
                 return;
@@ -124,7 +126,7 @@ pub(crate) fn has_users(state: &State, service: &Service) -> bool {
 pub(crate) fn list_needed_sleepers<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
     let mut sleepers = Vec::new();
     follow_links(state, service, &mut BTreeSet::new(), |needed, _, _| {
-        if needed.spec.can_sleep() {
+        if needed.spec.can_sleep() && !state.is_stopped(needed) {
             sleepers.push(needed);
         }
     });

@@ -80,6 +80,7 @@ pub fn to_stack_spec(project: &compose::Project) -> Result<cluster::StackSpec> {
         configs,
         // The cluster sets the version of the stored project.
         project: String::new(),
+        started: Vec::new(),
     };
     ofelia::add_jobs(project, &mut stack)?;
     Ok(stack)

@@ -11,7 +11,7 @@ mod volumes;
 use futures::future::BoxFuture;
 use maud::Markup;
 use tonic::Status;
-use wharf_client::request_id;
+use wharf_client::{request_id, stops::Switch};
 use wharf_proto::v1::{
     ApproveSourceRequest, PromoteRolloutRequest, RestartServiceRequest, ScaleServicesRequest,
     SetAvailabilityRequest, SiteCertificateRequest, SourceRequest, proxy_api_client::ProxyApiClient,
@@ -24,7 +24,7 @@ use crate::{
     pages::source,
     route::Fields,
     search::search,
-    stopping::Switch,
+    stopping::STOP,
 };
 
 /// Reaction of the page to a finished action.
@@ -56,8 +56,8 @@ pub(crate) fn execute<'a>(
         "check" => Box::pin(compose::check(visitor, form)),
         "plan" => Box::pin(compose::plan(visitor, form, registry)),
         "apply" => Box::pin(compose::apply(visitor, form, registry)),
-        "stop-stack" => Box::pin(stacks::switch(visitor, name, Switch::Stop)),
-        "start-stack" => Box::pin(stacks::switch(visitor, name, Switch::Start)),
+        "stop" => Box::pin(stacks::switch(visitor, name, STOP)),
+        "start" => Box::pin(stacks::switch(visitor, name, Switch::Start)),
         "remove-stack" => Box::pin(stacks::remove(visitor, form)),
         "plan-undo" => Box::pin(releases::plan_undo(visitor, form)),
         "undo" => Box::pin(releases::undo(visitor, form)),

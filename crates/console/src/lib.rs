@@ -8,7 +8,7 @@
 //! * `graphs`: the history of nodes, services and routes
 //! * `live`: what an open page receives through its WebSocket
 //! * `actions`: changes that buttons request; `compose`: from the editor's text to a plan
-//! * `search`: finds objects by their names; `stopping`: decides how a stack is stopped and started
+//! * `search`: finds objects by their names; `stopping`: what can be stopped or started
 
 mod actions;
 mod api;

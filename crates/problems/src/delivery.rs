@@ -77,6 +77,7 @@ fn judge_deployment(state: &State, source: &str, stack: &str, deployment: &Deplo
     let (kind, title, reason, remedy) = match deployment.state {
         DeploymentState::Failed => (Kind::CommitFailed, "has failed", message, retry()),
         DeploymentState::RolledBack => (Kind::CommitFailed, "was rolled back", message, retry()),
+        DeploymentState::Preparing if state.is_stack_stopped(stack) => return None,
         // While a commit is being prepared, a message explains why it cannot proceed.
         DeploymentState::Preparing if !message.is_empty() => (
             Kind::CommitDelayed,

@@ -56,6 +56,8 @@ pub fn judge_service(service: &Service, problems: &[Problem]) -> (Tone, &'static
     let is_standalone_container = service.stack == RUN_STACK;
     match (worst_problem, service.rollout.as_ref().and_then(Rollout::state)) {
         _ if service.removing => (Tone::Busy, "removing"),
+        _ if service.stopped != 0 && service.running > 0 => (Tone::Busy, "stopping"),
+        _ if service.stopped != 0 => (Tone::Quiet, "stopped"),
         (Some(Tone::Bad), _) => (Tone::Bad, "failing"),
         (Some(tone), _) => (tone, "needs attention"),
         (_, Some(RolloutState::Updating)) => (Tone::Busy, "updating"),

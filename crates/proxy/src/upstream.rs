@@ -185,10 +185,7 @@ async fn try_tasks(
         let Some(server) = canary.or_else(|| delivery.pool.choose(delivery.preferred, attempts.failures))
         else {
             match delivery.pool.demand.find_absence() {
-                Some(NoTaskReason::Stopped) => {
-                    let cause = "the service is stopped; to start it: wharf scale";
-                    return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));
-                }
+                Some(NoTaskReason::Stopped) => return Err(Refusal::for_maintenance()),
                 Some(NoTaskReason::Asleep) if delivery.is_from_monitor => {
                     return Ok(create_response(StatusCode::OK, "text/plain", "asleep\n".to_owned()));
                 }

@@ -58,6 +58,15 @@ Examples:
     ///
     /// Volumes are kept unless --volumes is given.
     Down(Down),
+    /// Stop stacks or services until they are started again
+    ///
+    /// Their tasks end, those of dependents first. Replicas, volumes and the containers' own files stay, also
+    /// over a reboot. Their sites show a maintenance page, and no schedule, request or commit starts them.
+    Stop(super::Stop),
+    /// Start stopped stacks or services
+    ///
+    /// Also starts the services that they depend on, and follows the order of depends_on.
+    Start(super::Start),
     /// Download the project of a stack as it was last applied
     ///
     /// Writes its Compose files, env files, secrets and mounted files to a new directory.

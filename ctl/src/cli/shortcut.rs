@@ -221,10 +221,6 @@ fn remove(kind: &str, args: RemoveArgs) -> Command {
 /// Returns a hint for a command that other tools have and `wharf` does not.
 pub fn suggest_alternative(command: &str) -> Option<&'static str> {
     Some(match command {
-        "stop" => {
-            "to stop a service, use: wharf scale SERVICE=0; to stop one task, use: wharf kill -s TERM TASK (its service may start a new one)"
-        }
-        "start" => "to start a service that was scaled to 0, use: wharf scale SERVICE=1",
         "create" => {
             "to create a stack, use: wharf apply -f FILE; to create other objects, use: wharf secret|config|volume|network create"
         }

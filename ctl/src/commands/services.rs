@@ -4,4 +4,5 @@ pub(super) mod job;
 pub(super) mod restart;
 pub(super) mod rollout;
 pub(super) mod scale;
+pub(super) mod stop;
 pub(super) mod update;

@@ -54,6 +54,7 @@ fn job_row(job: &Service) -> Vec<String> {
     // show the last run that does not wait.
     let last = job.runs.iter().find(|run| is_running(run)).or(job.runs.iter().rfind(|run| !is_waiting(run)));
     let next = match job.next_run {
+        _ if job.stopped != 0 => "stopped".to_owned(),
         _ if job.schedule().is_none() => format!("{} waiting", job.runs.iter().filter(is_waiting).count()),
         0 => "suspended".to_owned(),
         next => format_time(job, next, SHORT_TIME),
@@ -114,6 +115,9 @@ pub fn describe_schedule(job: &Service) -> String {
 /// Describes when a job with a schedule or with parameters runs next.
 pub fn describe_next_run(job: &Service) -> String {
     match job.next_run {
+        _ if job.stopped != 0 => {
+            format!("stopped; to let it run again: {}", advise_wharf(["start", &job.name]))
+        }
         _ if !job.parameters().is_empty() => {
             format!("to run it: {}", advise_wharf(["job", "start", &job.name]))
         }

@@ -24,13 +24,9 @@ fn shortcuts_have_the_same_output_as_their_commands() {
 #[test]
 fn unknown_commands_of_other_tools_have_a_hint() {
     let cluster = Cluster::start(0);
-    for (word, hint) in [
-        ("stop", "wharf scale SERVICE=0"),
-        ("start", "wharf scale SERVICE=1"),
-        ("drain", "wharf node drain NODE"),
-        ("compose", "wharf up"),
-        ("create", "wharf apply -f FILE"),
-    ] {
+    for (word, hint) in
+        [("drain", "wharf node drain NODE"), ("compose", "wharf up"), ("create", "wharf apply -f FILE")]
+    {
         cluster.run(&[word, "web"]).expect_failure(2, &[&format!("unknown command {word}"), hint]);
     }
 }

@@ -68,6 +68,7 @@ impl TryFrom<v1::StackSpec> for StackSpec {
             // This is the version of the uploaded Compose project, which the leader sets when it stores the
             // project.
             project: String::new(),
+            started: Vec::new(),
         })
     }
 }

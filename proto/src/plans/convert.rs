@@ -58,7 +58,7 @@ fn convert_change(state: &State, spec: &StackSpec, change: &Change, placed: u32)
         // A global service gets one task on each node that can run it.
         Action::Create => count_desired_tasks(spec, service).unwrap_or(placed),
         // Tasks without a placement are unchanged, or no node can run them.
-        Action::Update => placed,
+        Action::Update | Action::Start => placed,
         Action::Configure | Action::Unchanged => 0,
     };
     PlannedChange {
@@ -97,6 +97,7 @@ fn describe_action(action: Action) -> &'static str {
         // `Configure` keeps the tasks. The response contains the changed settings in both cases.
         Action::Update | Action::Configure => "update",
         Action::Scale => "scale",
+        Action::Start => "start",
         Action::Remove => "remove",
         Action::Unchanged => "unchanged",
     }

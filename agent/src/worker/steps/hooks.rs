@@ -90,7 +90,7 @@ impl Runner {
         save_progress(progress);
         let runtime = self.worker.components.runtime.clone();
         let id = self.id.to_string();
-        let timeout = prepared.stop_grace.to_duration().saturating_sub(spent_earlier);
+        let timeout = self.stop_settings().1.saturating_sub(spent_earlier);
         let remaining = prepared.hooks.pre_stop.get(progress.finished..).unwrap_or_default();
         let on_success = || {
             progress.finished += 1;

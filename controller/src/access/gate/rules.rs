@@ -60,6 +60,7 @@ const STACK_METHODS: &[&str] = &[
     "ScaleServices",
     "StartRun",
     "StoreFile",
+    "SwitchServices",
     "UndoRollout",
     "UseVolume",
 ];

@@ -47,6 +47,9 @@ impl Scope {
         Some(match command {
             Command::ApplyStack { spec, .. } => ("apply stack", Scope::Stack(spec.name.clone())),
             Command::ApplyService { service, .. } => ("apply service", only(service)),
+            Command::SwitchServices { stack, switch: wharf_cluster::model::Switch::Start, .. } => {
+                ("start services", Scope::Stack(stack.clone()))
+            }
             Command::RestartService { service } => ("restart service", only(service)),
             Command::RollBack { rollback } => match &rollback.named {
                 Some(name) => ("roll back service", only(&ServiceName::new(&rollback.spec.name, name))),

@@ -258,7 +258,7 @@ pub(crate) fn count_tasks(state: &State, service: &model::Service) -> TaskCounts
         counts.finished = to_u32(completed_slots.iter().filter(|slot| !has_successor(slot)).count());
     }
     counts.desired = match service.spec.mode {
-        _ if service.removing => 0,
+        _ if service.removing || service.stop.is_some() => 0,
         // Between its runs, such a job needs no tasks.
         _ if has_runs => to_u32(counted_tasks().map(|task| task.slot).collect::<BTreeSet<_>>().len()),
         Mode::Replicated { replicas } => replicas,
@@ -395,6 +395,7 @@ pub fn convert_service(state: &State, service: &model::Service) -> v1::Service {
         unplaceable: is_unplaceable,
         scaling: service.spec.scale.is_some().then(|| Box::new(convert_scaling(&service.scaling))),
         activity: state.activity(service).to_string(),
+        stopped: service.stop.map_or(0, |stop| stop.since.0),
         awaits_dependency,
         preempted: state.count_preempted_slots(service),
         image_update: describe_image_update(state, service).map(Box::new),
@@ -451,6 +452,9 @@ fn describe_image_update(state: &State, service: &model::Service) -> Option<v1::
 /// Returns the next scheduled time of a job that has not been handled yet. This time is in the past if the
 /// run waits for the previous run.
 fn find_next_run(service: &model::Service) -> Option<Timestamp> {
+    if service.stop.is_some() {
+        return None;
+    }
     Timetable::parse(service.spec.active_schedule()?).ok()?.find_next(service.handled_until)
 }
 
@@ -525,9 +529,11 @@ fn find_unmet_dependency(state: &State, service: &model::Service) -> Option<Stri
     // Once a task of the current template has a node, the service has passed its dependencies.
     let mut tasks = state.tasks_of(service.id);
     let is_current = |version| service.has_equivalent_templates(version, service.template_version);
-    let has_started = tasks.any(|task| task.node.is_some() && is_current(task.template_version));
+    let has_started = tasks
+        .any(|task| task.node.is_some() && is_current(task.template_version) && !state.precedes_stop(task));
     let is_between_runs = service.spec.has_runs() && service.running_execution().is_none();
-    let needs_no_start = has_started || is_between_runs || service.removing || service.spec.is_asleep();
+    let needs_no_tasks = service.removing || state.is_stopped(service) || service.spec.is_asleep();
+    let needs_no_start = has_started || is_between_runs || needs_no_tasks;
     if needs_no_start { None } else { dependency::find_unmet(state, service) }
 }
 

@@ -60,6 +60,10 @@ fn convert_stack(state: &State, stack: &model::Stack, with_counts: bool) -> v1::
     for service in state.services_of(&stack.name) {
         let counts = count_tasks(state, service);
         view.services.push(service.name.to_string());
+        if service.stop.is_some() {
+            view.stopped += 1;
+            continue;
+        }
         // `running` should equal `desired` if all is well, so it counts whatever `desired` means for the
         // service:
         // * A job that runs once desires completions, so its completed slots are counted.

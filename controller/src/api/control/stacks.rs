@@ -14,14 +14,21 @@ use crate::{
         projects,
     },
 };
-use wharf_cluster::{command::Command, model::ServiceName, preview::describe_scale_down};
+use wharf_cluster::{
+    command::Command,
+    ids::Millis,
+    model::{ServiceName, Switch},
+    preview::describe_scale_down,
+};
 use wharf_proto::v1::{
     ApplyStackRequest, PromoteRolloutRequest, RemoveServiceRequest, RemoveStackRequest,
-    RestartServiceRequest, ScaleServicesRequest, WriteResponse,
+    RestartServiceRequest, ScaleServicesRequest, SwitchServicesRequest, WriteResponse,
 };
 
-/// Largest number of services that one request scales.
+/// Largest number of services that one request names.
 const MAX_SERVICES: usize = 1000;
+/// Longest time that tasks get to stop.
+const MAX_STOP_MILLIS: u64 = 24 * 3600 * 1000;
 
 pub(super) fn parse_service_name(text: &str) -> Result<ServiceName, Status> {
     text.parse().map_err(Status::invalid_argument)
@@ -113,6 +120,21 @@ pub(super) async fn restart_service(
         check_not_a_container(known)?;
     }
     write(call, &request.request_id, Command::RestartService { service }).await
+}
+
+pub(super) async fn switch_services(
+    call: &Call,
+    request: SwitchServicesRequest,
+) -> Result<WriteResponse, Status> {
+    let SwitchServicesRequest { request_id, stack, services, start, timeout } = request;
+    if services.len() > MAX_SERVICES {
+        return Err(Status::invalid_argument(format!("services: must name at most {MAX_SERVICES} services")));
+    }
+    if timeout.is_some_and(|timeout| timeout > MAX_STOP_MILLIS) {
+        return Err(Status::invalid_argument("timeout: must be at most 24 hours"));
+    }
+    let switch = if start { Switch::Start } else { Switch::Stop { timeout: timeout.map(Millis) } };
+    write(call, &request_id, Command::SwitchServices { stack, services, switch }).await
 }
 
 pub(super) async fn promote_rollout(

@@ -41,6 +41,7 @@ fn add_counts(page: &mut Page, labels: &Labels, state: &State, service: &Service
     add("wharf_service_desired_tasks", "Tasks that should run or complete.", counts.desired);
     add("wharf_service_running_tasks", "Tasks that run and are healthy.", counts.running);
     add("wharf_service_completed_tasks", "Tasks that have completed and need no successor.", counts.finished);
+    add("wharf_service_stopped", "1 if a person has stopped the service.", service.stop.is_some().into());
     let is_job = service.spec.mode.is_job() || service.spec.schedule.is_some();
     add(
         "wharf_service_job",

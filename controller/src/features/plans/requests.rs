@@ -131,6 +131,11 @@ impl SpecRequest {
         let has_full_spec = self.spec.is_some();
         let inactive_services = std::mem::take(&mut self.inactive_services);
         let mut spec = convert_request(requester, state, self)?;
+        if has_full_spec {
+            let stopped =
+                state.list_stopped_services(&spec.name).map(|service| service.name.service.to_string());
+            spec.started = stopped.filter(|name| spec.services.contains_key(name)).collect();
+        }
         let inactive_notes = keep_inactive_services(state, &mut spec, &inactive_services);
         // The state has image names with their registry, so `spec` needs the same form for the next step.
         state.qualify_images(&mut spec);

@@ -91,7 +91,6 @@ impl Queue {
             Event::ServiceCreated { id, .. }
             | Event::ServiceUpdated { id, .. }
             | Event::ServiceScaled { id, .. }
-            | Event::ServiceSwitched { id, .. }
             | Event::ServiceRenamed { id, .. }
             | Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
@@ -107,6 +106,7 @@ impl Queue {
             | Event::TaskDesired { id, .. }
             | Event::TaskLost { id, .. }
             | Event::TaskEnded { id, .. } => self.add_service_of(state, *id),
+            Event::ServiceSwitched { id, .. } => self.add_switched_service(state, *id),
             Event::TaskReported { report } => self.add_service_of(state, report.task),
             Event::NodeRegistered { node } => self.add_node(state, node.id),
             Event::NodeRemoved { node }
@@ -187,6 +187,18 @@ impl Queue {
             Event::TargetRecorded { target } => self.add(Part::Target(target.spec.name.clone())),
             Event::TargetRemoved { name } => self.add(Part::Target(name.clone())),
             _ => {}
+        }
+    }
+
+    /// Also adds what may wait for the start: the dependents, and the commits of a source.
+    fn add_switched_service(&mut self, state: &State, id: ServiceId) {
+        self.add_service(state, id);
+        let Some(service) = state.service(id) else { return };
+        for dependent in state.dependents_of(&service.name) {
+            self.add_service(state, dependent.id);
+        }
+        if let Some(source) = state.find_source_of(&service.name.stack) {
+            self.add(Part::Source(source.name.clone()));
         }
     }
 

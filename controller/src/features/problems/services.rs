@@ -20,7 +20,8 @@ use wharf_problems::{
     explain_unplaced, find_ended_server, find_image_problem, find_logged_task, find_next_deadline,
     find_service_problem, is_settled, offer_way_back, suspect_update,
 };
-use wharf_proto::v1::Problem;
+use wharf_proto::v1::{Problem, Remedy};
+use wharf_units::CommandLine;
 
 /// Largest number of slots that are passed to `wharf-problems`. One slot is enough to explain a problem.
 const MAX_SLOTS: usize = 50;
@@ -64,6 +65,9 @@ pub(super) fn examine_service(
     has_route: bool,
     now: Timestamp,
 ) -> Examination {
+    if state.is_stopped(service) {
+        return Examination::from(Vec::<Problem>::new());
+    }
     // Select the slots that may explain a problem.
     let mut slots = Vec::new();
     let mut task_count = 0;
@@ -122,6 +126,7 @@ pub(super) fn examine_service(
     }
     if let Some(problem) = &mut problem {
         wharf_problems::drop_failed_versions(problem, state, service);
+        offer_start(problem, state, service);
     }
     // `None` unless the service is updated automatically when its image changes.
     let image_update = assess(state, service, now);
@@ -135,6 +140,16 @@ pub(super) fn examine_service(
         problems: problem.into_iter().chain(of_image).collect(),
         deadline: deadlines.into_iter().flatten().min(),
         tasks: task_count,
+    }
+}
+
+/// Puts the start of a stopped dependency before the other remedies, because that is the likely cause.
+fn offer_start(problem: &mut Problem, state: &State, service: &Service) {
+    let mut stopped = state.list_stopped_services(&service.name.stack);
+    if let Some(needed) = stopped.find(|other| service.spec.depends_on.contains_key(&*other.name.service)) {
+        let name = needed.name.to_string();
+        let text = format!("It depends on {name}, which is stopped. Start that:");
+        problem.remedies.insert(0, Remedy::new(text, &CommandLine::wharf(["start", name.as_str()])));
     }
 }
 

@@ -86,6 +86,11 @@ pub(super) async fn prepare(core: Arc<Core>, name: Arc<str>, number: u64) {
             return;
         };
         let attempt = Attempt { core: &core, source: &source, name: &name, stack, deployment };
+        let stop = core.published.state().explain_stop(&name);
+        if let Some(reason) = stop {
+            attempt.wait_for_start(reason).await;
+            continue;
+        }
         let mut commit = deployment.commit.clone();
         let Err(error) = attempt.deploy(&mut commit).await else { return };
         let (summary, details) = error.to_parts();
@@ -123,6 +128,23 @@ impl Attempt<'_> {
             step: Box::new(step),
         };
         propose(self.core, self.source, change, /* audited */ None).await.map_err(AttemptError::transient)
+    }
+
+    /// Waits until no service of the stack is stopped. Meanwhile the deployment shows `reason`.
+    async fn wait_for_start(&self, reason: String) {
+        let show = |message: String| async move {
+            let commit = self.deployment.commit.clone();
+            let step =
+                DeploymentStep::Delay { commit, message, details: Some(String::new()), is_repetition: false };
+            if let Err(error) = self.take_step(step).await {
+                tracing::debug!(stack = self.name, %error, "cannot record whether a deployment waits for a start");
+            }
+        };
+        show(format!("it follows the start: {reason}")).await;
+        while self.core.published.state().explain_stop(self.name).is_some() {
+            tokio::time::sleep(MIN_DELAY).await;
+        }
+        show(String::new()).await;
     }
 
     /// Returns the context for API calls in the name of the source's author: the text for the audit log, and

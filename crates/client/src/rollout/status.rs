@@ -99,6 +99,16 @@ pub fn released_status(service: &Service, tasks: &[&Task], is_pending: bool) -> 
     }
 }
 
+/// Returns the status of a service that a person has stopped. `is_pending` is true if a release waits for it.
+pub(super) fn stopped_status(service: &Service, is_pending: bool) -> ServiceStatus {
+    let name = &service.name;
+    if is_pending {
+        ServiceStatus::Failed(format!("it was stopped; to continue its update: wharf start {name}"))
+    } else {
+        ServiceStatus::Done
+    }
+}
+
 /// Returns the reason for giving up on a slot that keeps failing after the leader has accepted its service.
 /// Its release stays good. Jobs and services without restarts end by their exhausted attempts instead.
 pub(super) fn explain_later_failures(

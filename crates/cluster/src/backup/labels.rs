@@ -78,7 +78,10 @@ pub fn find_commands(state: &State, volume: &str, time: CommandTime) -> Vec<Back
 pub fn find_service_without_task(state: &State, volume: &str) -> Option<ServiceName> {
     let commands = find_commands(state, volume, CommandTime::Before);
     let lacks_task = |service: &Arc<Service>| {
+        // The files of a stopped service are at rest, and so need no command.
+        let is_at_rest = service.stop.is_some() && state.tasks_of(service.id).all(|task| task.is_final());
         has_command_before(service)
+            && !is_at_rest
             && commands.iter().all(|command| command.service != service.id)
             && !is_of_removed_slot(state, service, volume)
     };
@@ -115,7 +118,7 @@ fn list_services_that_can_sleep<'a>(
 ) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
     let services =
         state.services_using_volume(volume).into_iter().filter_map(move |name| state.service_named(&name));
-    services.filter(|service| service.spec.can_sleep())
+    services.filter(|service| service.spec.can_sleep() && service.stop.is_none())
 }
 
 fn has_command_before(service: &Service) -> bool {

@@ -221,7 +221,10 @@ fn check_suspension(state: &State, name: &ServiceName, number: u32) -> Result<()
 
 /// Replaces all tasks of a service. For a job with a schedule, starts an execution instead.
 pub(crate) fn restart(name: &ServiceName) -> Handler<'_> {
-    let check = move |user: User| user.check_restart(name);
+    let check = move |user: User| {
+        user.check_restart(name)?;
+        stops::check_start(user, &name.stack, &[name.service.to_string()])
+    };
     let audit = move |state: &State| AuditEntry::for_service(state, "service.restart", name);
     Rules::for_users(Level::FIRST, check, audit).with_effects(move |state| {
         let service = find_service(state, name)?;
@@ -271,7 +274,8 @@ pub(super) fn restart_dependents(state: &State, stack: &str, events: &mut Vec<Ev
         Some(position) => matches!(events[*position], Event::ServiceUpdated { rollout: None, .. }),
         None => !service.spec.depends_on.is_empty(),
     };
-    let candidates: Vec<&Arc<Service>> = state.services_of(stack).filter(may_restart).collect();
+    let candidates: Vec<&Arc<Service>> =
+        state.services_of(stack).filter(|service| service.stop.is_none()).filter(may_restart).collect();
     while let Some(name) = updated.pop() {
         for service in &candidates {
             let position = positions.get(&service.id).copied();

@@ -15,7 +15,10 @@ impl StackSpec {
     /// Returns the level that a controller must support to read this spec.
     #[must_use]
     pub fn level(&self) -> Level {
-        let StackSpec { name: _, services, volumes, networks, secrets, configs, project } = self;
+        let StackSpec { name: _, services, volumes, networks, secrets, configs, project, started } = self;
+        if !started.is_empty() {
+            return Level::STOPS;
+        }
         let services = services.values().map(ServiceSpec::level);
         let services =
             services.chain(volumes.keys().any(|name| has_placeholder(name)).then_some(Level::SLOT_BACKUPS));

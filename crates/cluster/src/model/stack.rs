@@ -33,6 +33,10 @@ pub struct StackSpec {
     /// level 6.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub project: String,
+    /// Stopped services that start although they may not change, as with `docker compose up`. (Since feature
+    /// level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub started: Vec<String>,
 }
 
 impl StackSpec {

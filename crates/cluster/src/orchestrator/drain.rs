@@ -83,7 +83,8 @@ pub fn follow_drain(state: &State, node: NodeId, now: Timestamp) -> DrainProgres
     services.extend(unfinished.iter().copied());
     let limits = Limits::default();
     for service in services.into_iter().filter_map(|id| state.service(id)) {
-        if matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && !service.removing {
+        let needs_tasks = !service.removing && !state.is_stopped(service);
+        if matches!(service.spec.mode, Mode::Replicated { .. }) && !service.is_run() && needs_tasks {
             let context = Context::new(state, service, now, &limits);
             let follower = Follower { context: &context, node, drain };
             follower.add_service(unfinished.contains(&service.id), &mut progress);

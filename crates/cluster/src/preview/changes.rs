@@ -37,6 +37,19 @@ pub(super) fn collect_changes(state: &State, spec: &StackSpec, events: &[Event])
                 };
                 (service.name.clone(), action, fields)
             }
+            Event::ServiceSwitched { id, stop: None } => {
+                let Some(service) = state.service(*id) else { continue };
+                let changed =
+                    changes.remove(&service.name).filter(|change| change.action != Action::Unchanged);
+                match changed {
+                    Some(Change { service, action, mut fields }) => {
+                        let [before, after] = ["stopped", "started"].map(|word| Some(word.to_owned()));
+                        fields.push(Difference::between("state", before, after));
+                        (service, action, fields)
+                    }
+                    None => (service.name.clone(), Action::Start, Vec::new()),
+                }
+            }
             Event::ServiceRemoving { id, .. } => {
                 let Some(service) = state.service(*id) else { continue };
                 (service.name.clone(), Action::Remove, Vec::new())

@@ -31,7 +31,7 @@ pub struct Sleeper {
 pub(super) fn wake_all(state: &State) -> Result<State, Rejection> {
     let mut awake = state.clone();
     let mut services = BTreeSet::new();
-    for service in state.services().filter(|service| !service.removing) {
+    for service in state.services().filter(|service| !service.removing && !state.is_stopped(service)) {
         if let Some(wake) = create_wake(service) {
             execute(&mut awake, state.now(), wake)?;
             services.insert(service.id);

@@ -123,7 +123,7 @@ pub(super) fn renew_claims(view: &mut ClusterView<'_>, groups: &[Group<'_>]) {
 fn claim_for_restarts(view: &mut ClusterView<'_>, id: ServiceId) {
     let state = view.state();
     let Some(service) = state.service(id) else { return };
-    if service.removing || !matches!(service.spec.mode, Mode::Replicated { .. }) {
+    if service.removing || service.stop.is_some() || !matches!(service.spec.mode, Mode::Replicated { .. }) {
         return;
     }
     let template = &service.spec.template;

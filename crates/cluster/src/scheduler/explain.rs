@@ -134,6 +134,7 @@ pub fn explain_no_eligible_node(state: &State, service: &Service) -> Option<NoEl
     let has_task = || state.tasks_of(service.id).any(|task| task.is_wanted() || is_done(task));
     if !service.spec.mode.is_global()
         || service.removing
+        || state.is_stopped(service)
         || (has_task() && !lacks_matching_node(state, service))
     {
         return None;

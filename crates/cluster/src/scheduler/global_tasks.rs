@@ -21,7 +21,10 @@ pub(super) struct AwaitedTasks<'a> {
 impl<'a> AwaitedTasks<'a> {
     pub(super) fn new(state: &'a State) -> Self {
         let global = state.services().filter(|service| {
-            service.spec.mode == Mode::Global && !service.removing && needs_capacity(service)
+            service.spec.mode == Mode::Global
+                && !service.removing
+                && service.stop.is_none()
+                && needs_capacity(service)
         });
         let mut services = Vec::from_iter(global.map(|service| (state.find_priority(service), &**service)));
         services.sort_by_key(|(priority, _)| *priority);

@@ -58,7 +58,9 @@ pub(crate) fn list_reserved_capacity(state: &State) -> Vec<ReservedCapacity> {
         template.resources.reservations != Reservation::default()
             || !template.container.devices.requests.is_empty()
     };
-    let sleepers = state.services().filter(|service| service.spec.can_sleep() && !service.removing);
+    let sleepers = state
+        .services()
+        .filter(|service| service.spec.can_sleep() && !service.removing && service.stop.is_none());
     let locations = Locations::new(state);
     let mut reservations = Vec::new();
     let mut loads: BTreeMap<NodeId, NodeLoad> = BTreeMap::new();

@@ -59,6 +59,11 @@ pub fn judge_trial(
     let stack = source.stacks.get(name)?;
     let trial = stack.trial.as_ref()?;
     let deployment = stack.find_in_state(DeploymentState::Deploying)?;
+    if state.explain_stop(name).is_some() {
+        return None;
+    }
+    // A start changes the stack, and its tasks need their time again.
+    let changed = state.stack(name).map(|stack| stack.updated).unwrap_or_default();
     let advance = |step: DeploymentStep| {
         Command::from(SourceChange::Advance {
             stack: name.to_owned(),
@@ -67,7 +72,7 @@ pub fn judge_trial(
         })
     };
     let limit = TimeLimit {
-        start: deployment.since.max(trial.since).max(leading_since),
+        start: deployment.since.max(trial.since).max(leading_since).max(changed),
         timeout: if planted_bugs::is_active(Bug::CommitGetsNoTime) {
             Duration::ZERO
         } else {

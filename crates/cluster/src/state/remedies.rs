@@ -38,7 +38,7 @@ define_kinds! {
     MissingValue,
     /// A job has too many waiting executions.
     FullQueue,
-    /// A suspended job cannot be started.
+    /// A suspended or stopped job cannot be started.
     SuspendedJob,
     /// An agent would ignore the limits of a port.
     OldAgent,

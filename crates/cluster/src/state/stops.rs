@@ -22,8 +22,32 @@ impl State {
         service.stop.is_some()
     }
 
+    /// Returns the services of a stack that a person has stopped.
+    pub fn list_stopped_services<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a Service> + use<'a> {
+        self.services_of(stack).map(|service| &**service).filter(|service| service.stop.is_some())
+    }
+
+    /// Returns why the cluster deploys no commit and no image to a stack. Nobody could see whether they work.
+    #[must_use]
+    pub fn explain_stop(&self, stack: &str) -> Option<String> {
+        let first = self.list_stopped_services(stack).next()?;
+        Some(if self.is_stack_stopped(stack) {
+            format!("stack {stack} is stopped")
+        } else {
+            format!("service {} is stopped", first.name)
+        })
+    }
+
+    /// Returns whether a person has stopped all services of a stack.
+    #[must_use]
+    pub fn is_stack_stopped(&self, stack: &str) -> bool {
+        let mut services = self.services_of(stack).peekable();
+        services.peek().is_some() && services.all(|service| service.stop.is_some())
+    }
+
     /// Returns whether a task belongs to the time before the last stop of its service.
-    pub(crate) fn precedes_stop(&self, task: &Task) -> bool {
+    #[must_use]
+    pub fn precedes_stop(&self, task: &Task) -> bool {
         self.slot_tasks(task.service, task.slot)
             .any(|other| other.id >= task.id && other.stop_reason == Some(StopReason::ServiceStopped))
     }

@@ -3,16 +3,13 @@
 use futures::future::join_all;
 use maud::html;
 use tonic::Status;
-use wharf_client::request_id;
+use wharf_client::{request_id, stops::Switch};
 use wharf_cluster::{access::Action, model::RUN_STACK};
 use wharf_proto::{
     display::{service_image, strip_digest},
     plans::describe_unshown_losses,
     remarks::list_remarks,
-    v1::{
-        ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec, StartContainer,
-        StopContainer, Task, interaction::What, server_frame::Frame,
-    },
+    v1::{ApplyStackRequest, GetRequest, Kind, RemoveStackRequest, Service, Stack, StackSpec},
 };
 use wharf_units::text::clean_message;
 
@@ -22,89 +19,38 @@ use crate::{
     compose,
     html::buttons::render_button,
     route::Fields,
-    stopping::{Switch, is_lasting_container},
+    stopping::is_lasting_container,
 };
 
-/// Stops or starts the services of a stack, or the containers of a project of Docker Compose.
+/// Stops or starts a service, the services of a stack, or the containers of a project of Docker Compose.
 pub(super) async fn switch(visitor: &Visitor, name: &str, switch: Switch) -> Result<Reply> {
-    // The stack's version is read before the services, so that `apply_changes` detects a change in between.
-    let stack: Stack = visitor.find(Kind::Stack, name).await?;
-    // `by_owner` includes the containers that name the stack only in a label.
-    let scope = GetRequest { stack: stack.name.clone(), by_owner: true, ..list_request(Kind::Service) };
-    let services: Vec<Service> = visitor.get(scope.clone()).await?;
-    // An undeclared stack has no Compose file in the cluster. It consists of standalone containers, such as
-    // the containers of `docker compose`.
-    if stack.undeclared {
-        let tasks: Vec<Task> =
-            visitor.get(GetRequest { kind: Kind::Task.into(), all: true, ..scope }).await?;
-        switch_containers(visitor, &services, &tasks, switch).await?;
+    let client = visitor.client();
+    if let Some((stack, service)) = name.split_once('/') {
+        client.switch_services(stack, &[service.to_owned()], switch).await?;
     } else {
-        switch_services(visitor, stack, &services, switch).await?;
+        let stack: Stack = visitor.find(Kind::Stack, name).await?;
+        if stack.undeclared {
+            switch_containers(visitor, stack.name, switch).await?;
+        } else {
+            client.switch_services(&stack.name, &[], switch).await?;
+        }
     }
-    Ok(Reply::done(&match switch {
-        Switch::Stop => format!("Stopping {name}."),
-        Switch::Start => format!("Starting {name}."),
-    }))
+    let verb = if switch == Switch::Start { "Starting" } else { "Stopping" };
+    Ok(Reply::done(&format!("{verb} {name}.")))
 }
 
-/// Changes the specs of a stack's services so that they stop or start (see `stopping.rs`).
-async fn switch_services(
-    visitor: &Visitor,
-    stack: Stack,
-    services: &[Service],
-    switch: Switch,
-) -> Result<()> {
-    let changed = services.iter().filter_map(|service| {
-        let (_, short_name) = service.name.split_once('/')?;
-        Some((short_name.to_owned(), switch.change_spec(service)?))
-    });
-    let changes = StackSpec { name: stack.name, services: changed.collect(), ..StackSpec::default() };
-    if changes.services.is_empty() {
-        return Ok(());
-    }
-    // A controller with a lower feature level would silently drop the settings that it does not know.
-    visitor.client().check_stack_level(&changes).await?;
-    apply_changes(visitor, changes, stack.version, /* accepts_loss */ false).await
-}
-
-/// Stops or starts standalone containers concurrently, except for the containers of `docker compose run`.
-/// Each container is represented by one of `services` and its task.
-async fn switch_containers(
-    visitor: &Visitor,
-    services: &[Service],
-    tasks: &[Task],
-    switch: Switch,
-) -> Result<()> {
-    let is_chosen = |task: &&Task| {
-        services.iter().any(|service| service.id == task.service_id && is_lasting_container(service))
-    };
-    let calls: Vec<_> =
-        tasks.iter().filter(is_chosen).map(|task| switch_container(visitor, task, switch)).collect();
+/// Stops or starts the containers that name a stack in a label, except for those of `docker compose run`.
+async fn switch_containers(visitor: &Visitor, stack: String, switch: Switch) -> Result<()> {
+    let services: Vec<Service> =
+        visitor.get(GetRequest { stack, by_owner: true, ..list_request(Kind::Service) }).await?;
+    let client = visitor.client();
+    let containers = services.iter().filter(|service| is_lasting_container(service));
+    let calls: Vec<_> = containers.map(|service| client.switch_container(&service.name, switch)).collect();
     // All calls end before the first error is returned, so that a failure does not cancel the other calls.
     for result in join_all(calls).await {
         result?;
     }
     Ok(())
-}
-
-async fn switch_container(visitor: &Visitor, task: &Task, switch: Switch) -> Result<()> {
-    let what = match switch {
-        Switch::Stop => What::Stop(StopContainer::default()),
-        Switch::Start => What::Start(StartContainer::default()),
-    };
-    let mut session = visitor.client().interact(&task.id, what).await?;
-    while let Some(frame) = session.frames.next().await? {
-        match frame {
-            // After a stop, the code is the exit code of the container's process, so every value means
-            // success.
-            Frame::Ended(ended) if ended.code == 0 || switch == Switch::Stop => return Ok(()),
-            Frame::Ended(ended) => {
-                return Err(Status::failed_precondition(format!("{}: {}", task.name, ended.message)));
-            }
-            _ => {}
-        }
-    }
-    Err(Status::unavailable(format!("{}: the connection to node {} was lost", task.name, task.node)))
 }
 
 pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {

@@ -57,6 +57,17 @@ pub(crate) fn render_activate(node: &str) -> Markup {
     render_button("set-availability", &fields, "Activate", &format!("Let {node} get new tasks?"))
 }
 
+/// Renders the button that stops a stack or a service.
+pub(crate) fn render_stop(name: &str) -> Markup {
+    let question =
+        format!("Stop {name} until somebody starts it again? Its data and its containers' files stay.");
+    render_button("stop", &[("name", name)], "Stop", &question)
+}
+
+pub(crate) fn render_start(name: &str) -> Markup {
+    render_button("start", &[("name", name)], "Start", &format!("Start {name} again?"))
+}
+
 pub(crate) fn render_restart(service: &str) -> Markup {
     render_button(
         "restart",

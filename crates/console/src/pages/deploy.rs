@@ -274,7 +274,7 @@ pub(crate) fn render_plan(stack: &str, plan: &PlanStackResponse, fingerprint: &s
 /// Renders what a plan changes, and the nodes of its tasks.
 pub(super) fn render_changes(plan: &PlanStackResponse) -> Markup {
     let judge = |action: &str| match action {
-        "create" => Tone::Good,
+        "create" | "start" => Tone::Good,
         "remove" => Tone::Bad,
         "unchanged" => Tone::Quiet,
         _ => Tone::Busy,

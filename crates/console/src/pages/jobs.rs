@@ -143,6 +143,7 @@ pub(super) fn render_schedule(schedule: Option<&Schedule>) -> Markup {
 pub(super) fn render_next_run(job: &Service) -> Markup {
     html! {
         @if job.next_run > 0 { (render_age(job.next_run)) }
+        @else if job.stopped != 0 { (render_state(Tone::Quiet, "stopped")) }
         @else if job.schedule().is_some() { (render_state(Tone::Quiet, "suspended")) }
         @else { span .muted { "by hand" } }
     }

@@ -133,12 +133,15 @@ fn render_actions(service: &Service, rights: &Rights) -> Markup {
     let mode = service.spec.as_ref().and_then(|spec| spec.mode);
     html! {
         // A job with parameters needs values for them, which a button cannot provide.
-        @if allows(Action::Restart) && service.parameters().is_empty() {
+        @if allows(Action::Restart) && service.parameters().is_empty() && service.stopped == 0 {
             @if service.is_job() {
                 (buttons::render_run(&service.name))
             } @else {
                 (buttons::render_restart(&service.name))
             }
+        }
+        @if allows(Action::Restart) {
+            @if service.stopped == 0 { (buttons::render_stop(&service.name)) } @else { (buttons::render_start(&service.name)) }
         }
         @if let Some(Mode::Replicated(mode)) = mode {
             @if allows(Action::Scale) { (buttons::render_scale(&service.name, mode.replicas)) }

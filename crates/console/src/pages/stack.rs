@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use tonic::Status;
+use wharf_client::stops::Switch;
 use wharf_cluster::{
     access::{Action, Rights},
     model::RUN_STACK,
@@ -40,7 +41,7 @@ use crate::{
     },
     live::usage::select_measured,
     route::link,
-    stopping::Switch,
+    stopping::{STOP, is_affected},
 };
 
 /// Label with the project of a container that `docker compose` has created.
@@ -248,37 +249,19 @@ fn render_actions(
     let name = stack.name.as_str();
     let is_declared = !stack.undeclared;
     let may_deploy = is_declared && rights.allows(Action::Deploy, name);
-    // A stack without a Compose file consists of standalone containers, which can be stopped without a
-    // deployment.
-    let may_switch = if is_declared { may_deploy } else { rights.allows(Action::Restart, name) };
-    let is_offered =
-        |switch: Switch| may_switch && services.iter().any(|service| switch.affects(service, is_declared));
+    let is_offered = |switch: Switch| {
+        rights.allows(Action::Restart, name)
+            && services.iter().any(|service| is_affected(service, switch, is_declared))
+    };
     let redeploy_note = if source.is_some() { " A later commit may deploy it again." } else { "" };
-    let mut stop_question = format!("Stop {name}?");
-    if is_declared {
-        stop_question += KEPT_DATA;
-        let global = services.iter().filter(|service| service.mode == "global");
-        stop_question
-            .extend(global.map(|service| format!(" {} is global, and keeps running.", service.name)));
-        stop_question += redeploy_note;
-    }
     let remove_question = format!(
         "Remove {name} with its services, secrets and stored files? Routes of other stacks that use its middlewares \
          will fail.{KEPT_DATA}{losses}{redeploy_note}"
     );
     html! {
         @if may_deploy && source.is_none() { a .button href=(link("deploy", "stack", name)) { "Edit" } }
-        @if is_offered(Switch::Start) {
-            (buttons::render_button(
-                "start-stack",
-                &[("name", name)],
-                "Start",
-                &format!("Start {name} again?"),
-            ))
-        }
-        @if is_offered(Switch::Stop) {
-            (buttons::render_button("stop-stack", &[("name", name)], "Stop", &stop_question))
-        }
+        @if is_offered(Switch::Start) { (buttons::render_start(name)) }
+        @if is_offered(STOP) { (buttons::render_stop(name)) }
         // `render_final` is for actions that cannot be undone: the user has to type the stack's name.
         @if may_deploy { (buttons::render_final("remove-stack", name, "Remove", &remove_question)) }
     }

@@ -7,23 +7,38 @@ use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
 
 use crate::{body::ResponseBody, record::Record};
 
+const HINT: &str =
+    "<p><small>If you run this site: <code>wharf proxy logs --problems</code> shows the cause.</small></p>\n";
+
 /// Reason why a request does not reach a task, or gets no answer from it.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
     cause: Cow<'static, str>,
+    is_maintenance: bool,
 }
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, cause: impl Into<Cow<'static, str>>) -> Self {
-        Refusal { status, cause: cause.into() }
+        Refusal { status, cause: cause.into(), is_maintenance: false }
+    }
+
+    /// Returns the refusal of a site that a person has stopped.
+    pub(crate) fn for_maintenance() -> Self {
+        let cause = "the service is stopped; to start it: wharf start, or wharf scale if it has 0 replicas";
+        Refusal { is_maintenance: true, ..Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause) }
     }
 
     /// Returns the page for the visitor, and leaves the cause in the record.
     pub(crate) fn into_response(self, record: &mut Record) -> Response<ResponseBody> {
         let code = self.status.as_u16();
-        let title = self.status.canonical_reason().unwrap_or_default();
+        let (title, hint) = if self.is_maintenance {
+            ("Down for maintenance".to_owned(), "")
+        } else {
+            (format!("{code} {}", self.status.canonical_reason().unwrap_or_default()), HINT)
+        };
         let text = match code {
+            _ if self.is_maintenance => "This site is down for maintenance. Please come back later.",
             401 => "This page needs a user name and a password.",
             403 => "This page is not open to your address.",
             404 => "No site is set up for this address.",
@@ -35,14 +50,17 @@ impl Refusal {
         };
         let page = format!(
             "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
-             <meta name=\"color-scheme\" content=\"light dark\"><title>{code} {title}</title>\n\
+             <meta name=\"color-scheme\" content=\"light dark\"><title>{title}</title>\n\
              <body style=\"font:1.1rem/1.5 system-ui,sans-serif;max-width:34rem;margin:15vh auto;padding:0 1rem\">\n\
-             <h1>{code} {title}</h1>\n<p>{text}</p>\n\
-             <p><small>If you run this site: <code>wharf proxy logs --problems</code> shows the cause.</small></p>\n"
+             <h1>{title}</h1>\n<p>{text}</p>\n{hint}"
         );
         record.problem = Some(self.cause);
         let mut response = create_response(self.status, "text/html; charset=utf-8", page);
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if self.is_maintenance {
+            // Search engines keep a page that says when to come back.
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("300"));
+        }
         response
     }
 }

@@ -256,6 +256,13 @@ impl ControlApi for FakeControl {
         self.0.write("restart", &request.into_inner().request_id).await
     }
 
+    async fn switch_services(
+        &self,
+        request: Request<wharf_proto::v1::SwitchServicesRequest>,
+    ) -> Reply<WriteResponse> {
+        self.0.write("switch", &request.into_inner().request_id).await
+    }
+
     async fn promote_rollout(
         &self,
         request: Request<wharf_proto::v1::PromoteRolloutRequest>,

@@ -171,6 +171,12 @@ fn choose_task_of_service<'a>(
     if let Some(task) = running.min_by_key(|task| (!task.is_wanted(), task.slot, task.id)) {
         return Ok(task);
     }
+    if let Some(service) = state.service(id).filter(|service| service.stop.is_some()) {
+        let name = &service.name;
+        return Err(Status::failed_precondition(format!(
+            "service {name} is stopped; to start it: wharf start {name}"
+        )));
+    }
     let is_asleep = state.service(id).is_some_and(|service| state.activity(service) == Activity::Asleep);
     Err(Status::failed_precondition(if is_asleep {
         format!("service {target_name} is asleep; a request wakes it, and so does wharf exec")

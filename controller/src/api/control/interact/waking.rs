@@ -25,7 +25,8 @@ pub(super) async fn keep_awake(call: &Call, sessions: &Sessions, interaction: &I
     }
     let id = {
         let state = call.published.state();
-        let service = find_service(&state, &interaction.target).filter(|service| service.spec.can_sleep())?;
+        let service = find_service(&state, &interaction.target)
+            .filter(|service| service.spec.can_sleep() && !state.is_stopped(service))?;
         check_entry(&state, call.rights(), service, &service.spec.template.container).ok()?;
         service.id
     };

@@ -279,6 +279,7 @@ impl Assignment {
                 || has_changed_node(state, task),
             follows_compose,
             origin: Some(describe_origin(service, task)),
+            stop_timeout: state.find_stop_timeout(task).map(|timeout| to_millis(timeout.to_duration())),
             // These two matter when the task stops or starts, and are sent again with each desired state.
             keeps_files: state.keeps_files(task),
             predecessors: state.list_predecessors(task).iter().map(|other| other.id.to_string()).collect(),

@@ -47,8 +47,9 @@ pub(super) fn record(state: &State, mut release: Release, mut events: Vec<Event>
         note_object(state, name, event, &mut release);
     }
     // The release precedes the other events, so that they delete no file that it needs.
-    let began = Event::ReleaseBegan { stack: name.clone(), release: Arc::new(release) };
-    events.insert(1, began);
+    let (name, origin) = (name.clone(), release.origin);
+    events.insert(1, Event::ReleaseBegan { stack: name.clone(), release: Arc::new(release) });
+    crate::handlers::services::stops::start_replaced(state, &name, origin, &mut events);
     events
 }
 

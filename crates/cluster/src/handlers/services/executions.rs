@@ -34,6 +34,7 @@ pub(crate) fn start_due(id: ServiceId, due: Timestamp) -> Handler<'static> {
 /// Starts an execution at the request of a user. The schedule is not affected.
 pub(super) fn start_now(state: &State, service: &Service) -> EventsResult {
     let name = &service.name;
+    super::stops::check_not_stopped(state, service)?;
     if service.running_execution().is_some() {
         return Err(Rejection::Precondition(format!(
             "job {name} is still running, and never runs twice at the same time; to see its tasks: wharf get tasks {name}"

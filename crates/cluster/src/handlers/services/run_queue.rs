@@ -35,6 +35,7 @@ pub(crate) fn queue<'a>(name: &'a ServiceName, values: &'a Values) -> Handler<'a
     };
     Rules::for_users(Level::SIXTH, check, audit).with_effects(move |state| {
         let job = find_job(state, name)?;
+        super::stops::check_not_stopped(state, job)?;
         check_values(state, job, values)?;
         if job.executions.iter().filter(|run| run.state == ExecutionState::Waiting).count()
             >= MAX_WAITING_RUNS

@@ -3,7 +3,7 @@
 //! Each command has a function that returns its `Handler` (see `handlers/rules.rs`). The `Rules` give the
 //! feature level that it needs and who may propose it. The final closure derives its events from the state.
 
-use super::{anonymous_volumes, renames};
+use super::{anonymous_volumes, renames, stops};
 use crate::{
     access::{Action, User, check_adopted_volumes, check_existing_ids},
     audit::list_secrets,
@@ -29,7 +29,19 @@ use std::sync::Arc;
 /// Creates or updates a stack, and removes its services that `spec` does not declare. The command is rejected
 /// if the stack does not have the expected version, which is 0 for a stack that does not exist.
 pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<'_> {
-    let check = move |user: User| user.check_stack(spec);
+    let check = move |user: User| {
+        user.check_stack(spec)?;
+        // A changed service has just been checked with its new spec.
+        let is_unchanged = |name: &&String| {
+            let present = user.state.service_named(&ServiceName::new(&spec.name, name));
+            present.zip(spec.services.get(*name)).is_some_and(|(old, new)| old.spec.template == new.template)
+        };
+        let mut unchanged = spec.started.iter().filter(is_unchanged);
+        unchanged.try_for_each(|name| {
+            let service = user.state.service_named(&ServiceName::new(&spec.name, name));
+            service.map_or(Ok(()), |service| crate::access::check_late_permits(user.state, service))
+        })
+    };
     let audit = move |state: &State| describe_stack(state, spec);
     // These checks also apply to admins. For other users, `check_stack` has checked the names of volumes.
     let guard = move |User { state, rights }: User| {
@@ -58,7 +70,9 @@ pub(crate) fn apply(spec: &StackSpec, expected_version: Option<u64>) -> Handler<
             )));
         }
         let events = derive_apply(state, &complete_spec(state, spec)?)?;
-        Ok(record_release(state, ReleaseOrigin::Apply, events))
+        let mut events = record_release(state, ReleaseOrigin::Apply, events);
+        stops::add_starts(state, &spec.name, &spec.started, &mut events);
+        Ok(events)
     })
 }
 

@@ -1,26 +1,22 @@
-//! The command that stops and starts services. It changes no spec, and so is no release.
+//! The command that stops and starts services, and the starts that other commands include. A stop changes no
+//! spec, and so is no release.
 
 use super::{find_service, runs::check_not_a_run, update_stack_versions};
 use crate::{
-    access::{Action, User, check_late_permits},
+    access::{Action, Refusal, User, check_late_permits},
     event::Event,
     handlers::rules::{Handler, Rules},
     level::Level,
-    model::{AuditEntry, Service, ServiceName, Stop, Switch},
-    state::{Rejection, State},
+    model::{AuditEntry, ReleaseOrigin, Service, ServiceName, Stop, Switch},
+    state::{Rejection, RejectionKind, State},
 };
+use std::collections::BTreeSet;
 
 /// Stops or starts the services `names` of a stack, or all of them if there are no names.
 pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) -> Handler<'a> {
     let check = move |user: User| {
         user.rights.check(Action::Restart, stack)?;
-        if switch != Switch::Start {
-            return Ok(());
-        }
-        // As with more replicas, a start must not use a permit that has been taken back.
-        let services = select_services(user.state, stack, names, switch).unwrap_or_default();
-        let mut stopped = services.into_iter().filter(|service| service.stop.is_some());
-        stopped.try_for_each(|service| check_late_permits(user.state, service))
+        if switch == Switch::Start { check_start(user, stack, names) } else { Ok(()) }
     };
     let audit = move |state: &State| {
         let verb = if switch == Switch::Start { "start" } else { "stop" };
@@ -50,6 +46,60 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
         }
         Ok(events)
     })
+}
+
+/// Checks that a start, like more replicas, uses no permit that has been taken back.
+pub(super) fn check_start(user: User, stack: &str, names: &[String]) -> Result<(), Refusal> {
+    let services = user.state.list_switched_services(stack, names, Switch::Start);
+    let mut stopped = services.into_iter().filter(|service| service.stop.is_some());
+    stopped.try_for_each(|service| check_late_permits(user.state, service))
+}
+
+/// Adds the start of the stopped services `names` and their dependencies to the `events` of a change.
+pub(super) fn add_starts(state: &State, stack: &str, names: &[String], events: &mut Vec<Event>) {
+    if names.is_empty() {
+        return;
+    }
+    let handled = BTreeSet::from_iter(events.iter().filter_map(|event| match event {
+        Event::ServiceSwitched { id, .. } | Event::ServiceRemoving { id, .. } => Some(*id),
+        _ => None,
+    }));
+    let services = state.list_switched_services(stack, names, Switch::Start).into_iter();
+    let stopped = services.filter(|service| service.stop.is_some() && !handled.contains(&service.id));
+    let starts = Vec::from_iter(stopped.map(|service| Event::ServiceSwitched { id: service.id, stop: None }));
+    if !starts.is_empty() && !events.iter().any(|event| matches!(event, Event::StackUpdated { .. })) {
+        events.splice(0..0, update_stack_versions(state, [stack.into()]));
+    }
+    events.extend(starts);
+}
+
+/// Starts the stopped services whose tasks a person's release replaces, because it waits for their verdicts.
+pub(crate) fn start_replaced(state: &State, stack: &str, origin: ReleaseOrigin, events: &mut Vec<Event>) {
+    let is_of_person = matches!(
+        origin,
+        ReleaseOrigin::Apply | ReleaseOrigin::Service | ReleaseOrigin::Restart | ReleaseOrigin::Undo
+    );
+    if !is_of_person || state.list_stopped_services(stack).next().is_none() {
+        return;
+    }
+    let names = Vec::from_iter(events.iter().filter_map(|event| match event {
+        Event::ServiceUpdated { id, rollout: Some(_), .. } => {
+            Some(state.service(*id)?.name.service.to_string())
+        }
+        _ => None,
+    }));
+    add_starts(state, stack, &names, events);
+}
+
+/// Rejects a request for a run of a stopped job.
+pub(super) fn check_not_stopped(state: &State, job: &Service) -> Result<(), Rejection> {
+    if job.stop.is_none() {
+        return Ok(());
+    }
+    let name = &job.name;
+    Err(RejectionKind::SuspendedJob.advise(state.level(), [&["start", &name.to_string()]], |[command]| {
+        format!("job {name} is stopped; to let it run again: {command}")
+    }))
 }
 
 fn select_services<'a>(

@@ -280,6 +280,9 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     if !matches!(command, Command::ApplyStack { spec, .. } if spec.name == name) {
         return Err(Rejection::Invalid(format!("a deployment of stack {name} can only apply this stack")));
     }
+    if let Some(reason) = state.explain_stop(name) {
+        return Err(Rejection::Conflict(reason));
+    }
     let is_preview = *draft.source.name != *name;
     if is_preview && state.stack(name).is_some_and(|current| Some(current.created) != stack.stack_created) {
         return Err(Rejection::Precondition(format!(

@@ -50,7 +50,7 @@ impl Display {
         // A service that is scaled to zero until it is needed.
         let is_asleep = service.activity() == Some(Activity::Asleep);
         // These services want no tasks, so there is no progress to show.
-        let has_progress = !service.removing && !is_idle_job && !is_asleep;
+        let has_progress = !service.removing && !is_idle_job && !is_asleep && service.stopped == 0;
         let note = describe_status(service, status, is_idle_job, is_asleep);
         let bars = self.bars.as_ref();
         let shown = self.services.entry(service.name.clone()).or_insert_with(|| ServiceDisplay {
@@ -120,6 +120,9 @@ fn describe_status(service: &Service, status: &ServiceStatus, is_idle_job: bool,
     match status {
         ServiceStatus::Done if service.removing => {
             "removed, except for tasks on a node that is down".to_owned()
+        }
+        ServiceStatus::Done if service.stopped != 0 => {
+            format!("stopped; to start it: {}", advise_wharf(["start", &service.name]))
         }
         ServiceStatus::Done if is_idle_job => match service.runs.last() {
             // A scheduled job also shows the result of its last run.
