@@ -129,7 +129,7 @@ implement_calls! {
         remove_stack(RemoveStackRequest) -> WriteResponse = stacks::remove_stack;
         remove_service(RemoveServiceRequest) -> WriteResponse = stacks::remove_service;
         scale_services(ScaleServicesRequest) -> WriteResponse = stacks::scale_services;
-        switch_services(v1::SwitchServicesRequest) -> WriteResponse = stacks::switch_services;
+        switch_services(SwitchServicesRequest) -> WriteResponse = stacks::switch_services;
         restart_service(RestartServiceRequest) -> WriteResponse = stacks::restart_service;
         promote_rollout(PromoteRolloutRequest) -> WriteResponse = stacks::promote_rollout;
         plan_undo(PlanUndoRequest) -> v1::UndoPlan = undo::plan_undo;

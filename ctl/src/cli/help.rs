@@ -8,7 +8,7 @@ use clap::{Command, CommandFactory};
 const GROUPS: [(&str, &str); 9] = [
     ("Daily work", "apply status get describe logs exec stats events scale restart rollout down console"),
     ("Setup", "machine context auth doctor upgrade version completion"),
-    ("Stacks", "plan config outdated update rm download source job adopt"),
+    ("Stacks", "plan config outdated update stop start rm download source job adopt"),
     ("Tasks", "run attach cp port-forward inspect top diff kill pause unpause wait move"),
     ("Data", "volume secret config-object"),
     ("Network", "network proxy certificate"),
