@@ -7,14 +7,18 @@
 //! * `blocks`: finds the changed parts of a file's content
 //! * `description`: reads a file's metadata, and computes the digest
 //! * `extras`: preserves the properties of files that a backup with restic loses
+//! * `staging`: copies for a backup only the files that `selection` chooses, and shows all in a `view`
 
 mod blocks;
 mod description;
 pub(crate) mod extras;
 mod replica;
 mod scanner;
+mod selection;
+mod staging;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::fs::File;
 use std::io;
@@ -24,6 +28,7 @@ use wharf_proto::v1::FileUpdate;
 
 pub(crate) use replica::Replica;
 pub(crate) use scanner::{Round, Scanner};
+pub(crate) use staging::{Layout, Staging};
 
 /// Receiver of the changes of a directory.
 pub(crate) trait UpdateSink {

@@ -4,6 +4,7 @@
 //! with the properties of files that restic loses. The name of the volume is a tag of the backup. Further
 //! tags name its stack, and mark manual backups and backups with sparse files.
 
+mod attempts;
 mod confinement;
 mod process;
 pub(crate) mod registry;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use backon::{BackoffBuilder, ExponentialBuilder};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
@@ -23,8 +25,11 @@ use wharf_proto::v1::{OpenRepository, SavedCopy, StepFailure, UploadBackup};
 
 use super::mirror::extras::{EXTRAS_FILE, Extras};
 use super::progress::Progress;
+use attempts::Notes;
 use process::{DirectoryError, Launcher, ResticError};
 
+/// Directory of restic's cache in the agent's data.
+const CACHE_DIR: &str = "restic-cache";
 /// Exit code of `restic backup` if it has stored a backup without some files.
 const INCOMPLETE: i32 = 3;
 /// Start of the host name of backups. The id of their cluster follows.
@@ -85,23 +90,42 @@ impl Snapshot {
     }
 }
 
+/// Snapshot that restic has stored. It needs [`Restic::confirm`] or [`Restic::reject`].
+pub(crate) struct Attempt {
+    pub(crate) id: String,
+    tag: String,
+    /// Message of restic if it could not read some files.
+    pub(crate) omission: Option<String>,
+}
+
+/// Earlier attempts of a job.
+#[derive(Default)]
+struct History {
+    /// True if the newest snapshot of the volume is one of this job.
+    has_attempt: bool,
+    /// Tag of the confirmed one.
+    confirmed: Option<String>,
+}
+
 /// Repository of backups.
 pub(crate) struct Restic {
     launcher: Launcher,
     progress: Arc<Progress>,
+    notes: Notes,
+    history: Mutex<History>,
 }
 
 impl Restic {
     /// Opens a repository. If it is missing, the request decides whether it is created (`create`) or the call
     /// fails (`must_exist`). With neither flag, the repository is not contacted.
-    ///
-    /// `cache` is a directory for restic's copies of its indexes.
     pub(crate) async fn open(
         request: &OpenRepository,
-        cache: &Path,
+        agent_data: &Path,
         progress: Arc<Progress>,
     ) -> Result<Self> {
-        let restic = Restic { launcher: Launcher::new(request, cache, progress.clone()).await?, progress };
+        let launcher = Launcher::new(request, &agent_data.join(CACHE_DIR), progress.clone()).await?;
+        let notes = Notes::new(agent_data, &request.repository);
+        let restic = Restic { launcher, progress, notes, history: Mutex::default() };
         if !request.create && !request.must_exist {
             return Ok(restic);
         }
@@ -149,14 +173,23 @@ impl Restic {
         }
     }
 
-    /// Makes a backup of `_data` in `directory`, and returns its id.
+    /// Stores `_data` in `directory`. With `is_shared`, it has files of the volume that show each write in
+    /// their times. restic then reads only those that have changed since the previous backup.
     pub(crate) async fn upload(
         &self,
         directory: &Path,
         volume: &str,
         request: &UploadBackup,
         extras: &Extras,
-    ) -> Result<String> {
+        is_shared: bool,
+    ) -> Result<Attempt> {
+        let is_repeated = std::mem::replace(&mut self.history.lock().has_attempt, true);
+        // restic must not take the content of files from an attempt that nobody has checked.
+        let trusts_parent = is_repeated || (self.forget_attempts(volume).await.is_ok() && is_shared);
+        let tag = attempts::create_tag();
+        if is_shared {
+            self.notes.add(volume, &tag).context("cannot note the backup on the node's disk")?;
+        }
         let time = jiff::Timestamp::from_millisecond(request.at.cast_signed())?;
         let host = format_host_name(&request.cluster);
         let time = time.strftime("%F %T").to_string();
@@ -166,10 +199,12 @@ impl Restic {
         let stack = format!("{STACK_TAG}{}", if is_plain { &request.stack } else { "" });
         let sparse = extras.sparse_bytes.map(|bytes| format!("{SPARSE_TAG}{bytes}"));
         let number = format!("{NUMBER_TAG}{}", request.number);
-        // `--force` makes restic read all files, because modification times miss some writes to mapped
-        // memory.
-        let mut args = vec!["backup", "--json", "--quiet", "--force", "--host", &host, "--time", &time];
-        args.extend(["--tag", volume, "--tag", &stack]);
+        let mut args = vec!["backup", "--json", "--quiet", "--host", &host, "--time", &time];
+        args.extend(["--tag", volume, "--tag", &stack, "--tag", &tag]);
+        // `--force` makes restic read all files, because their times miss some writes to mapped memory.
+        if !trusts_parent {
+            args.push("--force");
+        }
         if request.number > 0 {
             args.extend(["--tag", number.as_str()]);
         }
@@ -183,18 +218,42 @@ impl Restic {
         if extras.file.is_some() {
             args.push(EXTRAS_FILE);
         }
-        match self.run_with_lock(&args, Some(directory), LOCK_WAIT).await {
-            Ok(output) => find_backup_id(&output).context("restic has not printed the id of the backup"),
-            Err(ResticError { code: Some(INCOMPLETE), output, message }) => {
-                // Delete the incomplete backup, or a restore would take it for the latest good backup.
-                let Some(id) = find_backup_id(&output) else { bail!(message) };
-                match self.run_with_lock(&["forget", &id], /* directory */ None, SHORT_LOCK_WAIT).await {
-                    Ok(_) => bail!(message),
-                    Err(_) => bail!("{message}; the repository has the incomplete backup {id}"),
-                }
-            }
-            Err(error) => Err(error.into()),
+        let (output, omission) = match self.run_with_lock(&args, Some(directory), LOCK_WAIT).await {
+            Ok(output) => (output, None),
+            Err(ResticError { code: Some(INCOMPLETE), output, message }) => (output, Some(message)),
+            Err(error) => return Err(error.into()),
+        };
+        let Some(id) = find_backup_id(&output) else {
+            bail!(omission.unwrap_or_else(|| "restic has not printed the id of the backup".to_owned()))
+        };
+        Ok(Attempt { id, tag, omission })
+    }
+
+    /// Makes an attempt a backup, and deletes the earlier attempts of the job.
+    pub(crate) async fn confirm(&self, volume: &str, attempt: &Attempt) -> Result<()> {
+        self.notes.remove(volume, &attempt.tag)?;
+        let replaced = self.history.lock().confirmed.replace(attempt.tag.clone());
+        if let Some(replaced) = replaced {
+            self.notes.add(volume, &replaced)?;
         }
+        if let Err(error) = self.forget_attempts(volume).await {
+            let error = format!("{error:#}");
+            tracing::warn!(volume, error, "cannot delete the attempts of a backup; the next backup retries");
+        }
+        Ok(())
+    }
+
+    /// Keeps restores on all nodes from finding an attempt. With `is_repeated`, it only loses the tag of its
+    /// volume, so that the next attempt need not read the same files again.
+    pub(crate) async fn reject(&self, volume: &str, attempt: &Attempt, is_repeated: bool) -> Result<()> {
+        let id = attempt.id.as_str();
+        let args =
+            if is_repeated { vec!["tag", "--quiet", "--remove", volume, id] } else { vec!["forget", id] };
+        let rejected = self.run_with_lock(&args, /* directory */ None, LOCK_WAIT).await;
+        rejected.map(drop).with_context(|| {
+            let cause = attempt.omission.as_deref().unwrap_or("files have changed meanwhile");
+            format!("{cause}; the repository has the incomplete backup {id}")
+        })
     }
 
     /// Deletes backups, and frees their space. Returns a warning if only freeing the space has failed, and
@@ -222,6 +281,8 @@ impl Restic {
         let found: Option<Vec<Snapshot>> =
             self.query(&["snapshots", "--json", "--no-lock", "--tag", volume]).await?;
         let mut found = found.unwrap_or_default();
+        let unconfirmed = self.notes.list(volume)?;
+        found.retain(|snapshot| !snapshot.tags.iter().any(|tag| unconfirmed.contains(tag)));
         found.sort_by_key(|snapshot| snapshot.time);
         Ok(found.iter().map(|snapshot| snapshot.describe(volume)).collect())
     }

@@ -7,6 +7,7 @@
 //!
 //! Kinds of jobs:
 //! * `snapshots`, `backups`, `restore`; `capture`: makes the consistent copies for the first two
+//! * `attempts`: uploads the volumes of a backup, until all have the data of one moment
 //! * `inner_volumes`: chooses the nested directories of a restore; `kept_files`: guards a node's directory
 //! * `conflicts`: finds and ends the conflicts in the copies of a project's paths
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
@@ -25,6 +26,7 @@
 
 mod agent_job;
 pub(crate) mod api;
+mod attempts;
 mod backups;
 mod capture;
 mod conflicts;

@@ -30,11 +30,20 @@ pub(super) fn describe_tree(
     root: &Path,
     visit: &mut dyn FnMut(&FileHandle, Description) -> io::Result<()>,
 ) -> io::Result<()> {
+    describe_selected(root, &mut |_, _| Ok(true), visit)
+}
+
+/// Like [`describe_tree`], for the files that `select` accepts. It must accept all directories.
+pub(super) fn describe_selected(
+    root: &Path,
+    select: &mut dyn FnMut(&FileHandle, &[u8]) -> io::Result<bool>,
+    visit: &mut dyn FnMut(&FileHandle, Description) -> io::Result<()>,
+) -> io::Result<()> {
     // First path of each file with several hard links, by device and inode.
     let mut links: HashMap<(u64, u64), Bytes> = HashMap::new();
     let follow_link = false;
     let visited = visit_tree(FileHandle::open_local(root, follow_link)?, &mut |file, path| {
-        if file.metadata().file_type().is_socket() {
+        if file.metadata().file_type().is_socket() || !select(file, path)? {
             return Ok(());
         }
         visit(file, describe(file, Bytes::copy_from_slice(path), &mut links)?)

@@ -24,7 +24,7 @@ use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileUpdate, FileUpdates};
 
 use super::blocks::BlockReader;
-use super::description::{Description, describe_tree};
+use super::description::{Description, describe_selected, describe_tree};
 use super::{Replica, UpdateSink};
 
 /// Name of the file with the corrections. It is stored in backups, so it stays the same in all versions.
@@ -48,9 +48,13 @@ pub(crate) struct Extras {
 
 impl Extras {
     /// Examines `_data` in `directory`, and writes the corrections beside it. Fails only if the backup is
-    /// cancelled.
-    pub(crate) fn collect(directory: &Path, cancelled: &CancellationToken) -> io::Result<Self> {
-        match Self::try_to_collect(directory, cancelled) {
+    /// cancelled. Without `has_binary_names`, the caller knows that the names of all attributes are UTF-8.
+    pub(crate) fn collect(
+        directory: &Path,
+        has_binary_names: bool,
+        cancelled: &CancellationToken,
+    ) -> io::Result<Self> {
+        match Self::try_to_collect(directory, has_binary_names, cancelled) {
             // A backup without corrections is better than no backup. If a file is unreadable, restic reports
             // that itself.
             Err(error) if !cancelled.is_cancelled() => {
@@ -61,21 +65,36 @@ impl Extras {
         }
     }
 
-    fn try_to_collect(directory: &Path, cancelled: &CancellationToken) -> io::Result<Self> {
+    fn try_to_collect(
+        directory: &Path,
+        has_binary_names: bool,
+        cancelled: &CancellationToken,
+    ) -> io::Result<Self> {
         let mut updates = Vec::new();
         let mut total = 0_u64;
         let mut holes = 0_u64;
-        describe_tree(&directory.join("_data"), &mut |handle, file| {
+        let mut plain_bytes = 0_u64;
+        let mut select = |handle: &FileHandle, _: &[u8]| -> io::Result<bool> {
             if cancelled.is_cancelled() {
                 return Err(io::Error::other("the backup was cancelled"));
             }
+            let file = handle.metadata();
+            let is_plain =
+                !has_binary_names && file.is_file() && file.blocks().saturating_mul(512) >= file.len();
+            if is_plain {
+                plain_bytes = plain_bytes.saturating_add(file.len());
+            }
+            Ok(!is_plain)
+        };
+        describe_selected(&directory.join("_data"), &mut select, &mut |handle, file| {
             let size = file.size.unwrap_or_default();
             total = total.saturating_add(size);
             holes = holes.saturating_add(measure_holes(handle, size, cancelled)?);
             updates.extend(list_corrections(file));
             Ok(())
         })?;
-        let sparse_bytes = (holes >= MIN_HOLES).then(|| total.saturating_sub(holes));
+        let sparse_bytes =
+            (holes >= MIN_HOLES).then(|| total.saturating_add(plain_bytes).saturating_sub(holes));
         let extras =
             Extras { sparse_bytes, file: (!updates.is_empty()).then(|| directory.join(EXTRAS_FILE)) };
         if let Some(path) = &extras.file {
@@ -219,9 +238,9 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let cancelled = CancellationToken::new();
         fs::create_dir_all(volume.path().join("_data").join("d/".repeat(520))).unwrap();
-        let extras = Extras::collect(volume.path(), &cancelled).unwrap();
+        let extras = Extras::collect(volume.path(), true, &cancelled).unwrap();
         assert!(extras.file.is_none() && extras.sparse_bytes.is_none());
         cancelled.cancel();
-        assert!(Extras::collect(volume.path(), &cancelled).is_err());
+        assert!(Extras::collect(volume.path(), true, &cancelled).is_err());
     }
 }

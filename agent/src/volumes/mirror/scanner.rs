@@ -24,12 +24,12 @@ use wharf_proto::v1::{FileAttributes, FileBlock, FileType, FileUpdate, NoArgumen
 
 use super::UpdateSink;
 use super::blocks::{BlockHashes, BlockReader, choose_block_size, hash_block};
-use super::description::{Description, TreeDigest, describe_tree};
+use super::description::{Description, TreeDigest, describe_selected};
 
 /// Minimum age of a file's ctime before the ctime is trusted to reveal further changes. The kernel sets it
 /// when a write begins, so a more recent write may still be in progress. The value is the kernel's timeout
 /// for disk requests.
-const QUIET_TIME: Duration = Duration::from_secs(30);
+pub(super) const QUIET_TIME: Duration = Duration::from_secs(30);
 /// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and
 /// btrfs.
 const FILE_SYSTEMS_WITH_EXACT_TIMES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
@@ -95,11 +95,21 @@ impl Scanner {
     /// This function blocks. After an error, the scanner no longer knows the content of the copy, so both
     /// must be discarded.
     pub(crate) fn scan(&mut self, sink: &mut dyn UpdateSink, is_last: bool) -> io::Result<Round> {
+        self.scan_selected(sink, is_last, &mut |_, _| Ok(true))
+    }
+
+    /// Like [`Scanner::scan`], as if the directory had only the files that `select` accepts.
+    pub(super) fn scan_selected(
+        &mut self,
+        sink: &mut dyn UpdateSink,
+        is_last: bool,
+        select: &mut dyn FnMut(&FileHandle, &[u8]) -> io::Result<bool>,
+    ) -> io::Result<Round> {
         let mut previous = std::mem::take(&mut self.entries);
         let mut entries = HashMap::with_capacity(previous.len());
         let mut round = ScanRound { scanner: self, sink, bytes: 0, new_linked_files: HashSet::new() };
         let mut digest = TreeDigest::default();
-        describe_tree(&self.root, &mut |handle, file| {
+        describe_selected(&self.root, select, &mut |handle, file| {
             let entry = round.update_file(handle, &file, previous.remove(&file.path))?;
             if is_last {
                 digest.add(&file, &entry.blocks);
@@ -227,20 +237,21 @@ impl ScanRound<'_> {
 fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> bool {
     let changed = UNIX_EPOCH + Duration::new(metadata.ctime().unsigned_abs(), metadata.ctime_nsec() as u32);
     let is_quiet = SystemTime::now().duration_since(changed).is_ok_and(|age| age >= quiet_time);
+    is_quiet && has_exact_times(file) && make_writes_visible(file)
+}
+
+/// Returns whether the file system of a file sets its times for all kinds of writes.
+pub(super) fn has_exact_times(file: &File) -> bool {
     // The width of the type differs between architectures; magic numbers have 32 bits.
-    let has_exact_times = || {
-        rustix::fs::fstatfs(file)
-            .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))
-    };
-    // A write to mapped memory sets the ctime only if its page is clean, so the dirty pages are written to
-    // disk. Unlike `fsync`, this call does not wait for the disk's cache, which would take long with many
-    // files.
-    let flush_dirty_pages = || {
-        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
-            | libc::SYNC_FILE_RANGE_WRITE
-            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        // SAFETY: The descriptor is open, and the call takes no pointers. The length 0 means the whole file.
-        unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
-    };
-    is_quiet && has_exact_times() && flush_dirty_pages()
+    rustix::fs::fstatfs(file)
+        .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))
+}
+
+/// Writes the dirty pages of a file to disk, because a write to mapped memory sets the times only if its page
+/// is clean. Unlike `fsync`, this does not wait for the disk's cache, which would take long with many files.
+pub(super) fn make_writes_visible(file: &File) -> bool {
+    let flags =
+        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: The descriptor is open, and the call takes no pointers. The length 0 means the whole file.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) == 0 }
 }

@@ -184,8 +184,10 @@ pub(in crate::worker) fn mark_incomplete_removed(volumes: &Path) {
     let Ok(entries) = fs::read_dir(volumes) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
+        // A backup mounts its files in its directory.
         if (name.starts_with(INCOMING_PREFIX) || name.starts_with(BACKUP_PREFIX))
-            && let Err(error) = move_to_removed(volumes, &entry.path())
+            && let Err(error) =
+                unmount_all(&entry.path()).and_then(|()| move_to_removed(volumes, &entry.path()))
         {
             tracing::warn!(path = %entry.path().display(), %error, "cannot remove an incomplete volume");
         }

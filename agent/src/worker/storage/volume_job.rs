@@ -10,6 +10,7 @@
 
 pub(in crate::worker) mod files;
 mod root;
+mod upload;
 
 use std::io;
 use std::sync::Arc;
@@ -25,8 +26,7 @@ use wharf_proto::convert::parse_copy_mode;
 use wharf_proto::v1::stream_data::Data;
 use wharf_proto::v1::volume_step::Step;
 use wharf_proto::v1::{
-    CopyRound, FindConflicts, OpenVolume, RunCommand, SavedCopy, StreamData, UploadBackup, VolumeReply,
-    VolumeStep,
+    CopyRound, FindConflicts, OpenVolume, RunCommand, StreamData, VolumeReply, VolumeStep,
 };
 
 use super::named_volumes::is_volume_name;
@@ -34,7 +34,6 @@ use super::paused_writers::PausedWriters;
 use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
 use crate::volumes::directory::DirectoryCopy;
-use crate::volumes::mirror::extras::{self, Extras};
 use crate::volumes::progress::Progress;
 use crate::volumes::restic::{Restic, classify_failure, find_backup_file, registry};
 use crate::worker::Worker;
@@ -48,8 +47,6 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Interval between the reports of a step that advances.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Directory of restic's cache in the agent's data.
-const CACHE_DIR: &str = "restic-cache";
 
 struct Job {
     worker: Arc<Worker>,
@@ -226,10 +223,9 @@ impl Job {
             }
             Step::FindFiles(_) => reply.has_files = self.use_files(|files| files.has_node_files()).await?,
             Step::LoadSnapshot(name) => self.use_files(move |files| files.load_snapshot(&name)).await?,
-            Step::OpenRepository(request) => {
-                let cache = self.worker.components.node_config.data_dir.join(CACHE_DIR);
-                self.restic = Some(Restic::open(&request, &cache, self.progress.clone()).await?);
-            }
+            Step::OpenRepository(request) => reply = self.open_repository(&request).await?,
+            Step::RepeatStaging(bytes) => self.use_files(move |files| files.repeat_staging(bytes)).await?,
+            Step::DeleteCopy(_) => self.use_files(JobFiles::delete_copy).await?,
             Step::Upload(request) => reply = self.upload(&request).await?,
             Step::ListBackups(volume) => reply.copies = self.find_repository()?.list(&volume).await?,
             Step::FindBackup(wanted) => {
@@ -293,44 +289,6 @@ impl Job {
         paused.check().await?;
         paused.resume().await;
         Ok(())
-    }
-
-    /// Makes a backup of the job's copy, or of the volume itself if there is no copy. `Extras` are the
-    /// properties of files that restic would lose.
-    async fn upload(&self, request: &UploadBackup) -> Result<VolumeReply> {
-        let restic = self.find_repository()?;
-        let directory = self.use_files(JobFiles::prepare_upload).await?;
-        let examined = directory.clone();
-        let cancelled = self.cancelled.clone();
-        let extras = self.use_files(move |_| Extras::collect(&examined, &cancelled)).await?;
-        let id = restic.upload(&directory, &self.name, request, &extras).await?;
-        self.progress.expect_bytes(0);
-        self.use_files(JobFiles::delete_copy).await?;
-        Ok(VolumeReply {
-            copies: vec![SavedCopy {
-                volume: self.name.clone(),
-                id,
-                created: request.at,
-                cluster: request.cluster.clone(),
-                stack: request.stack.clone(),
-                by_hand: request.by_hand,
-                number: request.number,
-            }],
-            ..VolumeReply::default()
-        })
-    }
-
-    /// Restores a backup into a new copy. The step `Replace` then makes it the volume's data.
-    async fn download(&self, id: &str) -> Result<()> {
-        let restic = self.find_repository()?;
-        let plan = restic.plan_download(id).await?;
-        self.progress.expect_bytes(plan.total_bytes);
-        let bytes = plan.needed_bytes;
-        let is_sparse = plan.is_sparse;
-        let cancelled = self.cancelled.clone();
-        let directory = self.use_files(move |files| files.create_directory(bytes, Purpose::Data)).await?;
-        restic.download(id, &plan, &directory).await?;
-        self.use_files(move |_| extras::restore(&directory, is_sparse, &cancelled)).await
     }
 
     /// Runs a user's command in a task's container, before or after a copy.

@@ -1,42 +1,34 @@
 //! Makes backups of volumes in a restic repository, on a schedule, on request, or before an image update.
 //!
-//! `copy_and_upload` opens each repository on the volume's node, runs the services' commands before the copy,
-//! makes a consistent local copy (`capture`), and lets the services continue. Only then it uploads the
-//! copies, and deletes expired backups. The result for each volume is recorded in the state.
+//! `copy_and_upload` opens each repository on the volume's node, has `attempts` store the data of one moment,
+//! and deletes expired backups. The result for each volume is recorded in the state.
 //!
 //! The backups of a volume are *paused* after its data was replaced by something other than a backup, because
 //! new backups would push out the good ones. A user resumes them by accepting the current data.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use anyhow::{Context, Error, Result, anyhow, bail};
+use anyhow::{Error, Result, anyhow, bail};
 
 use super::{
     Job, JobVolume, MAX_VOLUMES,
-    capture::{OpenVolume, capture},
-    csi::DriverSnapshots,
+    attempts::{self, ChooseAccess, Upload},
+    capture::OpenVolume,
     repositories::{self, Access},
     sharing::{read_last_warning, warn_if_same_disk, warn_if_unshared},
 };
 use wharf_cluster::{
-    access::Subject,
-    backup::{
-        DueBackup, add_saved_together, describe_pause, find_due_backups, format_backup_owner,
-        list_cluster_names,
-    },
+    backup::{DueBackup, add_saved_together, describe_pause, find_due_backups},
     command::Command,
     ids::Timestamp,
     level::Level,
-    model::{BackupResult, BackupWarnings, CopyMode},
+    model::{BackupResult, BackupWarnings},
     state::State,
 };
-use wharf_proto::v1::{UploadBackup, VolumeJobRequest, volume_step::Step};
+use wharf_proto::v1::VolumeJobRequest;
 
 /// Longest time for a backup. This also ends a backup whose agent is too old to report its progress.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
-
-/// Decides whether a missing repository is created, or is an error.
-type ChooseAccess = fn(&Job, &JobVolume) -> Access;
 
 /// Makes the backups that a schedule demands.
 pub(super) async fn create_due(job: &Job, backup: &DueBackup) -> Result<()> {
@@ -143,70 +135,19 @@ async fn copy_and_upload(
     results: &mut Results<'_>,
 ) -> Result<()> {
     let job = results.job;
-    let mut opened = Vec::new();
-    for volume in volumes {
-        match repositories::open(job, volume, choose_access(job, volume)).await {
-            Ok(agent) => opened.push(OpenVolume { volume, agent }),
+    let mut uploads = Vec::new();
+    for (volume, opened) in attempts::open_all(job, volumes, choose_access).await {
+        match opened {
+            Ok(upload) => uploads.push(upload),
             Err(reason) => results.add(volume, Err(reason)).await,
         }
     }
-    job.run_commands_before(&opened.iter().map(|open| open.volume).collect::<Vec<_>>()).await?;
-    // With `CopyMode::Run`, the containers keep running, and the volume is uploaded directly. The other
-    // volumes are copied first, and their copies are uploaded. A directory that is used in place always needs
-    // a copy, which has the layout of an uploaded directory.
-    let state = job.core.published.state();
-    let is_in_place = |name: &str| state.volume(name).is_some_and(|volume| volume.find_origin().is_some());
-    let (mut direct, mut copied): (Vec<_>, Vec<_>) = opened
-        .into_iter()
-        .partition(|open| open.volume.mode == CopyMode::Run && !is_in_place(&open.volume.name));
-    capture(job, copied.iter_mut().collect(), &mut DriverSnapshots::none()).await?;
-    let at = job.core.proposer.now();
-    // The direct uploads come before `resume_programs`, because the commands that it runs may delete a dump
-    // from the volume.
-    let mut uploads = Vec::new();
-    for open in &mut direct {
-        uploads.push(upload(job, open, at).await);
-    }
-    let warning = job.resume_programs().await;
-    for (open, uploaded) in direct.iter_mut().zip(uploads) {
-        let result = finish(job, open, uploaded, at, &warning).await;
-        results.add(open.volume, result).await;
-    }
-    for open in &mut copied {
-        let uploaded = upload(job, open, at).await;
-        let result = finish(job, open, uploaded, at, &warning).await;
+    let warning = attempts::upload_all(job, &mut uploads).await?;
+    for Upload { mut open, outcome, .. } in uploads {
+        let result = finish(job, &mut open, outcome.report(job), &warning).await;
         results.add(open.volume, result).await;
     }
     Ok(())
-}
-
-/// Uploads a volume or its copy, and returns the id of the backup.
-async fn upload(
-    job: &Job,
-    OpenVolume { volume, agent }: &mut OpenVolume<'_>,
-    at: Timestamp,
-) -> Result<String> {
-    job.send_note(format!("storing {} in {}", volume.name, volume.locate_repository()?));
-    let state = job.core.published.state();
-    check_not_paused(&state, volume)?;
-    let request = UploadBackup {
-        // The first name is the current one. A restored cluster has had others.
-        cluster: list_cluster_names(&state).into_iter().next().unwrap_or_default(),
-        at: at.0,
-        stack: format_backup_owner(
-            Subject::Volume(&volume.name).find_owner(&state).unwrap_or_default(),
-            state.volume(&volume.name).and_then(|known| known.spec.find_node_path()),
-        ),
-        // Only a job that a user has started has rights.
-        by_hand: job.rights.is_some(),
-        // The result of each backup is in the log, so the next backup has a higher index.
-        number: job.core.published.view().index,
-        ..UploadBackup::default()
-    };
-    let copies = agent.run(Step::Upload(request)).await?.copies;
-    let id = copies.first().context("the agent has not named the backup")?.id.clone();
-    job.send_copies(copies);
-    Ok(id)
 }
 
 /// Deletes expired backups if the upload has succeeded, and returns the result of the new backup. `warning`
@@ -214,11 +155,10 @@ async fn upload(
 async fn finish(
     job: &Job,
     OpenVolume { volume, agent }: &mut OpenVolume<'_>,
-    uploaded: Result<String>,
-    at: Timestamp,
+    uploaded: Result<(String, Timestamp)>,
     warning: &str,
 ) -> Result<BackupResult> {
-    let id = uploaded?;
+    let (id, at) = uploaded?;
     let location = volume.locate_repository()?;
     // A repository that the request has named says nothing about the volume's own repository.
     let unshared = warn_if_unshared(job, &location, volume.node, &id)
@@ -259,7 +199,7 @@ fn check_not_missing(state: &State, volume: &JobVolume) -> Result<()> {
     Ok(())
 }
 
-fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
+pub(super) fn check_not_paused(state: &State, volume: &JobVolume) -> Result<()> {
     check_not_missing(state, volume)?;
     if state.volume(&volume.name).is_some_and(|volume| volume.backups.paused) {
         Err(anyhow!("the backups of volume {} are paused: {}", volume.name, describe_pause(&volume.name)))

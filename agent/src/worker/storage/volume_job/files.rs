@@ -11,6 +11,7 @@
 
 mod node_path;
 mod restore;
+mod staged;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -31,7 +32,8 @@ use super::super::named_volumes::{IncomingVolume, is_mounted, move_to_removed};
 use super::super::volume_transfer::stream_data;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
-use crate::volumes::mirror::{Replica, Round, Scanner, UpdateSink};
+use crate::volumes::mirror::extras::Extras;
+use crate::volumes::mirror::{Replica, Round, Scanner, Staging, UpdateSink};
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
 use crate::volumes::room::make_room;
@@ -47,6 +49,8 @@ const MESSAGE_SIZE: usize = 256 << 10;
 pub(super) enum Purpose {
     /// It becomes the data of the volume.
     Data,
+    /// The same, with the files of a backup.
+    Restore,
     /// It becomes a snapshot or a backup.
     Saving,
 }
@@ -69,6 +73,11 @@ pub(super) struct JobFiles {
     scanner: Option<Scanner>,
     /// Present until the copy is complete.
     replica: Option<Replica>,
+    /// Set if the rounds stage files for a backup: size up to which they also copy unchanged files.
+    allowance: Option<u64>,
+    /// It precedes `copy`, because its mount has to go before that directory.
+    staging: Option<Staging>,
+    extras: Option<Extras>,
     copy: Option<IncomingVolume>,
 }
 
@@ -90,6 +99,9 @@ impl JobFiles {
             progress,
             scanner: None,
             replica: None,
+            allowance: None,
+            staging: None,
+            extras: None,
             copy: None,
         }
     }
@@ -198,17 +210,21 @@ impl JobFiles {
 
     /// Creates the directory of the copy, if the disk has room for this number of bytes.
     pub(super) fn create_directory(&mut self, bytes: u64, purpose: Purpose) -> io::Result<PathBuf> {
-        let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
-        // The backup of a directory in place always needs a copy.
-        let is_in_place = self.node_path.as_ref().is_some_and(|node_path| node_path.is_in_place);
         make_room(self.worker.volumes_dir(), bytes).map_err(|error| {
-            if purpose == Purpose::Saving && !is_in_place {
-                io::Error::other(format!("{error}; a backup with \"programs: run\" needs no copy"))
+            // Wharf deletes no directory of the node, and an empty volume frees nothing.
+            let has_data = self.data_dir().read_dir().is_ok_and(|mut entries| entries.next().is_some());
+            if purpose == Purpose::Restore && self.node_path.is_none() && has_data {
+                let name = &self.name;
+                io::Error::other(format!(
+                    "a restore keeps the present data beside the backup, so {error}; to give up that data instead, \
+                     take its stack down, and restore again after this: wharf volume rm {name}"
+                ))
             } else {
                 error
             }
         })?;
-        if self.has_limit && purpose == Purpose::Data {
+        let copy = self.copy.insert(IncomingVolume::create(self.worker.volumes_dir(), &self.name)?);
+        if self.has_limit && purpose != Purpose::Saving {
             // A directory has to be prepared for a limit while it is empty. The next task sets the limit
             // itself.
             quota::create_directory(&copy.directory().join("_data")).map_err(io::Error::other)?;
@@ -239,6 +255,9 @@ impl JobFiles {
     }
 
     pub(super) fn finish_copy(&mut self, digest: &[u8]) -> io::Result<()> {
+        if self.staging.is_some() {
+            return self.finish_staging(digest);
+        }
         self.replica.take().ok_or_else(no_copy_error)?.finish(digest)
     }
 
@@ -256,6 +275,8 @@ impl JobFiles {
 
     pub(super) fn delete_copy(&mut self) -> io::Result<()> {
         self.replica = None;
+        self.staging = None;
+        self.extras = None;
         self.copy = None;
         Ok(())
     }
@@ -280,6 +301,9 @@ impl JobFiles {
 
     /// Copies the changes of the volume since the previous round.
     pub(super) fn copy_changes(&mut self, is_last: bool) -> io::Result<VolumeReply> {
+        if let Some(allowance) = self.allowance {
+            return self.stage_changes(allowance, is_last);
+        }
         if self.scanner.is_none() {
             self.start_local_copy(self.find_data_to_save()?, Purpose::Saving)?;
         }
@@ -314,18 +338,6 @@ impl JobFiles {
         // Fails if the snapshot was removed during the copy, in which case the copy may lack files.
         self.snapshots().find(name)?;
         self.finish_copy(&digest)
-    }
-
-    /// Returns the directory whose `_data` is backed up: the copy's directory, or else the volume's
-    /// directory.
-    pub(super) fn prepare_upload(&mut self) -> io::Result<PathBuf> {
-        if self.copy.is_none() {
-            self.find_data_to_save()?;
-            return Ok(self.worker.volumes_dir().join(&self.name));
-        }
-        let mut copy = self.take_copy()?;
-        copy.rename_for_backup()?;
-        Ok(self.copy.insert(copy).directory().to_owned())
     }
 
     /// Makes the copy the data of the volume. The previous data becomes the snapshot `snapshot`.
