@@ -223,6 +223,7 @@ impl Scenario {
     fn check_outcome(&mut self) -> Checked {
         self.expect(VERDICT_TIMEOUT, |_| Vec::new())?;
         self.activate_nodes();
+        self.start_stacks();
         self.wait_for_rest()?;
         self.examine(|_| Vec::new())?;
 

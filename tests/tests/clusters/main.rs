@@ -115,6 +115,7 @@ mod stack;
 mod standbys;
 mod state_backups;
 mod status;
+mod stops;
 mod stores;
 mod task_moves;
 mod team;

@@ -111,6 +111,7 @@ mod standbys;
 mod state_invariants;
 mod stop_order;
 mod stop_reasons;
+mod stops;
 mod storage_and_jobs;
 mod stored_names;
 mod subnets;

@@ -107,6 +107,27 @@ fn watch(image: &str, replicas: u32) -> ServiceSpec {
 }
 
 #[test]
+fn a_commit_waits_for_the_start_of_a_stopped_stack() {
+    use crate::stops::{STOP, switch};
+    use wharf_cluster::model::Switch;
+    let mut world = start(SourceSpec::default());
+    deploy(&mut world, '1', &[("web", watch("web:1", 1))]);
+    switch(&mut world, &[], STOP);
+    look(&mut world, &[("heads/main", '2')]);
+    let second = || create_spec("shop", &[("web", watch("web:2", 1))]);
+    assert!(apply(&mut world, second()).is_err());
+
+    // A stop during the trial does not use up the commit's time.
+    switch(&mut world, &[], Switch::Start);
+    apply(&mut world, second()).unwrap();
+    switch(&mut world, &[], STOP);
+    assert_eq!(await_verdict(&mut world, 700).state, DeploymentState::Deploying);
+    switch(&mut world, &[], Switch::Start);
+    assert_eq!(await_verdict(&mut world, 60).state, DeploymentState::Deployed);
+    assert_eq!(world.running_images("shop/web"), ["web:2"]);
+}
+
+#[test]
 fn a_failed_commit_is_rolled_back_as_a_whole_and_skipped() {
     let mut world = start(SourceSpec::default());
     let with_secret = |version: &str, services: &[(&str, ServiceSpec)]| {

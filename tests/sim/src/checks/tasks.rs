@@ -55,6 +55,17 @@ impl Tasks {
                 self.moves += 1;
             }
         }
+        for event in events {
+            let (Event::TaskCreated { id, .. }
+            | Event::TaskPlaced { id, .. }
+            | Event::TaskDesired { id, desired: DesiredState::Running }) = event
+            else {
+                continue;
+            };
+            let service = state.task(*id).and_then(|task| state.service(task.service));
+            let is_stopped = service.is_some_and(|service| service.stop.is_some());
+            ensure(!is_stopped, Check::TaskRegressed, || format!("task {id} starts in a stopped service"))?;
+        }
         let changed: BTreeSet<TaskId> = events.iter().filter_map(find_task).collect();
         for id in changed {
             match state.task(id) {

@@ -242,6 +242,7 @@ impl Round<'_> {
         for (name, stack) in &source.stacks {
             changes.extend(judge_trial(state, source, name, self.now, self.loops.leading_since));
             if let Some(deployment) = stack.find_preparation()
+                && state.explain_stop(name).is_none()
                 && self.work_for("commit", name, WORK_TIME)
             {
                 let step = Box::new(prepare_commit(state, project, name, deployment));

@@ -62,10 +62,10 @@ pub(super) fn can_sleep(service: &Service) -> bool {
 }
 
 pub(super) fn is_asleep(service: &Service) -> bool {
-    has_no_replicas(service) && can_sleep(service)
+    has_no_replicas(service) && can_sleep(service) && service.stop.is_none()
 }
 
 /// Returns whether a user has stopped a service.
 pub(super) fn is_stopped(service: &Service) -> bool {
-    has_no_replicas(service) && !can_sleep(service)
+    service.stop.is_some() || (has_no_replicas(service) && !can_sleep(service))
 }

@@ -11,7 +11,7 @@ use wharf_cluster::{
     command::{Command, SourceChange},
     ids::{Millis, Timestamp},
     image_updates::keep_followed_images,
-    model::{Availability, BackupResult, DeploymentState, Service, Source},
+    model::{Availability, BackupResult, DeploymentState, Service, Source, Switch},
     preview::{Fate, plan_drain},
     releases::create_undo,
 };
@@ -67,6 +67,7 @@ impl Scenario {
             // The host of a guest has its own drains, and knows which troubles may meet.
             9 if !self.projects[index].blueprint.is_guest => self.change_availability(),
             12 => self.write_to_directories(),
+            13 if state.services().any(|service| service.stop.is_some()) => self.start_stacks(),
             10 if !is_healthy => self.visitors.has_outage = self.rng.chance(0.6),
             11 if !service.spec.mode.is_job() => self.change_service(service),
             _ => {
@@ -177,6 +178,9 @@ impl Scenario {
     fn change_service(&mut self, service: &Service) {
         let name = service.name.clone();
         let command = match self.rng.index(3) {
+            0 if self.climate != Climate::Healthy && service.version.is_multiple_of(2) => {
+                return self.stop(service);
+            }
             0 if self.climate != Climate::Healthy => Command::ScaleServices { replicas: vec![(name, 0)] },
             1 if self.climate != Climate::Healthy => {
                 let Ok(undo) = create_undo(&self.state, &name, /* to */ None) else { return };
@@ -186,6 +190,27 @@ impl Scenario {
         };
         self.observer.changed_by_hand.insert(service.name.clone());
         self.platform.request(command);
+    }
+
+    /// Stops a service, or its whole stack.
+    fn stop(&mut self, service: &Service) {
+        let services = if self.rng.chance(0.5) { Vec::new() } else { vec![service.name.service.to_string()] };
+        let (stack, switch) = (service.name.stack.to_string(), Switch::Stop { timeout: None });
+        let stopped = self.state.list_switched_services(&stack, &services, switch);
+        self.observer.changed_by_hand.extend(stopped.iter().map(|service| service.name.clone()));
+        self.findings.count("stops");
+        self.platform.request(Command::SwitchServices { stack, services, switch });
+    }
+
+    pub(super) fn start_stacks(&mut self) {
+        for stack in self.state.stacks().filter(|stack| self.state.explain_stop(&stack.name).is_some()) {
+            let stack = stack.name.clone();
+            self.platform.request(Command::SwitchServices {
+                stack,
+                services: Vec::new(),
+                switch: Switch::Start,
+            });
+        }
     }
 
     /// Approves the plans of commits, after a moment.

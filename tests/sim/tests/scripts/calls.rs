@@ -30,6 +30,7 @@ async fn route(call: &Call, request: http::Request<Body>) -> http::Response<Body
         "UploadProject" => answer(request, |message| projects::upload(call, message)).await,
         "RemoveStack" => answer(request, |message| stacks::remove_stack(call, message)).await,
         "ScaleServices" => answer(request, |message| stacks::scale_services(call, message)).await,
+        "SwitchServices" => answer(request, |message| stacks::switch_services(call, message)).await,
         "PlanUndo" => answer(request, |message| undo::plan_undo(call, message)).await,
         "UndoRollout" => answer(request, |message| undo::undo_rollout(call, message)).await,
         "SetAvailability" => answer(request, |message| nodes::set_availability(call, message)).await,

@@ -55,6 +55,7 @@ pub fn to_action(command: &CommandLine) -> Result<Action> {
     let (step, rest) = match &words[1..] {
         ["apply", rest @ ..] => (&["apply", "--quiet"][..], rest),
         ["rollout", "undo", rest @ ..] => (&["undo"][..], rest),
+        ["start", rest @ ..] => (&["start"][..], rest),
         ["restart", rest @ ..] => (&["restart"][..], rest),
         ["node", "activate", rest @ ..] => (&["activate"][..], rest),
         ["node", "label", rest @ ..] => (&["label"][..], rest),

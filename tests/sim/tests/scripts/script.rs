@@ -82,6 +82,12 @@ pub enum Action {
     RemoveNode {
         node: String,
     },
+    Stop {
+        name: String,
+    },
+    Start {
+        name: String,
+    },
     Restart {
         service: String,
     },

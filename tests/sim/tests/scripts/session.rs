@@ -23,7 +23,7 @@ use std::{
 };
 use tempfile::TempDir;
 use wharf_client::{Client, ErrorKind, plan::PlannedStack, request_id};
-use wharf_cluster::command::Command;
+use wharf_cluster::{command::Command, model::Switch};
 use wharf_identity::VaultKey;
 use wharf_proto::v1;
 
@@ -163,6 +163,8 @@ impl Session {
                 let node = cluster.control.state().find_node(node).context("there is no such node")?.id;
                 cluster.control.execute(Command::RemoveNode { node, force: false })?;
             }
+            Action::Stop { name } => switch(client, name, Switch::Stop { timeout: None }).await?,
+            Action::Start { name } => switch(client, name, Switch::Start).await?,
             Action::Restart { service } => {
                 let service = service.parse().ok().context("the name of the service is invalid")?;
                 cluster.control.execute(Command::RestartService { service })?;
@@ -319,4 +321,12 @@ fn edit_file(path: &Path, old: &str, new: &str) -> Result<()> {
     let count = content.matches(&old).count();
     ensure!(count == 1, "the file has {old:?} {count} times; name a text that it has once");
     Ok(fs::write(path, content.replace(&old, &new))?)
+}
+
+/// Stops or starts a stack, or one of its services.
+async fn switch(client: &Client, name: &str, switch: Switch) -> Result<()> {
+    let (stack, services) =
+        name.split_once('/').map_or((name, Vec::new()), |(stack, service)| (stack, vec![service.to_owned()]));
+    client.switch_services(stack, &services, switch).await?;
+    Ok(())
 }

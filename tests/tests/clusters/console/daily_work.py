@@ -242,9 +242,9 @@ def add_secret_and_user(console):
 def stop_and_remove(console):
     page = console.page
     console.open("stack?name=nightly")
-    for button, is_suspended in [("Stop", True), ("Start", False)]:
+    for button, is_stopped in [("Stop", True), ("Start", False)]:
         console.confirm(button)
-        wait_until(button, lambda: ("suspended" in console.window.request.get(console.base + "jobs").text()) == is_suspended)
+        wait_until(button, lambda: (">stopped<" in console.window.request.get(console.base + "jobs").text()) == is_stopped)
     console.open("stack?name=site")
     console.confirm("Stop")
     expect(page.locator("#heading .state")).to_have_text("stopped")
