@@ -132,6 +132,29 @@ pub fn describe_losses(losses: &[Loss], now: Timestamp, context: Option<&str>) -
     }
     others.sort_by_key(|loss| !loss.needs_consent());
     lines.extend(others.iter().map(|loss| loss.describe(now, context)));
+    lines.extend(describe_way_back(losses, context));
+    lines
+}
+
+/// Says which of the deleted data can be brought back.
+fn describe_way_back(losses: &[Loss], context: Option<&str>) -> Vec<String> {
+    let deleted = losses.iter().filter(|loss| loss.kind() == LossKind::DeletedData);
+    let (kept, erased): (Vec<&Loss>, Vec<&Loss>) = deleted.partition(|loss| loss.is_kept);
+    let mut lines = Vec::new();
+    for Loss { name, reason, .. } in erased {
+        let separator = if reason.is_empty() { "" } else { ": " };
+        lines.push(format!("the deletion of {name} cannot be taken back{separator}{reason}"));
+    }
+    if !kept.is_empty() {
+        let names = Vec::from_iter(kept.iter().map(|loss| loss.name.as_str()));
+        let has_copies = losses.iter().any(|loss| loss.kind() == LossKind::DeletedCopy);
+        lines.push(format!(
+            "the data of {} is kept for 2 days{}, unless its disk needs the space; to bring it back: {command}",
+            names.join(", "),
+            if has_copies { " without the copies of standbys" } else { "" },
+            command = CommandLine::wharf(["volume", "undelete"].into_iter().chain(names.clone())).format(context)
+        ));
+    }
     lines
 }
 

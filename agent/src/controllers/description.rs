@@ -93,6 +93,7 @@ pub(crate) fn spawn_updates(
     tokio::spawn(update_trouble(data_dir, store, worker.clone(), router.cloned(), description.clone()));
     tokio::spawn(update_volume_plugins(PluginList::new(settings.plugin_dirs.clone()), description.clone()));
     tokio::spawn(update_csi_plugins(worker.clone(), description.clone()));
+    tokio::spawn(worker.clone().keep_room());
     tokio::spawn(retry_plugin_unmounts(worker.clone()));
     tokio::spawn(update_taken_ports(worker.clone(), description.clone()));
     tokio::spawn(update_devices(settings.cdi_specs.clone(), description.clone()));

@@ -29,6 +29,7 @@
 mod ancestors;
 mod arbiter;
 mod comparison;
+mod departure;
 mod digest;
 mod duties;
 mod fallback;
@@ -65,6 +66,7 @@ use wharf_cluster::ids::{NodeId, TaskId};
 use crate::images::NodeNeighbours;
 use crate::spec::volume_data_dir;
 use crate::volumes::quota::QuotaError;
+pub(crate) use departure::Departure;
 pub(crate) use placement::{Replacement, find_unit, has_lost_store, save_content};
 pub(crate) use store::is_supported;
 use unit::Unit;

@@ -3,6 +3,7 @@
 //! * `mounts`, `bind_mounts`, `tmpfs_modes`: create the mounts of a container
 //! * `named_volumes`: directories of volumes; `volume_inventory`, `volume_sizes`: list and measure them;
 //!   `volume_limits`: their size limits
+//! * `deleted_volumes`: keeps the volumes that users have deleted, and brings them back
 //! * `new_volumes`: removes the volumes of tasks that never started
 //! * `mounted_volumes`, `plugin_volumes`, `csi_volumes`: volumes whose data is on other file systems
 //! * `standby_volumes`: volumes that are replicated to a second node
@@ -24,6 +25,7 @@ mod csi_volumes;
 pub(super) mod data_check;
 pub(super) mod data_memory;
 pub(super) mod data_writes;
+mod deleted_volumes;
 pub(super) mod directories;
 pub(super) mod image_directories;
 pub(super) mod image_volumes;

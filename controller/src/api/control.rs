@@ -24,6 +24,7 @@
 mod access;
 mod activation;
 mod containers;
+mod deleted_volumes;
 mod drain_plan;
 mod drain_progress;
 mod get;
@@ -142,6 +143,9 @@ implement_calls! {
         get_recipient(GetRecipientRequest) -> v1::GetRecipientResponse = sops_keys::get_recipient;
         unlock_file(UnlockFileRequest) -> v1::UnlockFileResponse = sops_keys::unlock_file;
         remove_volume(RemoveVolumeRequest) -> WriteResponse = storage::remove_volume;
+        list_deleted_volumes(ListDeletedVolumesRequest) -> v1::DeletedVolumes = deleted_volumes::list;
+        undelete_volume(UndeleteVolumeRequest) -> WriteResponse = deleted_volumes::undelete;
+        erase_volume(EraseVolumeRequest) -> WriteResponse = deleted_volumes::erase;
         use_volume(UseVolumeRequest) -> WriteResponse = storage::use_volume;
         dismiss_notice(DismissNoticeRequest) -> WriteResponse = storage::dismiss_notice;
         move_volume(MoveVolumeRequest) -> Self::MoveVolumeStream = volume_jobs::move_volume;

@@ -297,7 +297,9 @@ fn create_next_lie(previous: &Message, task: &v1::AssignedTask) -> Option<Messag
         Message::StoredNames(_) => {
             Message::OfferedImages(v1::OfferedImages { keys: vec![1], ..Default::default() })
         }
-        Message::OfferedImages(_) => Message::VolumesHeld(v1::VolumesHeld { names, directories: Vec::new() }),
+        Message::OfferedImages(_) => {
+            Message::VolumesHeld(v1::VolumesHeld { names, ..v1::VolumesHeld::default() })
+        }
         Message::VolumesHeld(_) => return None,
     })
 }

@@ -3,7 +3,7 @@
 mod legacy;
 
 use tonic::Code;
-use wharf_proto::v1::{Loss, PlanRemovalRequest, plan_removal_request::Target};
+use wharf_proto::v1::{self, Loss, PlanRemovalRequest, plan_removal_request::Target};
 
 use crate::{Client, ErrorKind, Result};
 
@@ -35,5 +35,20 @@ pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
             Ok(vec![Loss::unknown(&name, &error.message)])
         }
         losses => losses,
+    }
+}
+
+/// Returns the deleted volumes that the caller can bring back, the oldest first. `stack` is empty for all
+/// stacks.
+///
+/// # Errors
+/// If the caller may not deploy, or no controller is reachable.
+pub async fn list_deleted_volumes(client: &Client, stack: &str) -> Result<Vec<v1::DeletedVolume>> {
+    let request = &v1::ListDeletedVolumesRequest { stack: stack.to_owned() };
+    match client.call(|mut api| async move { api.list_deleted_volumes(request.clone()).await }).await {
+        Ok(list) => Ok(list.volumes),
+        // Older controllers keep none.
+        Err(error) if error.status().map(tonic::Status::code) == Some(Code::Unimplemented) => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }

@@ -309,6 +309,15 @@ pub enum Command {
         /// True if the record is deleted at once, even if nodes cannot delete the data now.
         force: bool,
     },
+    /// Works as `RemoveVolume`, but nodes keep the data for a while if they can. The name is then free at
+    /// once. (Since feature level 9.)
+    DeleteVolume { name: String, force: bool },
+    /// Makes the deleted volume `id` the volume `name`. (Since feature level 9.)
+    UndeleteVolume { id: u64, name: String },
+    /// Erases the data of a deleted volume. (Since feature level 9.)
+    EraseVolume { id: u64 },
+    /// Records all deleted volumes of a node; `None` if its agent keeps none. (Since feature level 9.)
+    ReportDeletedVolumes { node: NodeId, volumes: Option<Vec<crate::model::DeletedVolumeReport>> },
     /// Deletes the data that one node has under a volume's name, while the volume is on another node. (Since
     /// feature level 4.)
     RemoveVolumeCopy { name: String, node: NodeId },

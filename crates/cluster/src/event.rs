@@ -201,6 +201,15 @@ pub enum Event {
     VolumeDeletedOnNode { name: Arc<str>, node: NodeId },
     /// A volume was removed.
     VolumeRemoved { name: Arc<str> },
+    /// The record of a deleted volume is new or has changed. Without nodes, it ends.
+    DeletedVolumeChanged {
+        record: Arc<crate::model::DeletedVolume>,
+        news: Option<crate::model::DeletionNews>,
+    },
+    /// A deleted volume is a volume again.
+    VolumeUndeleted { volume: Arc<crate::model::Volume> },
+    /// The agent of a node has turned out to keep deleted volumes, or to erase them at once.
+    DeletionSupportChanged { node: NodeId, keeps_deleted: bool },
     /// A node reported the volumes that it has data of. `held` is `None` if its agent does not report them.
     VolumesReported { node: NodeId, held: Option<Arc<BTreeSet<Arc<str>>>> },
     /// A node reported data of an unknown volume.

@@ -30,6 +30,7 @@ mod controller;
 mod csi;
 mod data;
 mod delegate;
+mod deleted_volume;
 mod dependency;
 mod device;
 mod directory;
@@ -115,6 +116,9 @@ pub use csi::{
 };
 pub use data::{DataFinding, DataId, DataMount, DataObservation, DataRecord, DataWriter, MAX_DATA_WRITERS};
 pub use delegate::Delegate;
+pub use deleted_volume::{
+    Custody, DELETED_VOLUME_TIME, DeletedVolume, DeletedVolumeReport, DeletionNews, DeletionOrder,
+};
 pub use dependency::{Condition, Dependency};
 pub use device::{DeviceRequest, NodeDevice, WHOLE_DEVICE, choose_devices};
 pub use directory::{DirectoryEvidence, DirectoryKey, SlotDirectory, is_system_directory};

@@ -104,6 +104,7 @@ pub use route_labels::{list_declaring_services, read_declarations, select_route_
 pub use silent_cluster::{ACTIVATE_COMMAND, describe_shared_writer};
 pub use slot_claims::SlotClaim;
 pub use snapshot::SnapshotItem;
+pub use volumes::deleted::KeepObstacle;
 pub use volumes::events::describe_pause;
 pub use volumes::{copies::KnownCopy, users::VolumeUsers};
 
@@ -150,6 +151,8 @@ pub struct State {
     /// Chunks and listings of these files, by stack and id.
     project_contents: OrdMap<(Arc<str>, Arc<str>), Arc<ProjectContent>>,
     volumes: OrdMap<Arc<str>, Arc<Volume>>,
+    /// Deleted volumes that nodes still keep, by id.
+    deleted_volumes: OrdMap<u64, Arc<crate::model::DeletedVolume>>,
     /// Bind-mounted directories with data, each of which ties a slot to a node.
     directories: OrdMap<DirectoryKey, Arc<SlotDirectory>>,
     /// Records of the absolute paths that bind mounts write to.
@@ -198,6 +201,8 @@ pub struct State {
     device_needs: OrdMap<DeviceNeed, u64>,
     /// Pairs of a volume and a node that reported data of it.
     volume_holders: OrdSet<(Arc<str>, NodeId)>,
+    /// Pairs of a volume and a deleted volume whose data it is to get. Usually empty.
+    returning_volumes: OrdSet<(Arc<str>, u64)>,
     /// Pairs of a stack and data that one of its services has written.
     written_data: OrdSet<(Arc<str>, crate::model::DataId)>,
     /// Pairs of a service, which need not exist, and one of its image volumes.

@@ -67,6 +67,7 @@ pub(crate) fn execute<'a>(
         "volume-job" => Box::pin(volumes::start_job(visitor, form)),
         "list-copies" => Box::pin(volumes::list_copies(visitor, name)),
         "remove-volume" => Box::pin(volumes::remove(visitor, form)),
+        "undelete-volume" => Box::pin(volumes::undelete(visitor, form)),
         "add-secret" => Box::pin(secrets::store(visitor, form, secrets::StoreMode::Create)),
         "replace-secret" => Box::pin(secrets::store(visitor, form, secrets::StoreMode::Replace)),
         "remove-file" => Box::pin(secrets::remove(visitor, form)),

@@ -139,6 +139,9 @@ pub struct RemoveArgs {
     /// Also remove the volumes of the stacks with their data
     #[arg(long, conflicts_with = "detach")]
     pub volumes: bool,
+    /// With --volumes, erase the data at once instead of keeping it for two days
+    #[arg(long, requires = "volumes")]
+    pub erase: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -214,8 +217,8 @@ fn list(kind: &'static Description, args: &Ls) -> Command {
 
 fn remove(kind: &str, args: RemoveArgs) -> Command {
     let names = std::iter::once(kind.to_owned()).chain(args.targets).collect();
-    let RemoveArgs { volumes, yes, detach, .. } = args;
-    Command::Rm(Rm { names, volumes, yes, detach, force: false })
+    let RemoveArgs { volumes, erase, yes, detach, .. } = args;
+    Command::Rm(Rm { names, volumes, erase, yes, detach, force: false })
 }
 
 /// Returns a hint for a command that other tools have and `wharf` does not.

@@ -158,6 +158,9 @@ pub struct Down {
     /// Remove the volumes of the stacks with their data
     #[arg(short, long, conflicts_with = "detach")]
     pub volumes: bool,
+    /// With --volumes, erase the data at once instead of keeping it for two days
+    #[arg(long, requires = "volumes")]
+    pub erase: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -226,6 +229,9 @@ pub struct Rm {
     /// Also remove the volumes of the stacks with their data
     #[arg(long, conflicts_with = "detach")]
     pub volumes: bool,
+    /// With --volumes, erase the data at once instead of keeping it for two days
+    #[arg(long, requires = "volumes")]
+    pub erase: bool,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,

@@ -20,6 +20,9 @@ pub enum VolumeCommand {
         /// Only list volumes on this node
         #[arg(long)]
         node: Option<String>,
+        /// List the deleted volumes that can still be brought back
+        #[arg(long, conflicts_with = "node")]
+        deleted: bool,
         /// Output format
         #[arg(short, long, default_value = "table", value_name = "FORMAT")]
         output: Format,
@@ -224,14 +227,16 @@ Example:
     },
     /// Remove unused volumes with their data on all nodes
     ///
-    /// A node that is down deletes the data when it returns. A volume whose nodes have all left the cluster
-    /// can be removed even if services use it: they start with an empty volume.
+    /// Nodes keep the data for two days, unless they need its space; see wharf volume undelete. A node that
+    /// is down learns of the removal when it returns. A volume whose nodes have all left the cluster can be
+    /// removed even if services use it: they start with an empty volume.
     ///
     /// With the name of a task such as shop/db.1, it may start on any node again, without the data of its
     /// bind mounts. This deletes no data.
     #[command(after_help = "\
-Example:
-  wharf volume rm shop_data")]
+Examples:
+  wharf volume rm shop_data
+  wharf volume rm shop_data --erase")]
     Rm {
         /// Names of the volumes, or of tasks with bind mounts
         #[arg(required = true, value_name = "NAME")]
@@ -239,6 +244,9 @@ Example:
         /// Remove the volumes immediately, without waiting until their nodes have deleted the data
         #[arg(short, long)]
         force: bool,
+        /// Erase the data at once; this also takes the names and IDs of deleted volumes
+        #[arg(long, conflicts_with_all = ["node", "snapshot", "backup"])]
+        erase: bool,
         /// Only delete the unused copy or the snapshot on this node, not the volume itself
         #[arg(long, value_name = "NODE", conflicts_with = "force")]
         node: Option<String>,
@@ -252,6 +260,22 @@ Example:
         #[arg(short, long)]
         yes: bool,
     },
+    /// Bring deleted volumes back
+    ///
+    /// A volume returns with its data, snapshots and settings, and the next wharf apply of its stack uses it.
+    /// To list what can come back: wharf volume ls --deleted
+    #[command(after_help = "\
+Examples:
+  wharf volume undelete shop_data
+  wharf volume undelete shop_data --as shop_old")]
+    Undelete {
+        /// Names or IDs of the deleted volumes
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Name that the volume gets [default: the one that it had]
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
+    },
     /// Remove all unused volumes with their data
     ///
     /// Volumes that were found on a node and have not been used since are kept. Remove them by name.
@@ -259,6 +283,9 @@ Example:
 Example:
   wharf volume prune")]
     Prune {
+        /// Erase the data at once, and also that of all deleted volumes
+        #[arg(long)]
+        erase: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,

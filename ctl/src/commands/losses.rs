@@ -64,12 +64,17 @@ pub(crate) async fn report_stack(client: &Client, stack: &str) -> Result<()> {
     report(client, Target::Stack(stack.to_owned())).await.map(drop)
 }
 
-/// Prints what is deleted with volumes, or with their unused copies on `node`.
+/// Prints what is deleted with volumes, or with their unused copies on `node`, and what can come back.
 ///
 /// # Errors
 /// If the node does not exist, or no controller is reachable.
-pub(crate) async fn report_volumes(client: &Client, names: &[String], node: Option<&str>) -> Result<()> {
-    let removal = VolumeRemoval { names: names.to_vec(), node: node.unwrap_or_default().to_owned() };
+pub(crate) async fn report_volumes(
+    client: &Client,
+    names: &[String],
+    node: Option<&str>,
+    erase: bool,
+) -> Result<()> {
+    let removal = VolumeRemoval { names: names.to_vec(), node: node.unwrap_or_default().to_owned(), erase };
     report(client, Target::Volumes(removal)).await.map(drop)
 }
 

@@ -8,6 +8,7 @@ mod choice;
 mod conflicts;
 mod copies;
 mod csi;
+mod deleted;
 mod jobs;
 mod moves;
 mod sizes;
@@ -24,6 +25,7 @@ use crate::{
     output::{self, print_line},
 };
 use std::time::Duration;
+use wharf_client::removals::list_deleted_volumes;
 use wharf_proto::v1::{
     CreateVolumeRequest, DismissNoticeRequest, GetRequest, Kind, RemoveVolumeRequest, VolumeJobRequest,
     VolumeSpec,
@@ -35,7 +37,8 @@ use wharf_proto::v1::{
 /// If the cluster rejects the request.
 pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: Duration) -> Result<()> {
     match command {
-        VolumeCommand::Ls { stack, node, output } => {
+        VolumeCommand::Ls { stack, deleted: true, output, .. } => deleted::list(client, stack, output).await,
+        VolumeCommand::Ls { stack, node, deleted: false, output } => {
             let request = GetRequest {
                 node: node.unwrap_or_default(),
                 ..crate::names::select_stack(Kind::Volume, stack.unwrap_or_default())
@@ -98,18 +101,13 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand, wait_timeout: D
         VolumeCommand::Rm { names, backup: Some(id), yes, .. } => {
             copies::remove_backup(client, names, id, yes).await
         }
-        VolumeCommand::Rm { names, force, node, snapshot: None, backup: None, yes } => {
-            let location = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-            let question = if names.iter().all(|name| is_task(name)) {
-                format!("Start {} without the data of its bind mounts?", names.join(", "))
-            } else {
-                losses::report_volumes(client, &names, node.as_deref()).await?;
-                format!("Delete the data of {}{location}?", names.join(", "))
-            };
-            confirm(&question, yes).await?;
-            delete(client, &names, force, node.as_deref()).await
+        VolumeCommand::Rm { names, force, erase, node, snapshot: None, backup: None, yes } => {
+            let request =
+                RemoveVolumeRequest { force, erase, node: node.unwrap_or_default(), ..Default::default() };
+            remove(client, names, &request, yes).await
         }
-        VolumeCommand::Prune { yes } => prune(client, yes).await,
+        VolumeCommand::Undelete { names, new_name } => deleted::undelete(client, &names, new_name).await,
+        VolumeCommand::Prune { erase, yes } => prune(client, erase, yes).await,
     }
 }
 
@@ -133,28 +131,54 @@ async fn list(client: &Client, request: &GetRequest, format: Format) -> Result<(
     Ok(())
 }
 
+/// Runs `wharf volume rm` with the options in `request`.
+async fn remove(
+    client: &Client,
+    mut names: Vec<String>,
+    request: &RemoveVolumeRequest,
+    yes: bool,
+) -> Result<()> {
+    let node = Some(request.node.as_str()).filter(|node| !node.is_empty());
+    let question = if names.iter().all(|name| is_task(name)) {
+        format!("Start {} without the data of its bind mounts?", names.join(", "))
+    } else {
+        let location = node.map(|node| format!(" on {node}")).unwrap_or_default();
+        format!("{} the data of {}{location}?", name_action(request.erase), names.join(", "))
+    };
+    let erased = if request.erase { deleted::take_deleted(client, &mut names).await? } else { Vec::new() };
+    if !names.iter().all(|name| is_task(name)) {
+        losses::report_volumes(client, &names, node, request.erase).await?;
+    }
+    deleted::report_erasure(&erased);
+    confirm(&question, yes).await?;
+    deleted::erase(client, &erased).await?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    delete(client, &names, request).await
+}
+
+fn name_action(erases: bool) -> &'static str {
+    if erases { "Erase" } else { "Delete" }
+}
+
 /// Removes volumes without a question, and reports what that means for their backups.
 ///
 /// # Errors
 /// If the cluster rejects a removal.
-pub(super) async fn delete(client: &Client, names: &[String], force: bool, node: Option<&str>) -> Result<()> {
-    remove_all(client, names, force, node).await?;
+pub(super) async fn delete(client: &Client, names: &[String], options: &RemoveVolumeRequest) -> Result<()> {
+    remove_all(client, names, options).await?;
     copies::report_backup_trouble(client, names).await;
     Ok(())
 }
 
-/// Removes volumes with their data on all nodes, or only the unused copies on `node`. With `force`, the
-/// cluster does not wait until the nodes have deleted the data.
-async fn remove_all(client: &Client, names: &[String], force: bool, node: Option<&str>) -> Result<()> {
+/// Sends the request `options` for each name.
+async fn remove_all(client: &Client, names: &[String], options: &RemoveVolumeRequest) -> Result<()> {
+    let (force, node) = (options.force, Some(options.node.as_str()).filter(|node| !node.is_empty()));
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?);
     let mut being_deleted = Vec::new();
     for name in names {
-        let request = RemoveVolumeRequest {
-            request_id: request_id(),
-            name: name.clone(),
-            force,
-            node: node.unwrap_or_default().to_owned(),
-        };
+        let request = RemoveVolumeRequest { request_id: request_id(), name: name.clone(), ..options.clone() };
         client.write(request, async |mut api, request| api.remove_volume(request).await).await?;
         let csi_volume = volumes.iter().find(|volume| volume.name == *name && volume.csi.is_some());
         match (node, csi_volume) {
@@ -177,7 +201,7 @@ fn is_task(name: &str) -> bool {
     name.contains('/')
 }
 
-async fn prune(client: &Client, yes: bool) -> Result<()> {
+async fn prune(client: &Client, erase: bool, yes: bool) -> Result<()> {
     let found = client.get(&list_request(Kind::Volume)).await?;
     let unused: Vec<String> = into_volumes(found)
         .into_iter()
@@ -190,10 +214,19 @@ async fn prune(client: &Client, yes: bool) -> Result<()> {
         .filter(|volume| volume.used_by.is_empty() && !volume.removing)
         .map(|volume| volume.name)
         .collect();
-    if unused.is_empty() {
+    let erased = if erase {
+        list_deleted_volumes(client, /* stack */ "").await?
+    } else {
+        Vec::new()
+    };
+    if unused.is_empty() && erased.is_empty() {
         return print_line("there are no unused volumes");
     }
-    losses::report_volumes(client, &unused, /* node */ None).await?;
-    confirm(&format!("Delete the data of {}?", unused.join(", ")), yes).await?;
-    remove_all(client, &unused, /* force */ false, /* node */ None).await
+    losses::report_volumes(client, &unused, /* node */ None, erase).await?;
+    deleted::report_erasure(&erased);
+    let names =
+        Vec::from_iter(unused.iter().chain(erased.iter().map(|volume| &volume.name)).map(String::as_str));
+    confirm(&format!("{} the data of {}?", name_action(erase), names.join(", ")), yes).await?;
+    deleted::erase(client, &erased).await?;
+    remove_all(client, &unused, &RemoveVolumeRequest { erase, ..RemoveVolumeRequest::default() }).await
 }

@@ -34,7 +34,7 @@ impl World {
     #[must_use]
     pub fn list_volumes(&self, node: usize) -> Option<VolumesHeld> {
         let names = self.nodes[node].volumes.keys().cloned().collect();
-        self.options.has_schedules_and_moves.then_some(VolumesHeld { names, directories: Vec::new() })
+        self.options.has_schedules_and_moves.then_some(VolumesHeld { names, ..VolumesHeld::default() })
     }
 
     /// Sends the volumes of a machine to its controller.

@@ -19,9 +19,9 @@ use tonic::transport::Channel;
 use wharf_cluster::ids::TaskId;
 use wharf_proto::v1::agent_api_client::AgentApiClient;
 use wharf_proto::v1::{
-    AgentMessage, DirectoryConflicts, Generation, Hello, NetworkNewsFollowed, NodeDescription, ProxyStatus,
-    RemoveVolumes, StringList, UsedDirectories, UsedDirectory, VolumesHeld, VolumesRemoved, agent_message,
-    controller_message,
+    AgentMessage, DirectoryConflicts, Generation, HeldDeletedVolume, HeldDeletedVolumes, Hello,
+    NetworkNewsFollowed, NodeDescription, ProxyStatus, RemoveVolumes, StringList, UsedDirectories,
+    UsedDirectory, VolumesHeld, VolumesRemoved, agent_message, controller_message,
 };
 
 use super::commands::end_unauthorized_commands;
@@ -32,6 +32,8 @@ use crate::worker::{AssignmentChange, Conflicts, TaskDirectories};
 
 /// Interval at which the node's volumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(5);
+/// Time until a request about deleted volumes that had to wait is tried again.
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Smallest number of heartbeats between two messages with usage measurements. Heartbeats become rarer in
 /// large clusters, so these messages do, too.
 const HEARTBEATS_PER_USAGE: u32 = 4;
@@ -52,6 +54,10 @@ struct ConnectedSession<'a> {
     /// Volumes on this node, also empty ones. Marked as changed if the controller does not have the current
     /// list.
     volumes: watch::Receiver<BTreeSet<String>>,
+    /// Deleted volumes that this node keeps. They are reported with `volumes`.
+    deleted_volumes: watch::Receiver<Option<Vec<HeldDeletedVolume>>>,
+    /// Part of the controller's last request that had to wait, with the time of its next attempt.
+    postponed_removal: Option<(RemoveVolumes, Instant)>,
     /// Host paths that tasks use through bind mounts. Marked as changed if the controller does not have the
     /// current ones.
     directories: watch::Receiver<BTreeMap<TaskId, TaskDirectories>>,
@@ -83,7 +89,8 @@ impl Session {
         self.worker.refresh_volumes().await;
         let remembered = self.worker.list_written_directories().await;
         let mut volumes = self.worker.stored_volumes();
-        let held = build_volumes_held(&volumes.borrow_and_update());
+        let mut deleted_volumes = self.worker.watch_deleted_volumes();
+        let held = build_volumes_held(&mut volumes, &mut deleted_volumes);
         let hello = Hello {
             description: Some(description.borrow_and_update().clone()),
             // The default generation means that this agent has never had an assignment.
@@ -140,6 +147,8 @@ impl Session {
             node,
             description,
             volumes,
+            deleted_volumes,
+            postponed_removal: None,
             directories,
             conflicts,
             proxy_status,
@@ -156,8 +165,14 @@ impl Session {
     }
 }
 
-fn build_volumes_held(volumes: &BTreeSet<String>) -> VolumesHeld {
-    VolumesHeld { names: volumes.iter().cloned().collect(), directories: Vec::new() }
+fn build_volumes_held(
+    volumes: &mut watch::Receiver<BTreeSet<String>>,
+    deleted: &mut watch::Receiver<Option<Vec<HeldDeletedVolume>>>,
+) -> VolumesHeld {
+    // The deleted volumes are read first, so that one that comes back is in at least one of the lists.
+    let deleted = deleted.borrow_and_update().clone().map(|volumes| HeldDeletedVolumes { volumes });
+    let names = volumes.borrow_and_update().iter().cloned().collect();
+    VolumesHeld { names, directories: Vec::new(), deleted }
 }
 
 fn build_used_directories(tasks: &BTreeMap<TaskId, TaskDirectories>) -> UsedDirectories {
@@ -182,6 +197,8 @@ impl ConnectedSession<'_> {
         let mut search: JoinSet<Option<String>> = JoinSet::new();
         loop {
             let late_time = exchange.find_late_time();
+            let removal_retry =
+                OptionFuture::from(self.postponed_removal.as_ref().map(|(_, time)| sleep_until(*time)));
             tokio::select! {
                 event = exchange.wait() => {
                     let mut message = exchange.handle(event?).await?;
@@ -208,9 +225,12 @@ impl ConnectedSession<'_> {
                     }
                     send(&self.to_controller, agent_message::Message::Description(description)).await?;
                 }
-                Ok(()) = self.volumes.changed() => {
-                    let held = build_volumes_held(&self.volumes.borrow_and_update());
-                    send(&self.to_controller, agent_message::Message::VolumesHeld(held)).await?;
+                Ok(()) = self.volumes.changed() => self.report_volumes().await?,
+                Ok(()) = self.deleted_volumes.changed() => self.report_volumes().await?,
+                Some(()) = removal_retry => {
+                    if let Some((request, _)) = self.postponed_removal.take() {
+                        exchange.keep_alive_during(self.remove_volumes(request)).await?;
+                    }
                 }
                 Ok(()) = self.directories.changed() => {
                     let used = build_used_directories(&self.directories.borrow_and_update());
@@ -268,9 +288,41 @@ impl ConnectedSession<'_> {
         });
     }
 
+    async fn report_volumes(&mut self) -> Result<(), SessionError> {
+        let held = build_volumes_held(&mut self.volumes, &mut self.deleted_volumes);
+        send(&self.to_controller, agent_message::Message::VolumesHeld(held)).await
+    }
+
+    /// Follows a request about volumes and deleted volumes, and postpones what has to wait.
+    async fn remove_volumes(&mut self, mut request: RemoveVolumes) -> Result<(), SessionError> {
+        self.postponed_removal = None;
+        if request.keep.is_empty() && request.erase.is_empty() && request.undelete.is_empty() {
+            return self.erase_volumes(request).await;
+        }
+        let worker = &self.session.worker;
+        let mut rest = RemoveVolumes { brought_by: BTreeMap::new(), ..request.clone() };
+        rest.names = worker.keep_deleted_volumes(request.keep.clone()).await;
+        // After its confirmation, a name may belong to another volume.
+        rest.keep.retain(|name, _| rest.names.contains(name));
+        request.names.retain(|name| !rest.names.contains(name));
+        let is_done = worker.change_deleted_volumes(request.erase.clone(), request.undelete.clone()).await;
+        if !is_done || !rest.names.is_empty() {
+            self.postponed_removal = Some((rest, Instant::now() + REMOVAL_RETRY_DELAY));
+        }
+        worker.refresh_deleted_volumes().await;
+        if request.names.is_empty() && request.brought_by.is_empty() {
+            return Ok(());
+        }
+        // The controller takes a deleted volume for gone if a report after the confirmation lacks it. So no
+        // older report may be waiting there, and a report follows also if nothing was kept.
+        self.report_volumes().await?;
+        self.erase_volumes(request).await?;
+        self.report_volumes().await
+    }
+
     /// Removes the volumes that the controller requests, and confirms their removal. The volumes of plugins
     /// are removed and confirmed in the background.
-    async fn remove_volumes(&self, request: RemoveVolumes) -> Result<(), SessionError> {
+    async fn erase_volumes(&self, request: RemoveVolumes) -> Result<(), SessionError> {
         let worker = &self.session.worker;
         let (plugin_volumes, local_volumes): (Vec<_>, Vec<_>) =
             request.names.into_iter().partition(|name| worker.is_plugin_volume(name));

@@ -511,7 +511,12 @@ impl Duties {
         }
         let begin = |placement: Placement<'_>, name: &str| placement.begin_detach(name);
         let finish = |placement: Placement<'_>, name: &str, copy: TreeCopy| placement.detach(name, copy);
-        self.relocate(&names, begin, finish).await
+        self.unit.status.lock().stuck.clear();
+        let result = self.relocate(&names, begin, finish).await;
+        if result.is_err() {
+            self.unit.status.lock().stuck.extend(names);
+        }
+        result
     }
 
     /// Takes one step on a node that is not the writer. First empties `live`: volumes that no other node has

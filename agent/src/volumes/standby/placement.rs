@@ -31,6 +31,7 @@ use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::mirror::{Replica, Scanner};
 use crate::volumes::quota::{self, QuotaError};
+use crate::volumes::room::make_room;
 use crate::volumes::snapshots::{RESTORE_FILE, Snapshots};
 
 /// Name of the marker. It is stored on the disks of nodes.
@@ -247,6 +248,12 @@ impl Placement<'_> {
         DirectoryCopy::new(self.volumes, name).create(is_placed)
     }
 
+    /// Frees space on the node's disk for a copy of `source`.
+    fn make_room_for(self, source: &Path) {
+        // The copy itself reports a lack of space.
+        let _ = measure(source).and_then(|bytes| make_room(self.volumes, bytes));
+    }
+
     /// Begins to copy a volume into the store. A volume that does not exist is created.
     pub(super) fn begin_attach(self, name: &str) -> io::Result<TreeCopy> {
         self.create_volume(name)?;
@@ -256,6 +263,7 @@ impl Placement<'_> {
         // The volume may be larger than its limit, so the limit is lifted for the copy. `Duties::write` sets
         // it again.
         self.store.set_limit(None)?;
+        self.make_room_for(&self.data(name));
         TreeCopy::begin_into_store(self.store, &self.data(name), self.store.live().join(name))
     }
 
@@ -281,6 +289,7 @@ impl Placement<'_> {
         {
             return Err(error);
         }
+        self.make_room_for(&self.store.live().join(name));
         TreeCopy::begin_out_of_store(&self.store.live().join(name), target)
     }
 

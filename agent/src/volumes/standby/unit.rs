@@ -131,6 +131,8 @@ pub(super) struct Status {
     /// Volumes that could not be copied into the store. Their tasks run without a standby, rather than not at
     /// all.
     pub(super) left_out: BTreeSet<String>,
+    /// Volumes whose last copy out of the store has failed, until the next attempt.
+    pub(super) stuck: BTreeSet<String>,
     /// True if the store is mounted, and has no data that this node has written.
     pub(super) can_receive: bool,
     /// Tasks that the leader has to stop before the node can continue.

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharf_cluster::model::{ContainerSpec, DesiredState};
 use wharf_files::if_exists;
+use wharf_proto::v1::HeldDeletedVolume;
 
 use super::named_volumes::{self, is_volume_name, list_mounts_below};
 use super::new_volumes::VolumeUsers;
@@ -21,6 +22,7 @@ use crate::error::format_error;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
 use crate::volumes::snapshots::Snapshots;
+use crate::volumes::trash::Trash;
 use crate::worker::Worker;
 
 /// Names of the volumes on this node, as of the last refresh.
@@ -31,6 +33,10 @@ pub(in crate::worker) struct VolumeInventory {
     /// Number of removals. A refresh that ran during a removal is repeated, because its list may contain the
     /// removed volume.
     removals: Mutex<u64>,
+    /// Deleted volumes, as of the last refresh of the worker; `None` until they could be listed.
+    deleted: watch::Sender<Option<Vec<HeldDeletedVolume>>>,
+    /// Keeps an older list of them from replacing a newer one.
+    listing_deleted: Mutex<()>,
 }
 
 impl VolumeInventory {
@@ -72,6 +78,25 @@ impl VolumeInventory {
         }
     }
 
+    /// Lists the volumes and the deleted volumes again. One that comes back meanwhile is in at least one of
+    /// the lists. Blocks.
+    fn refresh_with_deleted(&self, users: &VolumeUsers) {
+        let _listing = self.listing_deleted.lock();
+        let deleted = Trash::of(&self.directory).list();
+        self.refresh(users);
+        match deleted {
+            Ok(deleted) => {
+                self.deleted.send_if_modified(|known| {
+                    let is_new = known.as_ref() != Some(&deleted);
+                    *known = Some(deleted);
+                    is_new
+                });
+            }
+            // The previous list stays in use.
+            Err(error) => tracing::warn!(%error, "cannot list the deleted volumes of this node"),
+        }
+    }
+
     /// Removes volumes from the list.
     pub(in crate::worker) fn remove(&self, names: &[String]) {
         *self.removals.lock() += 1;
@@ -99,12 +124,26 @@ impl Worker {
         self.volumes.subscribe()
     }
 
+    /// Returns the deleted volumes that this node keeps, as of the last call of [`Worker::refresh_volumes`].
+    pub(crate) fn watch_deleted_volumes(&self) -> watch::Receiver<Option<Vec<HeldDeletedVolume>>> {
+        self.volumes.deleted.subscribe()
+    }
+
+    /// Does the part of [`Worker::refresh_volumes`] that examines no files of volumes.
+    pub(crate) async fn refresh_deleted_volumes(self: &Arc<Self>) {
+        let worker = self.clone();
+        // Fails only when the agent exits.
+        let _ =
+            tokio::task::spawn_blocking(move || worker.volumes.refresh_with_deleted(&worker.volume_users))
+                .await;
+    }
+
     /// Lists the volumes on this node again.
     pub async fn refresh_volumes(self: &Arc<Self>) {
         let worker = self.clone();
         let refresh = move || {
             worker.examine_directories();
-            worker.volumes.refresh(&worker.volume_users);
+            worker.volumes.refresh_with_deleted(&worker.volume_users);
         };
         // Fails only when the agent exits.
         let _ = tokio::task::spawn_blocking(refresh).await;

@@ -38,8 +38,10 @@ const STACK_METHODS: &[&str] = &[
     "CreateVolume",
     "DisconnectTask",
     "DismissNotice",
+    "EraseVolume",
     "LabelFile",
     "ListNewImages",
+    "ListDeletedVolumes",
     "Logs",
     "MoveTask",
     "MoveVolume",
@@ -61,6 +63,7 @@ const STACK_METHODS: &[&str] = &[
     "StartRun",
     "StoreFile",
     "SwitchServices",
+    "UndeleteVolume",
     "UndoRollout",
     "UseVolume",
 ];

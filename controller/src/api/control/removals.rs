@@ -32,6 +32,7 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
     let state = call.published.state();
     // Only those who may remove an object learn where its data is.
     let authorize = |command: Command| check_command(&state, call.rights(), &command).map_err(refuse);
+    let mut keeps_data = false;
     let removal = match request.target {
         Some(Target::Node(target)) => {
             let node = find_node_in(&state, &target.node)?;
@@ -48,6 +49,7 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
             Removal::Stack(stack)
         }
         Some(Target::Volumes(target)) => {
+            keeps_data = !target.erase;
             let names = BTreeSet::from_iter(target.names);
             for name in &names {
                 authorize(Command::RemoveVolume { name: name.clone(), force: false })?;
@@ -57,7 +59,13 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
         }
         None => return Err(Status::invalid_argument("target: name a node, a stack or volumes")),
     };
-    Ok(RemovalPlan { losses: find_losses(state, removal).await? })
+    let mut losses = find_losses(state.clone(), removal).await?;
+    for loss in losses.iter_mut().filter(|loss| keeps_data && loss.kind() == v1::LossKind::DeletedData) {
+        let obstacle = state.volume(&loss.name).and_then(|volume| state.find_keep_obstacle(volume));
+        loss.is_kept = obstacle.is_none();
+        loss.reason = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
+    }
+    Ok(RemovalPlan { losses })
 }
 
 pub(super) async fn remove_node(call: &Call, request: RemoveNodeRequest) -> Result<WriteResponse, Status> {

@@ -14,6 +14,7 @@ use crate::{
 use wharf_cluster::{
     access::{STACK_LABEL, Subject, find_labelled_stack, label_with_stack},
     command::Command,
+    level::Level,
     model::{DataId, NoticeId, RUN_STACK, ServiceName},
     state::State,
 };
@@ -158,10 +159,12 @@ pub(super) async fn remove_volume(
         let command = Command::UseDirectories { service, slot, node: None };
         return write(call, &request.request_id, command).await;
     }
-    let command = if request.node.is_empty() {
+    let command = if !request.node.is_empty() {
+        Command::RemoveVolumeCopy { name: request.name, node: find_node(call, &request.node)? }
+    } else if request.erase || call.published.state().level() < Level::DELETED_VOLUMES {
         Command::RemoveVolume { name: request.name, force: request.force }
     } else {
-        Command::RemoveVolumeCopy { name: request.name, node: find_node(call, &request.node)? }
+        Command::DeleteVolume { name: request.name, force: request.force }
     };
     write(call, &request.request_id, command).await
 }

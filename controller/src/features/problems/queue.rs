@@ -128,6 +128,7 @@ impl Queue {
             | Event::BackupRecorded { name, .. }
             | Event::RepositoryChecked { name, .. }
             | Event::BackupsPaused { name, .. } => self.add(Part::Volume(name.clone())),
+            Event::VolumeUndeleted { volume } => self.add(Part::Volume(volume.name.clone())),
             Event::DataObserved {
                 data,
                 observation: DataObservation::Missing(_) | DataObservation::Returned,

@@ -45,6 +45,7 @@
 
 mod assignment;
 mod deadlines;
+mod deleted_volumes;
 mod draining;
 mod duplicate_agents;
 mod endpoints;

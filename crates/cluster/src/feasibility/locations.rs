@@ -145,6 +145,9 @@ impl<'a> Locations<'a> {
             return Err(Reason::Volume(format!("volume {name} is being moved to {to}")));
         }
         self.check_silence(volume, candidate, node)?;
+        if self.state.is_volume_returning(&volume.name) {
+            return Err(Reason::Volume(format!("volume {name} is coming back from its deletion")));
+        }
         if volume.hold.is_some() {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }

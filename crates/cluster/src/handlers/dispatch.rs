@@ -124,6 +124,12 @@ impl Command {
             Command::CreateVolume { name, spec, node } => volumes::create(name, spec, *node),
             Command::RemoveVolume { name, force } => volumes::remove(name, *force),
             Command::ForgetVolumes { node, names } => volumes::confirm_deletion(*node, names),
+            Command::DeleteVolume { name, force } => volumes::deleted::delete(name, *force),
+            Command::UndeleteVolume { id, name } => volumes::deleted::undelete(*id, name),
+            Command::EraseVolume { id } => volumes::deleted::erase(*id),
+            Command::ReportDeletedVolumes { node, volumes: reported } => {
+                volumes::deleted::report(*node, reported.as_deref())
+            }
             Command::RemoveVolumeCopy { name, node } => volume_data::remove(name, *node),
             Command::UseVolume { name, node } => volume_data::set_node(name, *node),
             Command::AcceptPath { path, node } => super::data::accept_path(path, *node),

@@ -86,6 +86,7 @@ pub(crate) fn remove(id: NodeId, force: bool) -> Handler<'static> {
             networks.map(|network| Event::NodeSubnetReleased { name: network.name.clone(), node: id }),
         );
         events.push(Event::NodeRemoved { node: id });
+        events.extend(super::volumes::deleted::forget_node(state, id));
         // Older controllers lack this step. All replicas must derive the same events, so it applies only from
         // feature level 4 on.
         if state.level() >= Level::VOLUME_REMOVAL_WITH_NODE {

@@ -13,6 +13,7 @@ mod adoption;
 pub(super) mod backups;
 pub(super) mod copies;
 pub(super) mod csi;
+pub(super) mod deleted;
 mod legacy_removal;
 pub(super) mod project_directories;
 pub(super) mod standbys;

@@ -391,6 +391,12 @@ impl Level {
     pub const GUARDED_FAILOVERS: Level = Level::NINTH;
 }
 
+/// Features of level 9 for deletions.
+impl Level {
+    /// Nodes keep the data of a deleted volume for a while, and a user can bring it back.
+    pub const DELETED_VOLUMES: Level = Level::NINTH;
+}
+
 /// Features of level 9 for access.
 impl Level {
     /// Specs record an admin as their author, and backup policies and undos record theirs.

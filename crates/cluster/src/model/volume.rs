@@ -201,6 +201,9 @@ pub struct NodeVolumes {
     /// may have forgotten their tasks. `None` stands for all. (Since feature level 9.)
     #[serde(skip_serializing_if = "is_default")]
     pub held_since_restore: Option<Arc<BTreeSet<Arc<str>>>>,
+    /// True if the agent can keep deleted volumes. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_deleted: bool,
     /// Files that both a new version of the Compose project and a container have changed, by the name of
     /// their volume. (Since feature level 7.)
     #[serde(skip_serializing_if = "is_default")]

@@ -34,7 +34,9 @@ pub fn is_home(state: &State, node: NodeId, name: &str) -> bool {
     state.volume(name).is_none_or(|volume| {
         // A recovered state can name a node that was lost before a failover to this node.
         let is_abandoned = volume.standby.is_none() && state.is_volume_lost(volume);
-        !volume.data.has_home() || volume.data.is_on(node) || is_abandoned
+        // The node has to take a deleted volume out of its store, also if a new one has the name elsewhere.
+        let keeps_namesake = || state.find_requested_custody(node, name).is_some();
+        !volume.data.has_home() || volume.data.is_on(node) || is_abandoned || keeps_namesake()
     })
 }
 

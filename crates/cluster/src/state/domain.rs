@@ -190,6 +190,9 @@ impl Event {
             | Event::RepositoryChecked { .. }
             | Event::VolumeCopiesReported { .. }
             | Event::BackupsPaused { .. } => &Volumes,
+            Event::DeletedVolumeChanged { .. }
+            | Event::VolumeUndeleted { .. }
+            | Event::DeletionSupportChanged { .. } => &crate::state::volumes::deleted::DeletedVolumes,
             Event::StandbyChanged { .. } | Event::StandbyPromoted { .. } => {
                 &crate::state::volumes::standby_events::Standbys
             }

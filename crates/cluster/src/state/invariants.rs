@@ -80,6 +80,7 @@ impl State {
             loads,
             device_needs,
             volume_holders,
+            returning_volumes,
             written_data,
             image_volume_names,
             path_directories,

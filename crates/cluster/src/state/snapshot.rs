@@ -68,6 +68,8 @@ pub enum SnapshotItem {
     ProjectContent(Arc<str>, Arc<str>, Arc<ProjectContent>),
     /// Record of one volume.
     Volume(Arc<Volume>),
+    /// Deleted volume that nodes still keep. (Since feature level 9.)
+    DeletedVolume(Arc<crate::model::DeletedVolume>),
     /// Directory of a node that belongs to a slot. (Since feature level 5.)
     Directory(Arc<SlotDirectory>),
     /// Record of an absolute path. (Since feature level 9.)
@@ -140,6 +142,7 @@ impl SnapshotItem {
             | SnapshotItem::Task(_)
             | SnapshotItem::Directory(_)
             | SnapshotItem::Path(..)
+            | SnapshotItem::DeletedVolume(_)
             | SnapshotItem::FileVersion(..)
             | SnapshotItem::Project(..)
             | SnapshotItem::ProjectContent(..)
@@ -173,6 +176,9 @@ impl SnapshotItem {
             SnapshotItem::FileVersion(.., version) => redact_blob(&mut Arc::make_mut(version).data),
             SnapshotItem::ProjectContent(.., content) => projects::redact_content(content),
             SnapshotItem::Volume(volume) => volumes::redact_volume(&mut Arc::make_mut(volume).spec),
+            SnapshotItem::DeletedVolume(record) => {
+                volumes::redact_volume(&mut Arc::make_mut(&mut Arc::make_mut(record).volume).spec);
+            }
             SnapshotItem::Registry(registry) => registries::redact_registry(Arc::make_mut(registry)),
             SnapshotItem::ClusterRepository(repository) => cluster_repository::redact_repository(repository),
             SnapshotItem::Source(source) => sources::redact_source(Arc::make_mut(source)),
@@ -223,6 +229,7 @@ impl State {
             projects,
             project_contents,
             volumes,
+            deleted_volumes,
             directories,
             paths,
             networks,
@@ -252,6 +259,7 @@ impl State {
             loads: _,
             device_needs: _,
             volume_holders: _,
+            returning_volumes: _,
             written_data: _,
             image_volume_names: _,
             path_directories: _,
@@ -283,6 +291,7 @@ impl State {
                 SnapshotItem::ProjectContent(stack.clone(), id.clone(), content.clone())
             }))
             .chain(volumes.values().cloned().map(SnapshotItem::Volume))
+            .chain(deleted_volumes.values().cloned().map(SnapshotItem::DeletedVolume))
             .chain(directories.values().cloned().map(SnapshotItem::Directory))
             .chain(paths.iter().map(|(path, record)| SnapshotItem::Path(path.clone(), record.clone())))
             .chain(networks.values().cloned().map(SnapshotItem::Network))
@@ -334,6 +343,7 @@ impl State {
                 self.project_contents.insert((stack, id), content);
             }
             SnapshotItem::Volume(volume) => self.restore_volume(volume),
+            SnapshotItem::DeletedVolume(record) => self.store_deleted_volume(record),
             SnapshotItem::Directory(directory) => self.restore_directory(directory),
             SnapshotItem::Path(path, record) => {
                 self.paths.insert(path.clone(), record);

@@ -107,6 +107,11 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
         SnapshotItem::FileVersion(.., version) => visit(&mut Arc::make_mut(version).created),
         SnapshotItem::Project(_, record) => visit_all(&mut record.uploaded, visit),
         SnapshotItem::Volume(volume) => visit_volume(Arc::make_mut(volume), visit),
+        SnapshotItem::DeletedVolume(record) => {
+            let record = Arc::make_mut(record);
+            visit(&mut record.deleted);
+            visit_volume(Arc::make_mut(&mut record.volume), visit);
+        }
         SnapshotItem::ClusterRepository(repository) => {
             let repository = Arc::make_mut(repository);
             visit_backups(&mut repository.history, visit);

@@ -1,6 +1,7 @@
 //! Queries about volumes, their users, and the nodes with their data.
 
 pub(super) mod copies;
+pub(super) mod deleted;
 pub(super) mod events;
 mod image_volumes;
 mod project_directories;

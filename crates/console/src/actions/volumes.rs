@@ -10,8 +10,8 @@ use tokio::{sync::mpsc, time::timeout};
 use tonic::{Status, Streaming};
 use wharf_client::request_id;
 use wharf_proto::v1::{
-    Kind, NoArguments, RemoveVolumeRequest, SavedCopy, Volume, VolumeJobProgress, VolumeJobRequest,
-    volume_job_request::What,
+    Kind, NoArguments, RemoveVolumeRequest, SavedCopy, UndeleteVolumeRequest, Volume, VolumeJobProgress,
+    VolumeJobRequest, volume_job_request::What,
 };
 
 use super::{Reply, check_typed_name};
@@ -121,5 +121,12 @@ pub(super) async fn remove(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let name = check_typed_name(form)?.to_owned();
     let request = RemoveVolumeRequest { request_id: request_id(), name, ..RemoveVolumeRequest::default() };
     visitor.api().remove_volume(request).await?;
+    Ok(Reply::Open("volumes".to_owned()))
+}
+
+pub(super) async fn undelete(visitor: &Visitor, form: &Fields) -> Result<Reply> {
+    let (id, name) = (form.get("id").to_owned(), form.get("name").to_owned());
+    let request = UndeleteVolumeRequest { request_id: request_id(), id, name, new_name: String::new() };
+    visitor.api().undelete_volume(request).await?;
     Ok(Reply::Open("volumes".to_owned()))
 }

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
-use maud::html;
+use maud::{Markup, html};
 use tokio::time::{Instant, sleep, sleep_until};
-use wharf_cluster::model::NodeState;
+use wharf_client::removals::list_deleted_volumes;
+use wharf_cluster::{access::Action, model::NodeState};
 use wharf_proto::{
     display::{format_bytes, strip_digest},
     kinds::{IMAGE_PAGE, VOLUME_PAGE},
     v1::{
-        DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest, StandbyStatus, Volume,
-        interaction::What, node_images_reply::Reply, node_images_request, server_frame::Frame,
+        DeletedVolume, DescribeNode, Kind, ListNodeImages, NodeDetails, NodeImage, NodeImagesRequest,
+        StandbyStatus, Volume, interaction::What, node_images_reply::Reply, node_images_request,
+        server_frame::Frame,
     },
 };
 
@@ -23,12 +25,12 @@ use super::{
 use crate::{
     api::{NODE_TIMEOUT, Result, Visitor, list_request},
     html::{
-        Tone, count,
+        Tone, buttons, count,
         objects::{link_node, link_services},
         render_age, render_state,
         table::{
-            Column::{Extra, Main},
-            Row, cells,
+            Column::{Actions, Extra, Main},
+            Row, Table, cells,
         },
     },
 };
@@ -89,7 +91,35 @@ pub(super) async fn load_volumes(visitor: &Visitor, filter: &str) -> Result<View
             ],
         )
     });
-    Ok(create_view(&VOLUME_PAGE, filter, &list))
+    let mut deleted = Vec::new();
+    if visitor.rights.check_anywhere(Action::Deploy).is_ok() {
+        deleted = list_deleted_volumes(&visitor.client(), /* stack */ "").await?;
+    }
+    let content = html! { (list) @if !deleted.is_empty() { (render_deleted(&deleted)) } };
+    Ok(create_view(&VOLUME_PAGE, filter, &content))
+}
+
+fn render_deleted(volumes: &[DeletedVolume]) -> Markup {
+    let columns = &[Main("Volume"), Main("Node"), Main("Deleted"), Actions];
+    let table = Table { name: "deleted-volumes", columns, empty: "", command: "wharf volume ls --deleted" };
+    let rows = table.render(volumes, |volume| {
+        let fields = [("id", volume.id.as_str()), ("name", volume.name.as_str())];
+        let question = format!("Bring {} back with its data and snapshots?", volume.name);
+        let cells = cells![
+            volume.name,
+            html! { @for node in &volume.nodes { (link_node(node)) " " } },
+            render_age(volume.deleted),
+            buttons::render_button("undelete-volume", &fields, "Undelete", &question),
+        ];
+        (format!("deleted-{}", volume.id), cells)
+    });
+    html! {
+        section #deleted {
+            h2 { "Deleted volumes" }
+            p .muted { "Their nodes keep them for two days, unless they need the space." }
+            (rows)
+        }
+    }
 }
 
 /// Returns the node's id, and the sizes of its volumes and the ages of its standby copies. The details are

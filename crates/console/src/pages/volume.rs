@@ -58,7 +58,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
         events.iter().filter(|event| event.kind() == Some(Kind::Volume) && event.name == *name);
     let mut losses = String::new();
     if may_change(&volume, rights) && can_delete(&volume) {
-        let removal = wharf_proto::v1::VolumeRemoval { names: vec![name.clone()], node: String::new() };
+        let removal = wharf_proto::v1::VolumeRemoval { names: vec![name.clone()], ..Default::default() };
         losses = visitor.describe_losses(name, Target::Volumes(removal)).await;
     }
     let content = html! {
@@ -161,7 +161,7 @@ fn render_actions(volume: &Volume, losses: &str) -> Markup {
                 "remove-volume",
                 name,
                 "Delete",
-                &format!("Delete {name} with all its data and snapshots? Only a backup can bring it back.{losses}"),
+                &format!("Delete {name} with all its data and snapshots?{losses}"),
             ))
         }
     }

@@ -25,6 +25,6 @@ pub(crate) async fn remove_stacks<'a>(
     };
     // `rm` accepts a kind before the names.
     let names = std::iter::once("stack".to_owned()).chain(stacks).collect();
-    let Down { yes, detach, volumes, .. } = args;
-    rm::remove(open_client()?, Rm { names, volumes, yes, detach, force: false }, wait_timeout).await
+    let Down { yes, detach, volumes, erase, .. } = args;
+    rm::remove(open_client()?, Rm { names, volumes, erase, yes, detach, force: false }, wait_timeout).await
 }

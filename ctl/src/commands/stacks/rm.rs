@@ -13,7 +13,7 @@ use crate::{
 use std::{collections::BTreeSet, time::Duration};
 use wharf_proto::{
     kinds::{Description, Removal, SERVICES, STACKS},
-    v1::{GetRequest, Kind, RemoveServiceRequest, RemoveStackRequest, Service, Volume},
+    v1::{GetRequest, Kind, RemoveServiceRequest, RemoveStackRequest, RemoveVolumeRequest, Service, Volume},
 };
 use wharf_units::CommandLine;
 
@@ -52,7 +52,7 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
     let earlier_volumes = list_volumes(client, emptied_stacks).await?;
     if !volumes_to_delete.is_empty() {
-        losses::report_volumes(client, &volumes_to_delete, /* node */ None).await?;
+        losses::report_volumes(client, &volumes_to_delete, /* node */ None, args.erase).await?;
     } else if !args.volumes {
         for stack in &stacks {
             losses::report_stack(client, stack).await?;
@@ -89,7 +89,8 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
     if volumes_to_delete.is_empty() {
         return Ok(());
     }
-    volume::delete(client, &volumes_to_delete, /* force */ false, /* node */ None).await
+    let request = RemoveVolumeRequest { erase: args.erase, ..RemoveVolumeRequest::default() };
+    volume::delete(client, &volumes_to_delete, &request).await
 }
 
 /// Returns the objects that the arguments name, in the order in which they have to be removed.

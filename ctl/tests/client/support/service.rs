@@ -306,6 +306,24 @@ impl ControlApi for FakeControl {
         self.0.write("remove volume", &request.into_inner().request_id).await
     }
 
+    async fn list_deleted_volumes(
+        &self,
+        _: Request<wharf_proto::v1::ListDeletedVolumesRequest>,
+    ) -> Reply<wharf_proto::v1::DeletedVolumes> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn undelete_volume(
+        &self,
+        _: Request<wharf_proto::v1::UndeleteVolumeRequest>,
+    ) -> Reply<WriteResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
+    async fn erase_volume(&self, _: Request<wharf_proto::v1::EraseVolumeRequest>) -> Reply<WriteResponse> {
+        Err(Status::unimplemented("not supported by the fake controller"))
+    }
+
     async fn use_volume(&self, request: Request<UseVolumeRequest>) -> Reply<WriteResponse> {
         self.0.write("use volume", &request.into_inner().request_id).await
     }

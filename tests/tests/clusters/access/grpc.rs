@@ -328,6 +328,9 @@ impl Objects {
             "DismissNotice" => encode!(DismissNoticeRequest { request_id: id, id: "left-behind:shop_grpc" }),
             "MoveVolume" => encode!(MoveVolumeRequest { request_id: id, name: "shop_grpc", to: "a1" }),
             "RemoveVolume" => encode!(RemoveVolumeRequest { request_id: id, name: "shop_new" }),
+            "ListDeletedVolumes" => encode!(ListDeletedVolumesRequest { stack: "shop" }),
+            "UndeleteVolume" => encode!(UndeleteVolumeRequest { request_id: id, id: "1", name: "shop_new" }),
+            "EraseVolume" => encode!(EraseVolumeRequest { request_id: id, id: "1", name: "shop_new" }),
             "MoveTask" => encode!(MoveTaskRequest { request_id: id, task: &self.task, to: "a1" }),
             "CreateNetwork" => encode!(CreateNetworkRequest { request_id: id, name: "shop_new" }),
             "ConnectTask" => {
@@ -463,7 +466,7 @@ pub fn ask_about_data(cluster: &Cluster) {
     let plan = |target: Target| ("ControlApi.PlanRemoval", encode!(PlanRemovalRequest { target: target }));
     let remove = move |names: &[&str], node: &str| {
         let names = names.iter().map(ToString::to_string).collect();
-        plan(Target::Volumes(v1::VolumeRemoval { names, node: node.to_owned() }))
+        plan(Target::Volumes(v1::VolumeRemoval { names, node: node.to_owned(), erase: false }))
     };
     let resolve = |name: &str| {
         let what = volume_job_request::What::ResolveConflicts(v1::ResolveConflicts { takes_project: true });

@@ -10,7 +10,7 @@ use super::{
 use wharf_cluster::{
     event::Event,
     ids::{NodeId, ServiceId, TaskId},
-    model::{Mode, NodeState, PortMode, Task},
+    model::{DeletionOrder, Mode, NodeState, PortMode, Task},
     state::State,
 };
 
@@ -70,6 +70,15 @@ impl DispatcherState {
             // send.
             Event::VolumesReported { node, .. } => self.update_outbox(*node, |_| {}),
             Event::VolumeDeletionRequested { node, .. } => {
+                self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
+            }
+            Event::DeletedVolumeChanged { record, .. } if record.order != DeletionOrder::Keep => {
+                for node in record.nodes.keys() {
+                    self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
+                }
+            }
+            // The node may have waited with a return until the name is free.
+            Event::VolumeDeletionConfirmed { name, node } if state.list_returns(name).next().is_some() => {
                 self.update_outbox(*node, |outbox| outbox.volumes_to_delete = true);
             }
             // Agents repeat their findings when they learn that the state records them.
@@ -179,6 +188,9 @@ impl DispatcherState {
             | Event::VolumeMissing { .. }
             | Event::VolumeDeletedOnNode { .. }
             | Event::VolumeRemoved { .. }
+            | Event::DeletedVolumeChanged { .. }
+            | Event::VolumeUndeleted { .. }
+            | Event::DeletionSupportChanged { .. }
             | Event::VolumeFound { .. }
             | Event::VolumeUnplaced { .. }
             | Event::VolumeDeletionConfirmed { .. }

@@ -7,12 +7,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::returning_nodes::ReturningNodes;
+use super::{deleted_volumes::parse_report, returning_nodes::ReturningNodes};
 use wharf_cluster::{
     command::{Command, DirectoryReport, FoundDirectory},
     ids::{NodeId, TaskId, Timestamp},
     level::Level,
-    model::{DirectoryKey, Node, NodeDescription, NodeState},
+    model::{DeletedVolumeReport, DirectoryKey, Node, NodeDescription, NodeState},
     state::State,
 };
 use wharf_proto::{
@@ -58,6 +58,10 @@ pub(super) struct NodeUpdates {
     /// True if the cluster's feature level supports the reports in `stored_volumes`. Otherwise, they wait
     /// until it does.
     supports_volume_reports: bool,
+    /// Deleted volumes that a node keeps, from the same report. `None` for agents that keep none.
+    kept_volumes: BTreeMap<NodeId, Option<Vec<DeletedVolumeReport>>>,
+    /// True if the cluster's feature level supports the reports in `kept_volumes`.
+    supports_kept_volumes: bool,
     /// Directories that the tasks of a node use through bind mounts, if its agent has reported them anew.
     used_directories: BTreeMap<NodeId, Vec<DirectoryReport>>,
     /// True if the cluster's feature level supports the reports in `used_directories`.
@@ -111,6 +115,8 @@ impl NodeUpdates {
     /// Records that a node has data of exactly these volumes. `None` means that its agent is too old to
     /// report them.
     pub(super) fn set_stored_volumes(&mut self, node: NodeId, volumes: Option<VolumesHeld>) {
+        let kept = volumes.as_ref().and_then(|volumes| volumes.deleted.as_ref());
+        self.kept_volumes.insert(node, kept.map(parse_report));
         let found = volumes.iter().flat_map(|volumes| &volumes.directories).take(MAX_FOUND_DIRECTORIES);
         let found = Vec::from_iter(found.filter_map(parse_found_directory));
         if !found.is_empty() {
@@ -145,6 +151,7 @@ impl NodeUpdates {
     /// again.
     pub(super) fn set_level(&mut self, level: Level) {
         self.supports_volume_reports = level >= Level::VOLUME_REPORTS;
+        self.supports_kept_volumes = level >= Level::DELETED_VOLUMES;
         self.supports_directory_reports = level >= Level::NODE_DIRECTORIES;
         for (node, description) in std::mem::take(&mut self.unsupported) {
             // A newer description that is already waiting takes precedence.
@@ -181,7 +188,8 @@ impl NodeUpdates {
             || !self.interrupted_jobs.is_empty();
         let has_volume_reports = self.supports_volume_reports && !self.stored_volumes.is_empty();
         let has_directory_reports = self.supports_directory_reports && !self.used_directories.is_empty();
-        let has_reports = has_volume_reports || has_directory_reports;
+        let has_kept_volumes = self.supports_kept_volumes && !self.kept_volumes.is_empty();
+        let has_reports = has_volume_reports || has_directory_reports || has_kept_volumes;
         !self.is_pending && (has_node_updates || has_volume_updates || has_reports)
     }
 
@@ -200,7 +208,9 @@ impl NodeUpdates {
 
     /// Adds the commands for the waiting reports about volumes and directories.
     fn take_volume_commands(&mut self, state: &State, commands: &mut Vec<Command>) {
+        let mut confirming = Vec::new();
         while let Some((node, names)) = self.deleted_volumes.pop_first() {
+            confirming.push(node);
             commands.push(Command::ForgetVolumes { node, names });
         }
         while self.supports_volume_reports
@@ -218,6 +228,17 @@ impl NodeUpdates {
             }
             if state.is_volume_report_new(node, volumes.as_deref()) {
                 commands.push(Command::ReportVolumes { node, held: volumes });
+            }
+        }
+        // These are judged by the volumes that the node has, so they come after all of them. A confirmed
+        // deletion can make a report news that `state` does not find new.
+        while self.supports_kept_volumes
+            && commands.len() < MAX_UPDATES
+            && let Some((node, volumes)) = self.kept_volumes.pop_first()
+        {
+            let is_confirming = volumes.is_some() && confirming.contains(&node);
+            if is_confirming || state.is_deletion_report_new(node, volumes.as_deref()) {
+                commands.push(Command::ReportDeletedVolumes { node, volumes });
             }
         }
         while self.supports_directory_reports

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeSet, mem::take, time::Duration};
 
+use super::deleted_volumes::add_orders;
 use super::{
     assignment::Assignment,
     network_changes::NetworkChanges,
@@ -280,6 +281,7 @@ impl Session {
         }
         let moved = node.iter().flat_map(|node| &node.volumes.keeps_snapshots);
         remove.keep_snapshots.extend(moved.map(ToString::to_string));
+        add_orders(context.state, self.key.node, &mut remove);
         (remove != RemoveVolumes::default()).then_some(remove)
     }
 

@@ -10,7 +10,7 @@ use wharf_cluster::{
 use wharf_proto::v1::{VolumesHeld, VolumesRemoved};
 
 fn create_volume_report(names: &[&str]) -> VolumesHeld {
-    VolumesHeld { names: names.iter().map(ToString::to_string).collect(), directories: Vec::new() }
+    VolumesHeld { names: names.iter().map(ToString::to_string).collect(), ..VolumesHeld::default() }
 }
 
 /// Opens a session as an agent that has data of these volumes.
