@@ -115,6 +115,7 @@ fn dns_data(clients: &[Ipv4Addr]) -> DnsData {
                 canary: None,
                 is_fallback: false,
                 holds_requests: false,
+                holds_clients: false,
                 aliases: Vec::new(),
             };
             data.view.tasks.insert(TaskId(task.into()), endpoint);

@@ -126,6 +126,12 @@ pub trait Network: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Closes the ports which a task publishes on this node, or opens them again. Does nothing if the task
+    /// isn't attached.
+    async fn set_ports_closed(&self, _task: TaskId, _are_closed: bool) -> Result<(), NetworkError> {
+        Ok(())
+    }
+
     /// Makes an attached task reachable again by its names and through its services, after its program has
     /// been restarted.
     async fn announce(&self, _task: TaskId) -> Result<(), NetworkError> {

@@ -68,6 +68,7 @@ fn task(service: u64, slot: u32, hostname: &str, addresses: &[(u32, Ipv4Addr)]) 
         canary: None,
         is_fallback: false,
         holds_requests: false,
+        holds_clients: false,
     }
 }
 

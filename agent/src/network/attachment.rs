@@ -30,6 +30,9 @@ pub struct Attachment {
     /// Addresses that may connect to these ports.
     #[serde(default, skip_serializing_if = "AllowedSources::is_empty")]
     pub allowed_sources: AllowedSources,
+    /// Set while these ports are only reserved, and admit nobody: not even programs of the node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub are_ports_closed: bool,
     /// Addresses in the cluster's networks, by VNI (VXLAN network identifier).
     #[serde(default)]
     pub addresses: BTreeMap<u32, Ipv4Addr>,
@@ -68,6 +71,7 @@ impl Attachment {
             address,
             ports: Vec::new(),
             allowed_sources: AllowedSources::default(),
+            are_ports_closed: false,
             addresses: BTreeMap::new(),
             cni_addresses: BTreeMap::new(),
             ipv6: Vec::new(),

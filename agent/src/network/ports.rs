@@ -26,6 +26,7 @@ use wharf_runtime::host::is_rootless;
 use super::loopback::LoopbackListener;
 use super::{NetworkError, PublishedPort};
 pub(super) use listeners::list_listening_ports;
+pub(crate) use listeners::list_process_ports;
 pub(crate) use taken::MAX_ABSENCE;
 use taken::TakenPorts;
 

@@ -423,6 +423,10 @@ impl Network for Router {
         self.set_task_sources(task, allowed).await
     }
 
+    async fn set_ports_closed(&self, task: TaskId, are_closed: bool) -> Result<(), NetworkError> {
+        self.set_task_ports_closed(task, are_closed).await
+    }
+
     async fn announce(&self, task: TaskId) -> Result<(), NetworkError> {
         if self.state.lock().restore_endpoint(task) {
             self.apply_firewall_rules().await?;

@@ -277,6 +277,9 @@ pub struct TaskEndpoint {
     /// stopping.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_requests: bool,
+    /// Set while a release holds its clients back: neither proxies nor published ports lead to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_clients: bool,
 }
 
 impl TaskEndpoint {

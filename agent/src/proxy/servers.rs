@@ -26,7 +26,8 @@ pub(super) fn list_servers(table: &Table, view: &ClusterView) -> Servers {
             servers.insert(*service, nodes.collect());
         }
     }
-    for task in view.tasks.values().chain(view.canaries()).filter(|task| !task.holds_requests) {
+    let tasks = view.tasks.values().chain(view.canaries());
+    for task in tasks.filter(|task| !task.holds_requests && !task.holds_clients) {
         let Some(Reach::Network(chosen_vni)) = table.services.get(&task.service.0) else { continue };
         // Until this node is in the chosen network, requests must not take another network, which may not be
         // encrypted.

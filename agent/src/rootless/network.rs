@@ -176,6 +176,9 @@ impl ForwardingNetwork {
 
     /// Opens a task's ports, or updates their limits. Returns the first error.
     async fn open_ports(&self, attached: &Attachment) -> Result<(), NetworkError> {
+        if attached.are_ports_closed {
+            return Ok(());
+        }
         // Continue after a failure, so that the remaining ports do not keep an earlier limit.
         let mut result = Ok(());
         for (forward, limit) in list_port_forwards(attached) {
@@ -322,6 +325,17 @@ impl Network for ForwardingNetwork {
         // The holder gets the new limits even if the bridge has failed.
         self.open_ports(&Attachment { allowed_sources: allowed.clone(), ..before }).await?;
         stored
+    }
+
+    async fn set_ports_closed(&self, task: TaskId, are_closed: bool) -> Result<(), NetworkError> {
+        let Some(before) = self.bridge.attachments().remove(&task) else { return Ok(()) };
+        // The holder comes first, so that the next attempt repeats what it has failed to do.
+        if are_closed {
+            self.close_ports(&before).await?;
+        } else if before.are_ports_closed {
+            self.open_ports(&Attachment { are_ports_closed: false, ..before }).await?;
+        }
+        self.bridge.set_ports_closed(task, are_closed).await
     }
 
     async fn announce(&self, task: TaskId) -> Result<(), NetworkError> {

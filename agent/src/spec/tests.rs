@@ -19,6 +19,7 @@ fn task(spec: ContainerSpec) -> TaskAssignment {
         devices: Vec::new(),
         blocks_metadata: false,
         is_awaited: false,
+        holds_clients: false,
         follows_compose: false,
         awaits_release: false,
         release_timeout: std::time::Duration::ZERO,

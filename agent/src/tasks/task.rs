@@ -32,8 +32,8 @@ pub fn choose_release_timeout(task: &v1::AssignedTask) -> std::time::Duration {
 }
 
 /// A task as a controller assigned it. Only `desired`, `awaits_release`, `release_timeout`, `drain`,
-/// `moving`, `allowed_sources`, `survives_unhealthy_start`, `image_volumes` with their mounts, the names and
-/// the networks in `container` may change later.
+/// `moving`, `allowed_sources`, `holds_clients`, `survives_unhealthy_start`, `image_volumes` with their
+/// mounts, the names and the networks in `container` may change later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskAssignment {
     /// Id of the task.
@@ -96,6 +96,8 @@ pub struct TaskAssignment {
     /// Set if requests or a rollout may be waiting for the task to start. Its health is then checked often
     /// until a check passes.
     pub is_awaited: bool,
+    /// Set while a release holds the task's clients back, so that its data can return without a loss.
+    pub holds_clients: bool,
     /// Set if the task behaves as a container of Docker Compose, and not as a task of Swarm.
     pub follows_compose: bool,
     /// Set while other nodes may still send new connections to the task. A task that should stop waits until
@@ -274,6 +276,7 @@ impl TryFrom<v1::AssignedTask> for TaskAssignment {
             skips_pre_start: message.skips_pre_start,
             blocks_metadata: message.blocks_metadata,
             is_awaited: message.is_awaited,
+            holds_clients: message.holds_clients,
             follows_compose: message.follows_compose,
             awaits_release: message.awaits_release,
             release_timeout,
@@ -402,6 +405,7 @@ impl Status {
             failed_first_check: self.hindrances.failed_first_check,
             lacks_networks: self.hindrances.lacks_networks,
             failed_pull: self.hindrances.failed_pull,
+            is_not_listening: self.hindrances.is_not_listening,
             never_started: self.never_started,
             exposed_port: self.exposed_port.unwrap_or(0).into(),
             image_volumes: self.image_volumes.as_deref().map(v1::ImageVolumeReport::from),

@@ -73,6 +73,7 @@ impl Worker {
         else {
             return Ok(());
         };
+        self.components.network.set_ports_closed(task.id, task.holds_clients).await?;
         self.components.network.set_allowed_sources(task.id, &task.allowed_sources).await?;
         let attached = self.components.network.set_networks(task.id, &list_requested_networks(spec)).await?;
         let addresses = attached.network_addresses();

@@ -409,6 +409,7 @@ impl Runner {
         // A container gets time to finish answering its clients only if the cluster stops it, and not if a
         // health check or a hook has failed or the machine shuts down.
         if self.failure.is_none() && !self.is_asked_to_stop() {
+            self.remember_listeners();
             self.drain().await;
         }
         let (signal, grace) = self.stop_settings();

@@ -52,6 +52,7 @@ impl v1::TaskReport {
                 failed_first_check: self.failed_first_check,
                 lacks_networks: self.lacks_networks,
                 failed_pull: self.failed_pull,
+                is_not_listening: self.is_not_listening,
             },
             data: parse_data_findings(self.data)?,
             never_started: self.never_started,
@@ -84,6 +85,7 @@ impl From<&TaskReport> for v1::TaskReport {
             failed_first_check: report.hindrances.failed_first_check,
             lacks_networks: report.hindrances.lacks_networks,
             failed_pull: report.hindrances.failed_pull,
+            is_not_listening: report.hindrances.is_not_listening,
             image_volumes: report.image_volumes.as_deref().map(v1::ImageVolumeReport::from),
             data: encode_data_findings(&report.data),
         }

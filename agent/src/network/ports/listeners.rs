@@ -32,18 +32,35 @@ pub(in crate::network) fn list_listening_ports(gateway: Ipv4Addr) -> BTreeSet<No
     ports
 }
 
-/// Returns the listening ports in a table such as `/proc/net/tcp`, as far as publishing them would redirect
-/// their traffic. A table looks like this:
-///
-/// ```text
-/// sl  local_address rem_address   st ...
-///  0: 0100007F:0016 00000000:0000 0A ...
-/// ```
+/// Returns the TCP ports at which other machines reach the network namespace of a process.
+pub(crate) fn list_process_ports(pid: i32) -> BTreeSet<u16> {
+    let tables =
+        ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("/proc/{pid}/net/{name}")).ok());
+    let lines = tables.map(|table| BufReader::new(table).lines().map_while(Result::ok));
+    let addresses = lines.flat_map(|lines| read_listeners(lines, Protocol::Tcp));
+    addresses.filter(|address| !address.ip().is_loopback()).map(|address| address.port()).collect()
+}
+
+/// Returns the listening ports in a table, as far as publishing them would redirect their traffic.
 fn read_table(
     lines: impl Iterator<Item = String>,
     protocol: Protocol,
     gateway: Ipv4Addr,
 ) -> impl Iterator<Item = u16> {
+    let redirected = read_listeners(lines, protocol).filter(move |address| is_redirected(*address, gateway));
+    redirected.map(|address| address.port())
+}
+
+/// Returns the addresses of the listening sockets in a table such as `/proc/net/tcp`, which looks like this:
+///
+/// ```text
+/// sl  local_address rem_address   st ...
+///  0: 0100007F:0016 00000000:0000 0A ...
+/// ```
+fn read_listeners(
+    lines: impl Iterator<Item = String>,
+    protocol: Protocol,
+) -> impl Iterator<Item = SocketAddr> {
     let is_tcp = protocol == Protocol::Tcp;
     let listening_state = if is_tcp { LISTENING } else { UNCONNECTED };
     let sockets = lines.skip(1).filter_map(move |line| {
@@ -58,8 +75,7 @@ fn read_table(
         // The kernel lists listening TCP sockets first, so stop at the first connection. There can be very
         // many.
         .take_while(move |(_, is_listening)| *is_listening || !is_tcp)
-        .filter(move |(address, is_listening)| *is_listening && is_redirected(*address, gateway))
-        .map(|(address, _)| address.port())
+        .filter_map(|(address, is_listening)| is_listening.then_some(address))
 }
 
 /// Parses an address and a port in hexadecimal. The address consists of 32-bit words in the machine's byte

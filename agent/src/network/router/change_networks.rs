@@ -98,6 +98,27 @@ impl Router {
         save_result
     }
 
+    /// Closes the ports which a task publishes on this node, or opens them again.
+    pub(super) async fn set_task_ports_closed(
+        &self,
+        task: TaskId,
+        are_closed: bool,
+    ) -> Result<(), NetworkError> {
+        {
+            let mut state = self.state.lock();
+            let Some(attached) = state.attached().get(&task) else { return Ok(()) };
+            // Closing is repeated, because the previous attempt may have failed. The repair of the packet
+            // filter completes a failed opening.
+            if attached.ports.is_empty() || !(are_closed || attached.are_ports_closed) {
+                return Ok(());
+            }
+            let attached = Attachment { are_ports_closed: are_closed, ..attached.clone() };
+            state.insert(task, attached);
+        }
+        let filter_result = self.apply_firewall_rules().await;
+        filter_result.and(self.save_attachment(task))
+    }
+
     /// Writes the current attachment of a task to its file, unless the task was detached. The state stays
     /// locked meanwhile, so that an earlier attachment cannot overwrite a later one.
     pub(super) fn save_attachment(&self, task: TaskId) -> Result<(), NetworkError> {

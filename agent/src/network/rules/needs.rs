@@ -156,7 +156,9 @@ impl Inputs {
             Owner::Task(id) => {
                 let attached = self.attached.get(&id);
                 if let Some(attached) = attached {
-                    needs.add_published_ports(attached);
+                    if !attached.are_ports_closed {
+                        needs.add_published_ports(attached);
+                    }
                     needs.add_metadata_block(attached);
                     needs.add_main_address(attached);
                 }
@@ -169,7 +171,9 @@ impl Inputs {
                     && let Some(service) = view.services.get(&task.service)
                 {
                     needs.add_virtual_ips(service, task);
-                    needs.add_ingress_ports(service, task, attached);
+                    if !task.holds_clients {
+                        needs.add_ingress_ports(service, task, attached);
+                    }
                 }
             }
         }

@@ -106,7 +106,8 @@ impl FormerAddresses {
         let mut healthy: BTreeMap<ServiceId, BTreeMap<u32, &Attachment>> = BTreeMap::new();
         for (id, attachment) in attached {
             users.extend(attachment.addresses.values().map(|address| (*address, *id)));
-            if let Some(task) = view.tasks.get(id) {
+            // Nodes that still use the old address have not heard that the clients are held back.
+            if let Some(task) = view.tasks.get(id).filter(|task| !task.holds_clients) {
                 healthy.entry(task.service).or_default().insert(task.slot, attachment);
             }
         }

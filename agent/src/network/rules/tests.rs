@@ -156,6 +156,17 @@ fn expect_changes(changes: &[String], expected: &[&str]) {
 }
 
 #[test]
+fn a_task_whose_clients_are_held_gets_only_the_connections_of_other_tasks() {
+    let mut rules = create_rules();
+    let held = v1::TaskEndpoint { holds_clients: true, ..create_task(21, 2) };
+    let changes = change_tasks(&mut rules, vec![held], &[]);
+    expect_changes(&changes, &["+ services 10.64.0.5 : goto service-4096-5"]);
+    assert!(!changes.iter().any(|change| change.contains("ingress")), "{changes:#?}");
+    let changes = change_tasks(&mut rules, vec![create_task(21, 2)], &[]);
+    expect_changes(&changes, &["+ ingress tcp . 80 : goto port-5-tcp-8080"]);
+}
+
+#[test]
 fn fallbacks_get_connections_only_while_no_task_is_healthy() {
     let mut rules = create_rules();
     assert_eq!(add_starting_task(&mut rules, create_task(19, 2)), [""; 0]);

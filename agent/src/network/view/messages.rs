@@ -129,6 +129,7 @@ fn read_endpoint(message: v1::TaskEndpoint) -> Option<(TaskId, TaskEndpoint)> {
         is_fallback: message.is_fallback,
         version: message.version,
         holds_requests: message.holds_requests,
+        holds_clients: message.holds_clients,
     };
     Some((message.id.parse().ok()?, endpoint))
 }

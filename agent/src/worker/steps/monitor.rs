@@ -4,6 +4,7 @@
 //! Standalone containers are treated differently in several places. They are recognized by `Runner::record`,
 //! which only they have.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::panic::resume_unwind;
 use std::pin::pin;
@@ -17,6 +18,7 @@ use wharf_cluster::model::Hindrances;
 use wharf_cluster::model::{ContainerHealth, PublishedPort, TaskState, TaskStatus};
 use wharf_runtime::api::{ContainerRuntime, RuntimeError, Started, StopSignal};
 
+use super::listening::wait_until_listening;
 use crate::tasks::health::HealthMonitor;
 use crate::tasks::next_step::ObservedContainer;
 use crate::tasks::task::{Status, to_timestamp};
@@ -54,6 +56,8 @@ struct RunningContainer {
     check_failure: String,
     /// Why the first check has failed, until the task is healthy or unhealthy.
     first_failure: String,
+    /// Port at which the program does not listen yet, while its clients are held back.
+    awaited_port: Option<u16>,
     paused: bool,
 }
 
@@ -72,6 +76,8 @@ impl RunningContainer {
         let problem = join_messages(&networks.problem, &self.shim_error.borrow());
         let problem = join_messages(&self.check_failure, &problem);
         let problem = join_messages(&self.first_failure, &problem);
+        let wait = self.awaited_port.map(|port| format!("not listening at port {port} yet"));
+        let problem = join_messages(&wait.unwrap_or_default(), &problem);
         Status {
             pid: self.pid,
             ports: self.ports.clone(),
@@ -82,6 +88,7 @@ impl RunningContainer {
                 failed_first_check: !self.first_failure.is_empty(),
                 lacks_networks: !networks.problem.is_empty(),
                 failed_pull: false,
+                is_not_listening: self.awaited_port.is_some(),
             },
             check_failure: self.check_failure.clone(),
             ..Status::new(state, join_messages(&problem, &self.restarts))
@@ -112,6 +119,9 @@ impl Runner {
         // This comes before the container is inspected, so that `handle_events` notices a pause during the
         // inspection.
         self.pauses.mark_unchanged();
+        let health_monitor = self.health_monitor(&started);
+        let awaited_ports =
+            if health_monitor.is_some() { BTreeSet::new() } else { self.list_awaited_ports() };
         let container = RunningContainer {
             pid: u32::try_from(started.pid).ok(),
             ports,
@@ -120,16 +130,17 @@ impl Runner {
             restarts: self.local_restarts.describe(),
             check_failure: self.find_check_failure().unwrap_or_default(),
             first_failure: String::new(),
+            awaited_port: awaited_ports.first().copied(),
             paused: self.is_paused().await,
         };
-        let health_monitor = self.health_monitor(&started);
         self.report_start(&started, &container, health_monitor.is_some());
         self.announce().await;
         let task = self.assignment.borrow().task.clone();
         if let Some(task) = task {
             self.worker.record_directories(&task);
         }
-        self.handle_events(container, health_monitor, network_sender, shim_error_sender).await;
+        let listening = wait_until_listening(started.pid, awaited_ports, self.assignment.clone());
+        self.handle_events(container, health_monitor, listening, network_sender, shim_error_sender).await;
     }
 
     /// Starts the watchers of a running container, and handles their events until it ends or has to stop. The
@@ -138,6 +149,7 @@ impl Runner {
         &mut self,
         mut container: RunningContainer,
         health_monitor: Option<HealthMonitor>,
+        listening: impl Future<Output = ()>,
         network_sender: watch::Sender<NetworkState>,
         shim_error_sender: watch::Sender<String>,
     ) {
@@ -170,6 +182,7 @@ impl Runner {
         let has_data = self.has_data_to_examine();
         let monitored_since = Instant::now();
         let mut examination = pin!(tokio::time::sleep(MIN_EXAMINATION_PAUSE));
+        let mut listening = pin!(listening);
         let mut exit = pin!(runtime.wait(&id));
         let mut stopping = pin!(Self::wait_until_stopping(&mut assignment));
         let mut shutting_down = pin!(Self::wait_for_shutdown_turn(self.id, worker.stop_later.subscribe()));
@@ -208,6 +221,10 @@ impl Runner {
                     () = &mut examination, if has_data => {
                         let pause = Box::pin(self.report_data(monitored_since.elapsed())).await;
                         examination.as_mut().reset(tokio::time::Instant::now() + pause);
+                    }
+                    () = &mut listening, if container.awaited_port.is_some() => {
+                        container.awaited_port = None;
+                        self.update_status(&container);
                     }
                     Ok(()) = networks.changed() => {
                         self.store_addresses(&networks.borrow_and_update());

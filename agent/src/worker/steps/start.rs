@@ -62,6 +62,12 @@ impl Runner {
         if !Box::pin(self.run_pre_start(task)).await || !self.announce_fixed_address().await {
             return;
         }
+        // A write that a client has had confirmed would be lost if the release returned to its point.
+        if task.holds_clients
+            && let Err(error) = self.worker.components.network.set_ports_closed(self.id, true).await
+        {
+            return self.report_failure(PreparationFailure::temporary(anyhow::Error::from(error))).await;
+        }
         // Waiting for the other tasks may have taken long, and the machine may be shutting down by now.
         self.block_during_shutdown(Step::Start).await;
         let Some(request) = self.prepared.as_ref().map(PreparedContainer::create_request) else { return };

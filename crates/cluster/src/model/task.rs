@@ -286,6 +286,9 @@ pub struct Hindrances {
     /// True if the task has failed because its node could not pull an image.
     #[serde(skip_serializing_if = "is_default")]
     pub failed_pull: bool,
+    /// True if a release holds the task's clients back, and its program does not listen at its ports yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_not_listening: bool,
 }
 
 impl TaskStatus {
