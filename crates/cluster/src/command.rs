@@ -21,9 +21,10 @@ mod source_changes;
 
 pub use envelope::Envelope;
 pub use found_directory::FoundDirectory;
+pub(crate) use new_task::MAX_TASKS_PER_COMMAND;
 pub use new_task::NewTask;
 pub use preemption::Preemption;
-pub use release_changes::{Failure, ProgressReport, Rollback, UnstartedImage};
+pub use release_changes::{Failure, PointNews, ProgressReport, Rollback, UnstartedImage};
 pub use reports::{DirectoryReport, ImageVolumeReport, TaskReport};
 pub use source_changes::{DeploymentStep, PollResult, Preparation, SourceChange};
 
@@ -43,11 +44,6 @@ use std::{
     net::Ipv4Addr,
     sync::Arc,
 };
-
-/// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies
-/// a command, and a leader whose followers are silent for an election timeout steps down. So a command must
-/// be applied quickly.
-pub(crate) const MAX_TASKS_PER_COMMAND: usize = 1000;
 
 /// Change that the state machine accepts or rejects. A command that is marked with a feature level is only
 /// proposed in clusters that have this level (see [`crate::level`]).
@@ -183,6 +179,8 @@ pub enum Command {
     SwitchServices { stack: String, services: Vec<String>, switch: crate::model::Switch },
     /// Takes releases of a stack back, as the leader has planned it. (Since feature level 8.)
     RollBack { rollback: Box<Rollback> },
+    /// Proposed by the leader: news of the restore point with this name. (Since feature level 9.)
+    AdvancePoint { stack: String, point: String, news: PointNews },
     /// Proposed by orchestrators: the progress of services in their releases. (Since feature level 8.)
     ReportProgress { stack: String, reports: Vec<ProgressReport> },
     /// Proposed by the leader: a service has failed, and its release is not rolled back. The command is

@@ -87,6 +87,8 @@ pub enum Event {
     ReleaseEnded { stack: Arc<str>, number: u64, outcome: crate::model::ReleaseOutcome, reason: String },
     /// A user has accepted a rollback that removed a failed new service. (Since feature level 9.)
     ReleaseAccepted { stack: Arc<str>, number: u64 },
+    /// A release has got a restore point, or that has changed. (Since feature level 9.)
+    PointChanged { stack: Arc<str>, number: u64, point: Arc<crate::model::RestorePoint> },
     /// A service was created.
     ServiceCreated { id: ServiceId, name: ServiceName, spec: Arc<ServiceSpec> },
     /// The spec of a service changed. Its tasks should run `template_version`. If that is another version

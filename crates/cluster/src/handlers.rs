@@ -32,6 +32,7 @@ mod legacy;
 mod networks;
 mod nodes;
 mod notify;
+mod points;
 mod projects;
 mod proxy;
 mod registries;
@@ -45,6 +46,8 @@ mod volumes;
 
 pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
+pub use points::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
+pub(crate) use points::{find_lost_task, find_outsider};
 pub(crate) use releases::rollbacks::derive_rollback;
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;
@@ -71,5 +74,5 @@ impl State {
 /// When the command is rejected as a whole. Batches of internal commands (placements, reports, …) are never
 /// rejected: parts that no longer apply are omitted.
 pub fn derive_events(state: &State, command: &Command) -> EventsResult {
-    command.find_handler().derive_events(state)
+    points::complete_events(state, command, command.find_handler().derive_events(state)?)
 }

@@ -64,6 +64,7 @@ mod proxy;
 mod published_port;
 mod registry;
 mod release;
+mod restore_point;
 mod rollout;
 mod scaling;
 mod schedule;
@@ -183,6 +184,9 @@ pub use registry::{
 };
 pub use release::{
     Acceptance, Baseline, Progress, Release, ReleaseOrigin, ReleaseOutcome, RollbackHints, ServiceChange,
+};
+pub use restore_point::{
+    Gap, HeldService, PointData, PointStep, RESTORE_POINT_LABEL, RestorePoint, RestoredPoint, ReturnObstacle,
 };
 pub use rollout::{FailureAction, Order, RollbackCause, Rollout, RolloutState, UpdateConfig};
 pub(crate) use scaling::count_replicas;

@@ -113,6 +113,18 @@ pub enum Bug {
     CompletionForgotten,
     /// A job runs again when a rollback restores its earlier version.
     RestoredJobRuns,
+    /// A new version starts before the restore point of its release is taken.
+    StartedBeforePoint,
+    /// Workers go on writing during a quiet point.
+    WritersGoOn,
+    /// Clients reach the new version before their admission is recorded.
+    ClientsAdmittedEarly,
+    /// The data returns by itself although clients have been admitted.
+    OpenPointReturns,
+    /// The earlier version starts before its data is back.
+    StartedBeforeReturn,
+    /// The clients of a quiet point are never admitted.
+    ClientsHeldForEver,
     /// A volume that has a backup is never due again.
     BackupMadeOnce,
     /// The errors of a canary are not counted.

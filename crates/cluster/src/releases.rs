@@ -7,6 +7,7 @@
 //! * `builds`: images that were rolled back
 //! * `data_risks`: the check of a finished plan; `limits`: who then stays; `kept`: the words for that
 //! * `protections`: backups and standbys that return
+//! * [`points`]: restore points, and rollbacks that bring their data back
 //! * `left_failures`: rollbacks that leave the failed service as it is
 
 mod builds;
@@ -16,6 +17,7 @@ mod kept;
 mod left_failures;
 mod limits;
 mod plan;
+pub mod points;
 mod protections;
 mod scope;
 mod targets;

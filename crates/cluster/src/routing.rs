@@ -125,6 +125,9 @@ impl Routing {
             Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
             | Event::ServiceSwitched { id, .. } => self.inputs.contains_key(id),
+            Event::PointChanged { stack, .. } => {
+                state.services_of(stack).any(|service| self.inputs.contains_key(&service.id))
+            }
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),
             Event::TaskReported { report } => self.depends_on_task(state.task(report.task)),
             Event::TaskPlaced { id, .. }

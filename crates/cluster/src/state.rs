@@ -51,6 +51,7 @@ pub(crate) mod notify;
 mod one_off;
 mod own_files;
 mod own_nodes;
+mod points;
 mod pre_start;
 mod priorities;
 pub(crate) mod projects;

@@ -146,6 +146,7 @@ fn convert_service(project: &compose::Project, service: &compose::Service) -> Re
             // The build adds it.
             base_image: String::new(),
             is_pinned: service.container.image.contains('@'),
+            skips_point: false,
         },
         canary: deploy.canary,
         local_traffic: service.local_traffic,

@@ -74,6 +74,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 is_built: message.built,
                 base_image: message.base_image,
                 is_pinned: message.pinned,
+                skips_point: false,
             },
             endpoint_mode: parse_keyword("endpoint_mode", &message.endpoint_mode)?,
             local_traffic: message.local_traffic,

@@ -114,7 +114,7 @@ impl View for v1::Service {
                     .ids
                     .extend(jobs.filter(|service| service.spec.run.is_none()).map(|service| service.id.0));
             }
-            Event::ReleaseAccepted { stack, .. } => {
+            Event::ReleaseAccepted { stack, .. } | Event::PointChanged { stack, .. } => {
                 affected.ids.extend(state.services_of(stack).map(|service| service.id.0));
             }
             // Global services depend on the nodes.

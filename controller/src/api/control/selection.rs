@@ -166,6 +166,7 @@ impl Selection {
         match event {
             Event::StackUpdated { stack, .. }
             | Event::StackRemoved { stack }
+            | Event::PointChanged { stack, .. }
             | Event::ReleaseBegan { stack, .. }
             | Event::ReleaseProgressed { stack, .. }
             | Event::ReleaseEnded { stack, .. } => {

@@ -175,6 +175,10 @@ impl Queue {
             Event::ReleaseAccepted { stack, .. } => {
                 state.services_of(stack).for_each(|service| self.add_service(state, service.id));
             }
+            Event::PointChanged { stack, .. } => {
+                state.services_of(stack).for_each(|service| self.add_service(state, service.id));
+                self.add(Part::Stack(stack.clone()));
+            }
             Event::ReleaseEnded { stack, .. } => self.add(Part::Stack(stack.clone())),
             Event::StackRemoved { stack } => self.add_volumes_with_backups(state, stack),
             Event::ProxyRecordStored { .. } | Event::SiteCertificateRemoved { .. } => {

@@ -22,3 +22,8 @@ pub struct NewTask {
     /// Earliest time at which an orchestrator may start a `Ready` task.
     pub hold_until: Option<Timestamp>,
 }
+
+/// Largest number of tasks that the leader puts into one command. A replica answers no peer while it applies
+/// a command, and a leader whose followers are silent for an election timeout steps down. So a command must
+/// be applied quickly.
+pub(crate) const MAX_TASKS_PER_COMMAND: usize = 1000;

@@ -3,7 +3,7 @@
 
 use crate::{
     ids::{TaskId, Timestamp},
-    model::{Author, Progress, StackSpec},
+    model::{Author, DataId, Progress, StackSpec},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +44,43 @@ pub struct Rollback {
     /// these keep their authors. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "Author::is_admin")]
     pub author: Author,
+    /// Number of the release whose restore point the stack gets back. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u64>,
+}
+
+/// Result of the leader's work on a restore point. (Since feature level 9.)
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PointNews {
+    /// The nodes have copied all but the last changes, or have prepared the data of a return.
+    Prepared {
+        /// Data that is above its size limit on any node.
+        too_large: Vec<DataId>,
+    },
+    /// The tasks of the application have ended.
+    Stopped,
+    /// All nodes keep the point.
+    Taken,
+    /// All nodes have replaced the data.
+    Replaced,
+    /// Clients may reach the application from now on.
+    Admitted,
+    /// The step has failed, and all data is as it was before the release.
+    Failed {
+        /// Reason, for users.
+        reason: String,
+    },
+    /// The replacement of the data can be neither finished nor undone.
+    Stranded {
+        /// Reason, for users.
+        reason: String,
+    },
+    /// The nodes know that they may give the point up.
+    Settled,
+    /// The point is too old, or there are enough later ones.
+    Expired,
+    /// The nodes have deleted the point.
+    Deleted,
 }
 
 /// Failure of a service in a release.

@@ -148,7 +148,7 @@ impl<'a> Locations<'a> {
         if self.state.is_volume_returning(&volume.name) {
             return Err(Reason::Volume(format!("volume {name} is coming back from its deletion")));
         }
-        if volume.hold.is_some() {
+        if volume.hold.is_some() || self.state.is_being_replaced(volume) {
             return Err(Reason::Volume(format!("volume {name} is being copied or restored")));
         }
         if volume.data.has_vanished_on(node.id) {

@@ -62,6 +62,7 @@ impl Command {
                 services::stops::switch(stack, names, *switch)
             }
             Command::RollBack { rollback } => releases::rollbacks::roll_back(rollback),
+            Command::AdvancePoint { stack, point, news } => super::points::steps::advance(stack, point, news),
             Command::ReportProgress { stack, reports } => releases::record_progress(stack, reports),
             Command::FailRelease { service, version, message, pauses, lacks_earlier_version } => {
                 releases::fail(*service, *version, message, *pauses, *lacks_earlier_version)

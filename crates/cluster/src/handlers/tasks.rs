@@ -77,7 +77,8 @@ pub(super) fn derive_creation(state: &State, tasks: &[NewTask]) -> Vec<Event> {
             state.find_blocking_task(task.into()).is_some()
                 || started_slots.contains(&(task.service, task.slot))
         };
-        let desired = if is_occupied { DesiredState::Ready } else { task.desired };
+        let must_wait = is_occupied || state.is_held_back(service, task.template_version);
+        let desired = if must_wait { DesiredState::Ready } else { task.desired };
         if desired == DesiredState::Running {
             started_slots.insert((task.service, task.slot));
         }
@@ -347,9 +348,10 @@ fn try_claim_slot(state: &State, task: &Task, started_slots: &mut BTreeSet<(Serv
     if uses_legacy_slot_rule(state) {
         return !state.is_occupied(task.service, task.slot, Some(task.id));
     }
-    let is_ending =
-        state.service(task.service).is_none_or(|service| service.removing || state.is_stopped(service));
-    !is_ending
+    let is_barred = state.service(task.service).is_none_or(|service| {
+        service.removing || state.is_stopped(service) || state.is_held_back(service, task.template_version)
+    });
+    !is_barred
         && state.find_blocking_task(task.into()).is_none()
         && started_slots.insert((task.service, task.slot))
 }

@@ -442,3 +442,9 @@ impl Level {
     /// A service can be stopped and started without a change of its spec.
     pub const STOPS: Level = Level::NINTH;
 }
+
+/// Features of level 9 for restore points.
+impl Level {
+    /// A release that changes an image takes a restore point, and a rollback can bring its data back.
+    pub const RESTORE_POINTS: Level = Level::NINTH;
+}

@@ -245,6 +245,9 @@ impl ServiceSpec {
         if rollback_hints.is_pinned {
             return Level::PINNED_IMAGES.max(template.container.level());
         }
+        if rollback_hints.skips_point {
+            return Level::RESTORE_POINTS.max(template.container.level());
+        }
         if !rollback_hints.base_image.is_empty() {
             return Level::BUILD_BASES.max(template.container.level());
         }

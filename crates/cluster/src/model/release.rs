@@ -69,6 +69,9 @@ pub struct Release {
     /// Earlier version of the stack's project; empty if it had none.
     #[serde(skip_serializing_if = "is_default")]
     pub earlier_project: String,
+    /// Restore point, or the reason why written data has none. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub point: Option<Arc<super::RestorePoint>>,
 }
 
 /// Answer of users to an automatic rollback.
@@ -227,6 +230,9 @@ pub struct RollbackHints {
     /// `apply` stores it. (Since feature level 9.)
     #[serde(skip_serializing_if = "is_default")]
     pub is_pinned: bool,
+    /// True if the release goes without a restore point. Only commands have it. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub skips_point: bool,
 }
 
 impl Release {

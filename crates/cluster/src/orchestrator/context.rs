@@ -125,6 +125,11 @@ impl<'a> Context<'a> {
     /// Returns the template version for the successor of `previous`. During a rollout, only the rollout moves
     /// slots to the new template: restarts must not spread a template that may be faulty.
     pub(super) fn successor_version(&self, previous: &Task) -> u64 {
+        self.state.find_fitting_version(self.service, self.choose_next_version(previous))
+    }
+
+    /// Returns the version that follows `previous`, if no restore point objects.
+    fn choose_next_version(&self, previous: &Task) -> u64 {
         // Another version would give a process that may start only once a second start.
         if self.is_update_held()
             && self.is_moved(previous)

@@ -188,7 +188,9 @@ pub(super) fn run_waiting_tasks(
             changes.reconcile_at(context.service.id, until);
             continue;
         }
-        if first_writes::delay_start(context, task, changes) {
+        if context.state.is_held_back(context.service, task.template_version)
+            || first_writes::delay_start(context, task, changes)
+        {
             continue;
         }
         // Only one task of a slot is let run. A task without a node may never get one, so it leaves the turn

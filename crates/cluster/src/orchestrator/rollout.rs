@@ -262,7 +262,7 @@ pub(super) fn stop_replaced_tasks(
     }
 }
 
-/// Returns whether the old task of a slot has crashed while `new` had no node. The slot would stay empty for
+/// Returns whether the old task of a slot has crashed while `new` could not start. The slot would stay empty for
 /// as long as that lasts.
 fn blocks_restart(context: &Context<'_>, slot: &SlotTasks<'_>, new: &Task) -> bool {
     let service = context.service;
@@ -272,9 +272,10 @@ fn blocks_restart(context: &Context<'_>, slot: &SlotTasks<'_>, new: &Task) -> bo
             && context.successor_version(ended) != new.template_version
             && restart::next_start_time(context, slot, ended).is_some()
     };
-    new.status.state == TaskState::Pending
+    let lacks_node = new.status.state == TaskState::Pending
         && service.has_open_update()
-        && !service.waits.contains(&new.template_version)
+        && !service.waits.contains(&new.template_version);
+    (lacks_node || context.state.awaits_point(service))
         && slot.unreplaced().next().is_some_and(|ended| is_restarted(ended))
 }
 
@@ -285,6 +286,9 @@ pub(super) fn can_take_over(context: &Context<'_>, new: &Task, old: &Task) -> bo
     // Deliberate bug, which only tests activate.
     if planted_bugs::is_active(Bug::StoppedWithoutReplacement) {
         return true;
+    }
+    if context.state.awaits_point(context.service) {
+        return false;
     }
     // The new task gets no node before then.
     if must_stop_together(context, old) {
@@ -441,7 +445,7 @@ fn complete_rollout(
     changes: &mut ReconciliationBuilder,
 ) {
     // A new task that has not run yet, or whose node is not ready, has not shown that the new version works.
-    if progress::has_unobserved_task(context, slots) {
+    if progress::has_unobserved_task(context, slots) || verdict::is_premature(context) {
         return;
     }
     if dependency::updates_by_running(context.state, context.service)

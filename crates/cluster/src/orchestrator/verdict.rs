@@ -47,7 +47,11 @@ pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationB
     let started = tasks.filter(|task| has_started(context, task)).map(|task| task.id).max();
     // Nobody watches a commit, so its new services have to stay up after their health checks, too.
     let trusts_checks = watched.iter().all(|(release, _)| release.commit.is_none());
-    let progress = match judge(context, trusts_checks) {
+    let verdict = match judge(context, trusts_checks) {
+        Verdict::Works if is_premature(context) => Verdict::Pending(None),
+        verdict => verdict,
+    };
+    let progress = match verdict {
         Verdict::Works => Progress::Done,
         Verdict::Failed(message) if is_pending && service.is_paused() => {
             // The decision against a rollback is made.
@@ -76,6 +80,13 @@ pub(super) fn judge_release(context: &Context<'_>, changes: &mut ReconciliationB
         changes.report_progress(&stack.name, report);
     }
     false
+}
+
+/// Returns whether it is too early to say that a service works, because of a restore point. A server may
+/// migrate its data for minutes before it listens.
+pub(super) fn is_premature(context: &Context<'_>) -> bool {
+    let Context { state, service, .. } = *context;
+    state.awaits_point(service) || (state.awaits_admission(service) && !is_one_shot(state, service))
 }
 
 /// Proposes what follows the failure of the service's new tasks. Returns true if that is a rollback.

@@ -4,14 +4,15 @@
 use super::chains::Chains;
 use crate::{
     command::{Command, Envelope, TaskReport},
+    event::Event,
     ids::{ServiceId, Timestamp},
-    model::{DesiredState, Mode, NodeState, StackSpec, Task, TaskState},
+    model::{DesiredState, Mode, NodeState, PointStep, RestorePoint, StackSpec, Task, TaskState},
     orchestrator::{Limits, Reconciliation, Scope, reconcile},
     scheduler::schedule,
     sleep::{create_wake, find_needed},
-    state::{Rejection, State, dependency},
+    state::{Rejection, State, apply, dependency},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Largest number of simulated batches of a rollout. Longer rollouts are simulated with larger batches.
 const MAX_BATCHES: u32 = 64;
@@ -35,6 +36,7 @@ pub(super) fn simulate(
 ) -> Result<Option<State>, Rejection> {
     let mut applied = state.clone();
     execute(&mut applied, state.now(), create(limit_batches(spec)))?;
+    skip_point(&mut applied, &spec.name);
     let run = |chains: &Chains| {
         let mut copy = applied.clone();
         chains.cut(&mut copy);
@@ -44,6 +46,16 @@ pub(super) fn simulate(
     match run(&chains)? {
         Some(after) if chains.join_blocked(&after) => run(&chains),
         after => Ok(after),
+    }
+}
+
+/// Lets a release go on without its restore point, which changes no placement.
+fn skip_point(state: &mut State, stack: &str) {
+    let last = state.stack(stack).and_then(|stack| stack.find_last_point());
+    if let Some((release, point)) = last.filter(|(_, point)| point.is_in_progress()) {
+        let point = Arc::new(RestorePoint { step: PointStep::Skipped, ..point.clone() });
+        let event = Event::PointChanged { stack: stack.into(), number: release.number, point };
+        apply(state, &event);
     }
 }
 

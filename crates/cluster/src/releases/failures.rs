@@ -3,6 +3,7 @@
 use super::{
     data_risks::returns_in_any_case,
     plan::{explain_no_change, limit_restored_routes, plan_rollback},
+    points::returns::plan_automatic_return,
     scope::list_abandoned,
     targets::Scope,
 };
@@ -11,7 +12,7 @@ use crate::{
     command::{Command, Failure, Rollback},
     handlers::{check_command, check_quotas},
     level::Level,
-    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service},
+    model::{Author, FailureAction, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceName},
     state::{State, dependency::is_one_shot},
 };
 use std::collections::BTreeSet;
@@ -43,6 +44,9 @@ impl RollbackObstacle {
 /// Returns the command that follows the failure of a service's new tasks: a rollback, or else the verdict
 /// that its release has failed.
 pub(crate) fn plan_failure(state: &State, service: &Service, message: &str) -> Command {
+    if let Some(rollback) = plan_automatic_return(state, service, message) {
+        return Command::RollBack { rollback: Box::new(rollback) };
+    }
     let (message, lacks_earlier_version) = match plan_automatic_rollback(state, service, message) {
         Ok(Some(rollback)) => return Command::RollBack { rollback },
         Ok(None) => (message.to_owned(), false),
@@ -98,7 +102,8 @@ pub(crate) fn plan_automatic_rollback(
         return Err(RollbackObstacle::ChangedByHand);
     }
     let forces_subject = returns_in_any_case(state, service);
-    let scope = Scope { state, stack, releases: &releases, subject: Some(name), forces_subject };
+    let scope =
+        Scope { state, stack, releases: &releases, subject: Some(name), forces_subject, restores: None };
     let failure = Failure { service: name.to_owned(), message: message.to_owned() };
     let (mut rollback, targets) = plan_rollback(scope, /* chosen */ None, Some(&failure))
         .map_err(|rejection| RollbackObstacle::Refused(rejection.to_string()))?;
@@ -111,23 +116,30 @@ pub(crate) fn plan_automatic_rollback(
     if let Some(reason) = explain_no_change(scope, &rollback) {
         return Err(RollbackObstacle::Refused(reason));
     }
-    // Everybody whose changes are taken back must be allowed to do that by hand. Otherwise, a user could
-    // restore an admin's privileged service by making a release fail.
+    check_automatic_rights(scope, &mut rollback, &service.name)?;
+    Ok(Some(Box::new(rollback)))
+}
+
+/// Checks that everybody whose changes are taken back may do that by hand. Otherwise, a user could restore an
+/// admin's privileged service by making a release fail. `name` is the service that has failed.
+pub(super) fn check_automatic_rights(
+    scope: Scope<'_>,
+    rollback: &mut Rollback,
+    name: &ServiceName,
+) -> Result<(), RollbackObstacle> {
+    let state = scope.state;
     let all_rights = list_rights(scope);
     if !all_rights.iter().all(Rights::is_admin) {
-        limit_restored_routes(state, &mut rollback);
+        limit_restored_routes(state, rollback);
     }
-    let rollback = Box::new(rollback);
-    let command = Command::RollBack { rollback: rollback.clone() };
+    let command = Command::RollBack { rollback: Box::new(rollback.clone()) };
     let checked = all_rights.iter().try_for_each(|rights| check_command(state, rights, &command));
     checked.map_err(|refusal| {
-        let name = &service.name;
         RollbackObstacle::Refused(format!(
             "{refusal}; or an admin can take the update back: wharf rollout undo {name}"
         ))
     })?;
-    check_quotas(state, &command).map_err(|refusal| RollbackObstacle::Refused(refusal.0))?;
-    Ok(Some(rollback))
+    check_quotas(state, &command).map_err(|refusal| RollbackObstacle::Refused(refusal.0))
 }
 
 /// Returns whether the settings of a service ask for a rollback. The default does not apply to a mere

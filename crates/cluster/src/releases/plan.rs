@@ -8,7 +8,7 @@
 //! * Published ports keep their limits, so that none is opened.
 
 use super::{
-    data_risks::{find_unstarted_image, list_risks},
+    data_risks::{RiskKind, find_unstarted_image, list_risks},
     kept::{Kept, list_kept_by_plan},
     limits::{avoid_absences, avoid_risks},
     protections::restore_protections,
@@ -54,7 +54,10 @@ pub(super) fn plan_rollback(
         }
         let mut rollback = create_rollback(scope, targets.clone(), failure.cloned())?;
         let events = derive_rollback(state, &rollback)?;
-        let risks = list_risks(state, &rollback, &events);
+        let mut risks = list_risks(state, &rollback, &events);
+        risks.retain(|risk| {
+            matches!(risk.kind, RiskKind::SecondWriter(_)) || !scope.gets_data_back(&risk.service.service)
+        });
         if !avoid_risks(scope, &targets, &risks, /* is_automatic */ failure.is_some(), &mut limits) {
             add_protections(scope, &mut rollback);
             return Ok((rollback, targets));
@@ -90,6 +93,7 @@ fn create_rollback(
         undoes: scope.releases.clone(),
         named: scope.subject.filter(|_| failure.is_none()).map(str::to_owned),
         failure,
+        restores: scope.restores,
         ..Rollback::default()
     };
     // The finished release of a named service counts as undone if it has changed no other service.
@@ -102,6 +106,7 @@ fn create_rollback(
         let service = scope.find_service(&name);
         if let Some(service) = service
             && !(scope.forces_subject && scope.subject == Some(&*name))
+            && !scope.gets_data_back(&name)
         {
             rollback.unstarted.extend(find_unstarted_image(state, stack, service, target.spec.as_ref()));
         }

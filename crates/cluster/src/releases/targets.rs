@@ -55,11 +55,19 @@ pub(super) struct Scope<'a> {
     pub(super) subject: Option<&'a str>,
     /// True if the subject returns even if that is a risk for its data.
     pub(super) forces_subject: bool,
+    /// Number of the release whose restore point the stack gets back.
+    pub(super) restores: Option<u64>,
 }
 
 impl<'a> Scope<'a> {
     pub(super) fn find_service(self, name: &str) -> Option<&'a Service> {
         self.state.service_named(&ServiceName::new(&self.stack.name, name)).map(|service| &**service)
+    }
+
+    /// Returns whether a service belongs to the application whose data returns.
+    pub(super) fn gets_data_back(self, name: &str) -> bool {
+        let point = self.restores.and_then(|number| self.stack.release(number)?.point.as_deref());
+        point.is_some_and(|point| point.list_members().any(|member| member == name))
     }
 
     /// Returns the targets of all services that the releases have changed.

@@ -136,7 +136,8 @@ pub fn plan_stack_undo(state: &State, name: &str, to: Option<u64>) -> Result<(u6
     for number in candidates {
         let later = stack.releases.iter().map(|release| release.number);
         let releases: BTreeSet<u64> = later.filter(|later| *later > number).collect();
-        let scope = Scope { state, stack, releases: &releases, subject: None, forces_subject: false };
+        let scope =
+            Scope { state, stack, releases: &releases, subject: None, forces_subject: false, restores: None };
         let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
         let Some(reason) = explain_no_change(scope, &rollback) else { return Ok((number, rollback)) };
         // An even older release would take back more than the user expects.
@@ -163,7 +164,14 @@ pub fn plan_service_undo(state: &State, name: &ServiceName, to: Option<u64>) -> 
     if stack.releases.first().is_some_and(|oldest| releases.contains(&oldest.number)) {
         releases.clear();
     }
-    let scope = Scope { state, stack, releases: &releases, subject: Some(short_name), forces_subject: true };
+    let scope = Scope {
+        state,
+        stack,
+        releases: &releases,
+        subject: Some(short_name),
+        forces_subject: true,
+        restores: None,
+    };
     let targets = scope.find_targets(&Limits::new());
     let returned = targets.get(short_name).and_then(|target| target.spec.as_ref());
     let chosen = if to.is_some() || returned.is_none_or(|spec| spec.template == service.spec.template) {

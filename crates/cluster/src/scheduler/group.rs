@@ -112,11 +112,11 @@ impl<'a> Group<'a> {
         }
         if let Some(hold) = port_node::find_hold(self, view) {
             let held: Vec<&Task> = self.tasks().collect();
-            let reason: Arc<str> = match hold {
+            let unplaced = match hold {
                 Hold::PreviousTasks => self.free_capacity(view, &held, decisions),
-                Hold::Node(reason) => reason.into(),
+                Hold::Node(reason) => self.describe_unplaced(&held, &reason),
             };
-            decisions.unplaced.push(self.describe_unplaced(&held, &reason));
+            decisions.unplaced.push(unplaced);
             return GroupResult::Unplaced;
         }
         // If the service wakes from zero tasks, it may use the capacity that was reserved for that.
@@ -131,9 +131,9 @@ impl<'a> Group<'a> {
             sleepers::reserve_capacity(view, borrowed_capacity);
             return GroupResult::Placed;
         }
-        let reason = self.free_capacity(view, &unplaced_tasks, decisions);
+        let unplaced = self.free_capacity(view, &unplaced_tasks, decisions);
         sleepers::reserve_capacity(view, [own_capacity, borrowed_capacity].concat());
-        decisions.unplaced.push(self.describe_unplaced(&unplaced_tasks, &reason));
+        decisions.unplaced.push(unplaced);
         GroupResult::Unplaced
     }
 
@@ -382,7 +382,9 @@ impl<'a> Group<'a> {
         view: &mut ClusterView<'_>,
         unplaced_tasks: &[&Task],
         decisions: &mut Decisions,
-    ) -> Arc<str> {
+    ) -> UnplacedGroup {
+        let awaits_point = self.state.awaits_point(self.service);
+        let describe = |reason: &str| self.describe_unplaced(unplaced_tasks, reason);
         let mut blocked: Vec<&Task> = Vec::new();
         let mut stoppable = None;
         for task in unplaced_tasks {
@@ -391,22 +393,26 @@ impl<'a> Group<'a> {
                 .find(|previous| self.try_reserve_for_successor(view, previous, task));
             match previous {
                 Some(previous) => {
-                    if previous.is_wanted() && self.take_budget(previous, &mut stoppable) {
+                    if previous.is_wanted() && !awaits_point && self.take_budget(previous, &mut stoppable) {
                         decisions.stopped.push(previous.id);
                     }
                 }
                 None => blocked.push(task),
             }
         }
+        if blocked.is_empty() && awaits_point {
+            return UnplacedGroup { is_wait: true, ..describe("waiting for the restore point") };
+        }
         if blocked.is_empty() {
-            return "waits until the previous task has ended and released its resources".into();
+            return describe("waits until the previous task has ended and released its resources");
         }
         preemption::preempt_for_group(self, view, &mut blocked, decisions);
         if blocked.is_empty() {
-            return "waits until other tasks have stopped to make room for it".into();
+            return describe("waits until other tasks have stopped to make room for it");
         }
         let reason = self.find_reason(view, &blocked);
-        preemption::add_to_reason(self, &blocked, sleepers::add_to_reason(self, view, blocked[0], reason))
+        let reason = sleepers::add_to_reason(self, view, blocked[0], reason);
+        describe(&preemption::add_to_reason(self, &blocked, reason))
     }
 
     /// Returns whether the service's budget lets `previous` stop now. `stoppable` is the rest of the budget.

@@ -46,6 +46,9 @@ pub fn find_unmet_for_version(state: &State, service: &Service, version: u64) ->
     if service.skips_run() && !service.spec.mode.is_global() {
         return None;
     }
+    if state.prepares_ahead(service, version) {
+        return None;
+    }
     // The rollback is about to replace the tasks of an untried version. They must not start meanwhile,
     // because the migration that they depend on may have failed.
     if !service.spec.depends_on.is_empty()
@@ -104,7 +107,7 @@ fn find_wait_for(
         return None;
     }
     // As in an update, dependencies go first in a rollback.
-    if service.is_rolling_back() && other.is_rolling_back() {
+    if service.is_rolling_back() && other.is_rolling_back() && !state.awaits_admission(other) {
         return Some(format!("waiting for {short_name} to be rolled back"));
     }
     let versions = select_versions(state, service, version, other);
@@ -238,7 +241,8 @@ fn find_unmet_condition(
         Condition::Healthy => (is_healthy(service, &tasks), "to be healthy"),
         Condition::Completed => (has_completed(service, &tasks), "to complete"),
     };
-    if is_met && versions == Versions::Any {
+    // While clients are held back, the update cannot end, and each wait makes the outage longer.
+    if is_met && (versions == Versions::Any || state.awaits_admission(service)) {
         return None;
     }
     if service.stop.is_some() && (!is_met || service.has_open_update()) {

@@ -137,6 +137,7 @@ impl Event {
             | Event::ReleaseProgressed { .. }
             | Event::ReleaseEnded { .. }
             | Event::ReleaseAccepted { .. } => &crate::state::releases::Releases,
+            Event::PointChanged { .. } => &crate::state::points::Points,
             Event::ServiceSwitched { .. } => &crate::state::stops::Stops,
             Event::ServiceScaled { .. } | Event::ScalingExplained { .. } => {
                 &crate::state::services::scaling::Scaling

@@ -50,6 +50,7 @@ impl State {
         // says about their standbys cannot be trusted.
         crate::state::volumes::standby_events::forget_units(self);
         super::registries::forget_in_sync_standbys(self);
+        super::points::distrust_points(self);
         // Users may have logged out of the console since this state was written.
         self.console_sessions.clear();
         let (controller, action, message) = match (survivor, controller) {

@@ -11,8 +11,8 @@ use crate::{
     ids::Timestamp,
     level::Level,
     model::{
-        Acceptance, Progress, Release, ReleaseOrigin, ReleaseOutcome, Service, ServiceChange, ServiceName,
-        ServiceSpec, Stack, Task,
+        Acceptance, Progress, Release, ReleaseOrigin, ReleaseOutcome, RestorePoint, Service, ServiceChange,
+        ServiceName, ServiceSpec, Stack, Task,
     },
 };
 use std::sync::Arc;
@@ -68,8 +68,21 @@ impl State {
     pub(crate) fn may_have_run(&self, service: &Service, image: &str, since: Timestamp) -> bool {
         let has_image =
             |task: &Task| self.template_of(task).is_some_and(|found| found.container.image == image);
+        // A task that waits for a point is only prepared, also if it has been stopped since.
+        let stack = self.stack(&service.name.stack);
+        let is_waiting = |task: &Task| {
+            self.awaits_point(service)
+                && self.is_held_back(service, task.template_version)
+                && stack
+                    .and_then(|stack| stack.release(stack.find_last_point()?.1.first))
+                    .is_some_and(|first| task.created >= first.created)
+        };
         self.tasks_of(service.id).any(|task| {
-            task.created >= since && task.node.is_some() && !task.status.never_started && has_image(task)
+            task.created >= since
+                && task.node.is_some()
+                && !task.status.never_started
+                && has_image(task)
+                && !is_waiting(task)
         })
     }
 
@@ -90,7 +103,12 @@ pub(super) fn record_author(state: &mut State, events: &[Event], user: &str) {
     }
 }
 
-fn edit_release(state: &mut State, stack: &Arc<str>, number: u64, edit: impl FnOnce(&mut Release)) {
+pub(super) fn edit_release(
+    state: &mut State,
+    stack: &Arc<str>,
+    number: u64,
+    edit: impl FnOnce(&mut Release),
+) {
     change(&mut state.stacks, stack, |stack| {
         if let Some(release) = stack.releases.iter_mut().find(|release| release.number == number) {
             edit(Arc::make_mut(release));
@@ -117,6 +135,7 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
         || (releases.len() > KEPT_RELEASES
             && !releases.iter().take(2).any(|oldest| is_open(oldest))
             && releases.iter().skip(1).any(|later| later.outcome == ReleaseOutcome::Good)
+            && !is_needed_by_point(&releases)
             && !releases.first().is_some_and(|oldest| has_needed_baseline(state, stack, oldest)))
     {
         releases.remove(0);
@@ -124,6 +143,13 @@ fn begin(state: &mut State, name: &Arc<str>, release: &Release) {
     if let Some(stack) = get_mut(&mut state.stacks, name) {
         stack.releases = releases;
     }
+}
+
+/// Returns whether a restore point needs the oldest release, to return to it or to be deleted.
+fn is_needed_by_point(releases: &[Arc<Release>]) -> bool {
+    let Some(second) = releases.get(1) else { return false };
+    let mut points = releases.iter().filter_map(|release| release.point.as_deref());
+    points.any(|point| !point.data.is_empty() && point.first <= second.number)
 }
 
 /// Returns whether `release` has the baseline of a service whose last change is not known to work.
@@ -178,11 +204,13 @@ fn record_progress(state: &mut State, stack: &Arc<str>, reports: &[ProgressRepor
 }
 
 /// Gives a release the outcome that follows from the progress of its services.
-fn settle(release: &mut Release, now: Timestamp) {
+pub(super) fn settle(release: &mut Release, now: Timestamp) {
     let changes = || release.services.values();
-    let outcome = if changes().any(|change| change.progress == Progress::Failed) {
+    let point = release.point.as_deref();
+    let has_failed_point = point.is_some_and(|point| !point.failure.is_empty());
+    let outcome = if has_failed_point || changes().any(|change| change.progress == Progress::Failed) {
         ReleaseOutcome::Failed
-    } else if changes().any(ServiceChange::is_pending) {
+    } else if changes().any(ServiceChange::is_pending) || point.is_some_and(RestorePoint::is_in_progress) {
         ReleaseOutcome::Open
     } else if changes().any(|change| change.is_superseded) {
         ReleaseOutcome::Superseded

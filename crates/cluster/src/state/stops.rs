@@ -19,7 +19,7 @@ impl State {
     /// Returns whether a service must have no tasks for now, whatever its spec says.
     #[must_use]
     pub fn is_stopped(&self, service: &Service) -> bool {
-        service.stop.is_some()
+        service.stop.is_some() || self.is_stopped_for_point(service)
     }
 
     /// Returns the services of a stack that a person has stopped.

@@ -96,6 +96,10 @@ fn visit_records(item: &mut SnapshotItem, visit: Visit<'_>) {
             visit_all([&mut stack.created, &mut stack.updated], visit);
             for release in stack.releases.iter_mut().map(Arc::make_mut) {
                 visit_all([&mut release.created, &mut release.since], visit);
+                if let Some(point) = release.point.as_mut().map(Arc::make_mut) {
+                    let restored = point.restores.iter_mut().map(|restored| &mut restored.taken);
+                    visit_all(restored.chain(&mut point.taken).chain([&mut point.since]), visit);
+                }
             }
         }
         SnapshotItem::Service(service) => visit_service(Arc::make_mut(service), visit),

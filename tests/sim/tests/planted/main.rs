@@ -294,6 +294,14 @@ test_bugs! {
     a_registry_that_overwrites_a_newer_standby_is_found: RegistryLineageKept => DataLost,
         |seed| run_registry_scenario(seed).err();
 
+    // Restore points
+    a_start_before_the_point_is_found: StartedBeforePoint => WrongVersion, |seed| run_source_scenario(seed).err();
+    a_worker_that_writes_during_a_quiet_point_is_found: WritersGoOn => DataLost, |seed| run_source_scenario(seed).err();
+    clients_that_are_admitted_too_early_are_found: ClientsAdmittedEarly => DataLost, |seed| run_source_scenario(seed).err();
+    a_return_after_the_admission_is_found: OpenPointReturns => DataLost, |seed| run_source_scenario(seed).err();
+    a_start_before_the_data_is_back_is_found: StartedBeforeReturn => WrongVersion, |seed| run_source_scenario(seed).err();
+    a_stack_that_stays_held_is_found: ClientsHeldForEver => NotConverged, |seed| run_source_scenario(seed).err();
+
     // Standbys and copies
     a_standby_that_confirms_during_its_takeover_is_found: StandbyKeepsConfirming => TwoWriters,
         |seed| run_standby_scenario(seed).err();

@@ -155,6 +155,7 @@ impl DispatcherState {
             | Event::DeploymentChanged { .. }
             | Event::StackUpdated { .. }
             | Event::StackRemoved { .. }
+            | Event::PointChanged { .. }
             | Event::ReleaseBegan { .. }
             | Event::ReleaseProgressed { .. }
             | Event::ReleaseEnded { .. }

@@ -15,6 +15,7 @@ use crate::{
         Acceptance, AuditEntry, INGRESS_NETWORK, Release, ReleaseOrigin, ReleaseOutcome, RollbackCause,
         Rollout, Service, ServiceName, Stack, StackSpec,
     },
+    planted_bugs::{self, Bug},
     state::{
         Rejection, State,
         services::{canaries::list_other_versions, failed_task::find_failed_task},
@@ -32,7 +33,8 @@ pub(crate) fn roll_back(rollback: &Rollback) -> Handler<'_> {
         Some(name) => AuditEntry::for_service(state, "service.undo", &ServiceName::new(stack, name)),
         None => AuditEntry::new("stack.undo", stack).in_stack(stack),
     };
-    let rules = Rules::for_users(Level::RELEASES, check, audit).with_secrets(redact_rollback);
+    let level = if rollback.restores.is_some() { Level::RESTORE_POINTS } else { Level::RELEASES };
+    let rules = Rules::for_users(level, check, audit).with_secrets(redact_rollback);
     rules.with_effects(move |state| match derive_rollback(state, rollback) {
         Err(_) if rollback.failure.is_some() => Ok(Vec::new()),
         result => result,
@@ -49,6 +51,10 @@ pub(crate) fn redact_rollback(command: &mut Command) {
 /// Checks what a rollback restores, as if the user had written it. An admin may have done so.
 fn check_rights(user: User, rollback: &Rollback) -> Result<(), Refusal> {
     user.rights.check(Action::Deploy, &rollback.spec.name)?;
+    // A return replaces data of services that do not change.
+    if rollback.restores.is_some() && rollback.failure.is_none() {
+        user.check_stack(&rollback.spec)?;
+    }
     // If the rollback is rejected, there is nothing to check, and the state machine gives the reason.
     for event in &derive_rollback(user.state, rollback).unwrap_or_default() {
         match event {
@@ -155,7 +161,20 @@ fn check_plan<'a>(state: &'a State, rollback: &Rollback) -> Result<&'a Stack, Re
         let service = state.service_named(&ServiceName::new(name, service));
         service.is_some_and(|service| state.may_have_run(service, image, *since))
     };
-    if stack.version != rollback.version || rollback.unstarted.iter().any(has_started) {
+    // The cluster only returns as long as no client has been admitted.
+    let is_usable = |number: u64| {
+        stack.release(number).and_then(|release| release.point.as_deref()).is_some_and(|point| {
+            let is_lossless = point.is_closed() && point.obstacle.is_none();
+            point.is_kept()
+                && (rollback.failure.is_none()
+                    || is_lossless
+                    || planted_bugs::is_active(Bug::OpenPointReturns))
+        })
+    };
+    if !rollback.restores.is_none_or(is_usable)
+        || stack.version != rollback.version
+        || rollback.unstarted.iter().any(has_started)
+    {
         return Err(Rejection::Conflict(format!(
             "stack {name} has changed since the plan was made: plan again"
         )));

@@ -302,7 +302,7 @@ fn begin_trial(draft: &mut Draft<'_>, name: &str, stack: &SourceStack, command: 
     // The events are derived from a state that already has the trial, so that they delete no secret or config
     // that the fallback needs.
     let mut after = state.with_source(draft.source.clone());
-    let events = derive_events(&after, command)?;
+    let events = command.find_handler().derive_events(&after)?;
     for event in &events {
         apply(&mut after, event);
     }

@@ -390,6 +390,12 @@ pub(super) fn check_not_busy(state: &State, volume: &Volume) -> Result<(), Rejec
 /// Rejects a volume that is being moved, handed over to its standby, or held (closed to tasks while its data
 /// is copied or restored).
 pub(super) fn check_not_being_copied(state: &State, volume: &Volume) -> Result<(), Rejection> {
+    if state.is_being_replaced(volume) {
+        return Err(Rejection::Precondition(format!(
+            "volume {} is getting the data of a restore point back; try again later",
+            volume.name
+        )));
+    }
     if volume.standby.as_ref().is_some_and(|standby| standby.order.phase == StandbyPhase::Handover) {
         return Err(Rejection::Precondition(format!(
             "volume {} is being handed over to its standby; try again later",

@@ -366,5 +366,7 @@ fn is_failure(context: &Context<'_>, task: &Task) -> bool {
     // A migration has failed however long it has run.
     has_failed
         && !has_caused_end(context, task)
-        && (task.status.running.is_none_or(is_early) || updates_by_running(context.state, context.service))
+        && (task.status.running.is_none_or(is_early)
+            || updates_by_running(context.state, context.service)
+            || context.state.awaits_admission(context.service))
 }

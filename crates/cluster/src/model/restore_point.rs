@@ -1,0 +1,279 @@
+//! Restore points: the data of a stack at one moment, before a release has changed an image
+//! (docs/adr/0059-a-release-takes-a-restore-point.md). (Since feature level 9.)
+//!
+//! ```text
+//!  update:        Preparing ---------------> Taking -----------------------------> Open --> Expired
+//!  quiet update:  Preparing --> Stopping --> Taking ----------------> Starting --> Open
+//!  return:        Preparing --> Stopping --> Taking --> Replacing --> Starting --> Open
+//!                     \____________\___________\___________\--> Failed --> Cancelled
+//! ```
+//!
+//! During a *quiet* point, no client can have a write confirmed until the point is open. A *return* gives the
+//! stack the data of an earlier point. Its own point has the data that it sets aside.
+
+use super::{DataId, Release, ServiceName, Stack, StackSpec, is_default};
+use crate::ids::{NodeId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+/// Label of a service. `true` asks for points also if the image is built, and for all its data whatever the
+/// size. With `false`, its new images cause no point.
+pub const RESTORE_POINT_LABEL: &str = "wharf.restore-point";
+
+/// Restore point of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestorePoint {
+    /// Name on the nodes. No other point ever has it.
+    pub name: String,
+    /// Number of the first release that the data has not seen. That is an earlier one than its own if that
+    /// was still waiting for its point.
+    pub first: u64,
+    /// Present step.
+    pub step: PointStep,
+    /// Time of the last change of `step`.
+    pub since: Timestamp,
+    /// Time of the data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taken: Option<Timestamp>,
+    /// Data that it has. Empty once the nodes have deleted it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: Vec<PointData>,
+    /// Written data that it lacks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gaps: Vec<(DataId, Gap)>,
+    /// Services whose new versions wait for it, by their names within the stack.
+    #[serde(skip_serializing_if = "is_default")]
+    pub services: BTreeMap<String, HeldService>,
+    /// Other services that could write. A quiet point stops them until it is open.
+    #[serde(skip_serializing_if = "is_default")]
+    pub writers: BTreeSet<String>,
+    /// Unchanged services that `services` depend on. Only a return stops them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dependencies: BTreeSet<String>,
+    /// Services whose tasks have listened on a port before the stop. Clients wait until they do so again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub listeners: BTreeSet<String>,
+    /// True if the application stops, and its clients are held back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_quiet: bool,
+    /// Reason why the data does not return by itself, even before the point is open.
+    #[serde(skip_serializing_if = "is_default")]
+    pub obstacle: Option<ReturnObstacle>,
+    /// True if an earlier update that is not known to work has had the data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub follows_failure: bool,
+    /// Set if the release is a return.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restores: Option<RestoredPoint>,
+    /// Reason why it has failed, for users.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failure: String,
+    /// True if the nodes know that they may delete it when their disks fill.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_settled: bool,
+}
+
+/// Step of a restore point.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PointStep {
+    /// The present version serves. Nodes pull the new images, and copy the data in rounds.
+    #[default]
+    Preparing,
+    /// The tasks of the application end.
+    Stopping,
+    /// Nodes copy the last changes.
+    Taking,
+    /// Nodes replace the data by that of the earlier point.
+    Replacing,
+    /// The release's versions start, while clients are still held back.
+    Starting,
+    /// The point exists, and clients may write.
+    Open,
+    /// It could not be taken. The present version serves, and the release is taken back.
+    Failed,
+    /// It was never taken, and a later release has ended the wait for it.
+    Cancelled,
+    /// The release goes without a point, for the reasons in `gaps`.
+    Skipped,
+    /// It is too old, or there are enough later ones.
+    Expired,
+}
+
+/// Data of one node in a point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PointData {
+    /// Volume or absolute path.
+    pub data: DataId,
+    /// Node that has the data, and keeps the point.
+    pub node: NodeId,
+    /// Size in bytes above which the data is left out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub size_limit: Option<u64>,
+}
+
+/// Service whose new version waits for a point.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldService {
+    /// Template version that fits the present data; `None` for a new service.
+    pub earlier: Option<u64>,
+    /// Template versions that wait.
+    pub versions: BTreeSet<u64>,
+}
+
+/// Point whose data a return brings back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredPoint {
+    /// Number of its release.
+    pub release: u64,
+    /// Name on the nodes.
+    pub name: String,
+    /// Time of its data.
+    pub taken: Timestamp,
+    /// True if the cluster returns after a failure. Clients have then been held back since that point.
+    pub is_automatic: bool,
+}
+
+/// Reason why a point lacks some written data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Gap {
+    /// The user goes without a point.
+    Declined,
+    /// A plugin, a CSI driver or another file system has the data.
+    ForeignStorage,
+    /// The agent of this node is too old.
+    OldAgent(NodeId),
+    /// This node is down, and has its own copy for a global service.
+    NodeDown(NodeId),
+    /// The data is missing, or its node has left the cluster.
+    Missing,
+    /// It is a directory of the host with more than this number of bytes.
+    TooLarge(u64),
+}
+
+/// Reason why data does not return by itself. Services are named within their stack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReturnObstacle {
+    /// The update leaves the application running.
+    NoOutage,
+    /// The settings of the services ask for no rollback, or for that of Swarm.
+    NotWanted,
+    /// An earlier update that is not known to work has had the data.
+    EarlierFailure,
+    /// The point lacks this data.
+    Uncovered(DataId),
+    /// Programs of the host can write to this data.
+    HostPath(DataId),
+    /// Another stack or a single container mounts the data, or shares a network with the application.
+    Outsider(ServiceName),
+    /// This service goes on running, and clients can reach it.
+    Reachable(String),
+    /// This service has a task on a node that does not answer.
+    LostTask(String),
+    /// This data is being moved or restored, or is on another node now.
+    Moved(DataId),
+    /// Clients were admitted before the failure.
+    ClientsAdmitted,
+    /// The cluster's state is from a backup, and may lack later steps.
+    Recovered,
+}
+
+impl fmt::Display for ReturnObstacle {
+    /// Writes words that follow "because". They name no service of another stack.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReturnObstacle::NoOutage => f.write_str("the application goes on serving during the update"),
+            ReturnObstacle::NotWanted => f.write_str("the services ask for no automatic rollback"),
+            ReturnObstacle::EarlierFailure => f.write_str("an earlier update is not known to work"),
+            ReturnObstacle::Uncovered(data) => write!(f, "{data} has no restore point"),
+            ReturnObstacle::HostPath(data) => write!(f, "programs of the host can write to {data}"),
+            ReturnObstacle::Outsider(_) => {
+                f.write_str("another stack or a single container shares a volume or a network with it")
+            }
+            ReturnObstacle::Reachable(name) => write!(f, "clients can reach {name}, which goes on running"),
+            ReturnObstacle::LostTask(name) => write!(f, "{name} has a task on a node that does not answer"),
+            ReturnObstacle::Moved(data) => write!(f, "{data} has been moved or restored"),
+            ReturnObstacle::ClientsAdmitted => f.write_str("clients may have written since the update"),
+            ReturnObstacle::Recovered => f.write_str("the cluster was recovered during the update"),
+        }
+    }
+}
+
+impl RestorePoint {
+    /// Returns whether the release still takes the steps of this point.
+    #[must_use]
+    pub fn is_in_progress(&self) -> bool {
+        use PointStep::{Preparing, Replacing, Starting, Stopping, Taking};
+        matches!(self.step, Preparing | Stopping | Taking | Replacing | Starting)
+    }
+
+    /// Returns whether the new versions of `services` must not start.
+    #[must_use]
+    pub fn holds_versions(&self) -> bool {
+        self.step == PointStep::Failed || (self.is_in_progress() && self.step != PointStep::Starting)
+    }
+
+    /// Returns whether the application is stopped, or starts without its clients.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.is_quiet && self.is_in_progress() && (self.step != PointStep::Preparing || self.is_automatic())
+    }
+
+    /// Returns whether it belongs to a return that the cluster has begun by itself.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        self.restores.as_ref().is_some_and(|restored| restored.is_automatic)
+    }
+
+    /// Returns whether the stack can get its data back.
+    #[must_use]
+    pub fn is_kept(&self) -> bool {
+        matches!(self.step, PointStep::Starting | PointStep::Open)
+    }
+
+    /// Returns the names of all services of the application.
+    pub fn list_members(&self) -> impl Iterator<Item = &String> {
+        self.services.keys().chain(&self.writers).chain(&self.dependencies)
+    }
+
+    /// Returns whether a quiet point stops a service at any step.
+    #[must_use]
+    pub fn interrupts(&self, name: &str) -> bool {
+        self.services.contains_key(name)
+            || self.writers.contains(name)
+            || (self.restores.is_some() && self.dependencies.contains(name))
+    }
+
+    /// Returns whether it has this data.
+    #[must_use]
+    pub fn covers(&self, data: &DataId) -> bool {
+        self.data.iter().any(|entry| entry.data == *data)
+    }
+}
+
+impl Stack {
+    /// Returns the point of the last release. Only that can be in progress.
+    #[must_use]
+    pub fn find_last_point(&self) -> Option<(&Release, &RestorePoint)> {
+        let release: &Release = self.releases.last()?;
+        Some((release, release.point.as_deref()?))
+    }
+
+    /// Returns the points of all releases, newest first.
+    pub fn list_points(&self) -> impl Iterator<Item = (&Release, &RestorePoint)> {
+        self.releases.iter().rev().filter_map(|release| Some((&**release, release.point.as_deref()?)))
+    }
+}
+
+impl StackSpec {
+    /// Lets the release that this spec makes go without a restore point.
+    pub fn skip_point(&mut self) {
+        for service in self.services.values_mut() {
+            service.rollback_hints.skips_point = true;
+        }
+    }
+}

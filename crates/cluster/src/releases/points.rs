@@ -1,0 +1,43 @@
+//! The leader's decisions about restore points. The state machine plans each point (`handlers/points.rs`).
+//!
+//! * `work`: the next thing to do for a point in progress
+//! * `returns`: whether data returns by itself, and the plan of a return that a user asks for
+//! * `expiry`: the points that nodes may give up, or have to delete
+
+mod expiry;
+pub(super) mod returns;
+mod work;
+
+pub use crate::handlers::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
+pub use expiry::{Chore, ChoreKind, KEPT_POINTS, POINT_LIFETIME, find_next_expiry, list_chores};
+pub use returns::{ReturnOffer, ReturnPlan, find_return_offer, plan_return};
+pub use work::{Work, find_work};
+
+use crate::{
+    command::{Command, PointNews},
+    event::Event,
+    handlers::derive_events,
+    model::RestorePoint,
+    state::State,
+};
+use std::sync::Arc;
+
+/// Returns the point of the release that `command` would make.
+#[must_use]
+pub fn preview_point(state: &State, command: &Command) -> Option<Arc<RestorePoint>> {
+    let mut release = None;
+    derive_events(state, command).ok()?.into_iter().find_map(|event| match event {
+        Event::ReleaseBegan { stack, release: began } => {
+            release = Some((stack, began.number));
+            None
+        }
+        Event::PointChanged { stack, number, point } => (release == Some((stack, number))).then_some(point),
+        _ => None,
+    })
+}
+
+/// Returns the command that records news of a point of `stack`.
+#[must_use]
+pub fn report(stack: &str, point: &RestorePoint, news: PointNews) -> Command {
+    Command::AdvancePoint { stack: stack.to_owned(), point: point.name.clone(), news }
+}

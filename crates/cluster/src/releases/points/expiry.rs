@@ -1,0 +1,122 @@
+//! Decides which points expire, by their number and by their stored times.
+
+use crate::{
+    ids::Timestamp,
+    model::{PointStep, Release, ReleaseOutcome, RestorePoint, Stack},
+    state::State,
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// Time for which a point stays.
+pub const POINT_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Number of points that a stack keeps of its updates, and of the returns of its users.
+pub const KEPT_POINTS: usize = 3;
+
+/// Work on a point that is not in progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chore {
+    /// Name of the stack.
+    pub stack: String,
+    /// Point, with its nodes.
+    pub point: Arc<RestorePoint>,
+    /// What is to be done.
+    pub kind: ChoreKind,
+}
+
+/// Kind of a [`Chore`]. Each ends with the news of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChoreKind {
+    /// Tell the nodes that they may give the point up when their disks fill.
+    Settle,
+    /// Only report it. No return can use the point afterwards.
+    Expire,
+    /// Have the nodes delete the point.
+    Delete,
+}
+
+/// Points that are counted together. Failed attempts must not push out what a user may want back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group {
+    Update,
+    Return,
+    FailedUpdate,
+    FailedData,
+}
+
+impl Group {
+    fn of(release: &Release, point: &RestorePoint) -> Self {
+        match release.outcome {
+            _ if point.is_automatic() => Group::FailedData,
+            _ if point.restores.is_some() => Group::Return,
+            ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,
+            _ => Group::FailedUpdate,
+        }
+    }
+
+    fn find_limit(self) -> usize {
+        if matches!(self, Group::Update | Group::Return) { KEPT_POINTS } else { 1 }
+    }
+}
+
+/// Returns the open points of a stack, each with the time from which it is expired.
+fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
+    let kept = Vec::from_iter(stack.list_points().filter(|(_, point)| point.is_kept()));
+    // The data before the first of the last failed attempts is the last that is known to be good.
+    let failed = kept.iter().take_while(|(release, point)| Group::of(release, point) == Group::FailedUpdate);
+    let last_good = failed.last().map(|(release, _)| release.number);
+    let is_unresolved = kept.first().is_some_and(|(release, _)| release.is_watched());
+    let running = stack.find_last_point().filter(|(_, point)| point.is_in_progress());
+    let in_use = running.and_then(|(_, point)| point.restores.as_ref()).map(|restored| restored.release);
+    let mut counts: BTreeMap<Group, usize> = BTreeMap::new();
+    let mut expiries = Vec::new();
+    for (release, point) in kept {
+        let group = Group::of(release, point);
+        let count = counts.entry(group).or_default();
+        *count += 1;
+        let is_last_good = last_good == Some(release.number);
+        if point.step != PointStep::Open || in_use == Some(release.number) || (is_last_good && is_unresolved)
+        {
+            continue;
+        }
+        let taken = point.taken.unwrap_or_default();
+        let is_surplus = *count > group.find_limit() && !is_last_good;
+        expiries.push((point, if is_surplus { taken } else { taken.plus(POINT_LIFETIME) }));
+    }
+    expiries
+}
+
+/// Returns the time at which the next point expires.
+#[must_use]
+pub fn find_next_expiry(state: &State) -> Option<Timestamp> {
+    state.stacks().flat_map(|stack| list_expiries(stack)).map(|(_, time)| time).min()
+}
+
+/// Returns the work on the points that are not in progress.
+#[must_use]
+pub fn list_chores(state: &State, now: Timestamp) -> Vec<Chore> {
+    let now = now.max(state.now());
+    let mut chores = Vec::new();
+    for stack in state.stacks() {
+        let expiries = list_expiries(stack);
+        for release in &stack.releases {
+            let Some(point) = &release.point else { continue };
+            let expiry = expiries.iter().find(|(other, _)| other.name == point.name).map(|(_, time)| *time);
+            let kind = match (point.step, expiry) {
+                (PointStep::Open, Some(time)) if time <= now => ChoreKind::Expire,
+                (PointStep::Open, Some(_))
+                    if !point.is_settled && release.outcome != ReleaseOutcome::Open =>
+                {
+                    ChoreKind::Settle
+                }
+                (PointStep::Failed | PointStep::Cancelled | PointStep::Expired, _)
+                    if !point.data.is_empty() =>
+                {
+                    ChoreKind::Delete
+                }
+                _ => continue,
+            };
+            chores.push(Chore { stack: stack.name.clone(), point: point.clone(), kind });
+        }
+    }
+    chores
+}

@@ -1,0 +1,283 @@
+//! Decides whether data returns by itself, and plans returns.
+
+use super::work::is_busy;
+use crate::{
+    command::{Command, Failure, Rollback},
+    handlers::{derive_events, find_lost_task, find_outsider},
+    ids::Timestamp,
+    model::{
+        DataId, FileKind, Gap, NodeState, PointStep, Progress, Release, ReleaseOrigin, ReleaseOutcome,
+        RestorePoint, ReturnObstacle, Service, ServiceName, Stack,
+    },
+    planted_bugs::{self, Bug},
+    releases::{failures::check_automatic_rights, plan::plan_rollback, targets::Scope},
+    state::{Rejection, State},
+};
+use std::collections::BTreeSet;
+
+/// Return that a user can confirm.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReturnPlan {
+    /// Content of the command `RollBack`.
+    pub rollback: Rollback,
+    /// Number of the release whose specs the stack gets.
+    pub to: u64,
+    /// Time of the data. Later writes are set aside.
+    pub taken: Timestamp,
+    /// Data that returns.
+    pub data: BTreeSet<DataId>,
+    /// Data that stays as it is.
+    pub gaps: Vec<(DataId, Gap)>,
+    /// Secrets that have another value than at the point. A database then has the earlier password again.
+    pub changed_secrets: BTreeSet<String>,
+}
+
+/// Failed update whose data has not returned, but can.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReturnOffer {
+    /// Number of the release that has failed.
+    pub release: u64,
+    /// Time of the point to which `wharf rollout undo STACK --with-data` leads.
+    pub taken: Timestamp,
+    /// Reason why the data has not returned by itself; `None` if that was tried, and has failed.
+    pub obstacle: Option<ReturnObstacle>,
+}
+
+/// Returns why the data of an update's point would not return by itself now.
+pub(super) fn find_obstacle(state: &State, stack: &Stack, point: &RestorePoint) -> Option<ReturnObstacle> {
+    if point.obstacle.is_some() {
+        return point.obstacle.clone();
+    }
+    if point.step != PointStep::Starting && !planted_bugs::is_active(Bug::OpenPointReturns) {
+        return Some(ReturnObstacle::ClientsAdmitted);
+    }
+    let moved = point.data.iter().find(|entry| !state.is_in_place(entry) || is_busy(state, &entry.data));
+    (moved.map(|entry| ReturnObstacle::Moved(entry.data.clone())))
+        .or_else(|| find_lost_task(state, stack, point).map(|name| ReturnObstacle::LostTask(name.into())))
+        .or_else(|| find_outsider(state, stack, point).map(ReturnObstacle::Outsider))
+}
+
+/// Returns the return that follows the failure of a service, if it loses no confirmed write.
+pub(in crate::releases) fn plan_automatic_return(
+    state: &State,
+    service: &Service,
+    message: &str,
+) -> Option<Rollback> {
+    let stack = state.stack(&service.name.stack)?;
+    let name = &*service.name.service;
+    let (release, point) = stack.find_last_point()?;
+    let is_possible = point.is_kept()
+        && point.restores.is_none()
+        && point.services.contains_key(name)
+        && find_obstacle(state, stack, point).is_none();
+    // If no new task has got a node, the data is as it was.
+    let is_touched = point.services.keys().any(|name| {
+        let service = state.service_named(&ServiceName::new(&stack.name, name));
+        service.is_some_and(|service| {
+            state.tasks_of(service.id).any(|task| task.node.is_some() && Some(task.created) >= point.taken)
+        })
+    });
+    if !is_possible || !is_touched {
+        return None;
+    }
+    let failure = Failure { service: name.to_owned(), message: message.to_owned() };
+    let releases = list_releases_since(stack, point.first);
+    let scope = create_scope(state, stack, &releases, Some(release.number));
+    let (mut rollback, _) = plan_rollback(scope, /* chosen */ None, Some(&failure)).ok()?;
+    check_members_return(point, &rollback).ok()?;
+    check_automatic_rights(scope, &mut rollback, &service.name).ok()?;
+    Some(rollback)
+}
+
+/// Returns the command that takes back the releases whose point has failed. If that is not possible, their
+/// updates pause, and the present versions go on. Returns `None` once they have paused.
+pub(super) fn plan_take_back(state: &State, stack: &Stack, point: &RestorePoint) -> Option<Command> {
+    let services = point.services.keys();
+    let service = services
+        .filter_map(|name| state.service_named(&ServiceName::new(&stack.name, name)))
+        .find(|service| state.awaits_verdict(service))?;
+    let failure = Failure { service: service.name.service.to_string(), message: point.failure.clone() };
+    let releases = list_releases_since(stack, point.first);
+    let scope = create_scope(state, stack, &releases, /* restores */ None);
+    let rollback =
+        plan_rollback(scope, /* chosen */ None, Some(&failure)).ok().and_then(|(mut rollback, _)| {
+            check_automatic_rights(scope, &mut rollback, &service.name).ok()?;
+            Some(Command::RollBack { rollback: Box::new(rollback) })
+        });
+    let is_effective =
+        |command: &Command| derive_events(state, command).is_ok_and(|events| !events.is_empty());
+    Some(rollback.filter(is_effective).unwrap_or(Command::FailRelease {
+        service: service.id,
+        version: service.version,
+        message: failure.message,
+        pauses: true,
+        lacks_earlier_version: false,
+    }))
+}
+
+fn list_releases_since(stack: &Stack, first: u64) -> BTreeSet<u64> {
+    stack.releases.iter().map(|release| release.number).filter(|number| *number >= first).collect()
+}
+
+fn create_scope<'a>(
+    state: &'a State,
+    stack: &'a Stack,
+    releases: &'a BTreeSet<u64>,
+    restores: Option<u64>,
+) -> Scope<'a> {
+    Scope { state, stack, releases, subject: None, forces_subject: false, restores }
+}
+
+/// Checks that no service of the application keeps a later version, which would run on the earlier data.
+fn check_members_return(point: &RestorePoint, rollback: &Rollback) -> Result<(), Rejection> {
+    match point.list_members().find_map(|name| Some((name, rollback.kept.get(name)?))) {
+        Some((name, reason)) => Err(Rejection::Precondition(format!(
+            "the data of stack {} cannot return without the earlier version of {name}, which stays because \
+             {reason}",
+            rollback.spec.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns data of a point that a task of another stack or a single container mounts.
+pub(super) fn find_foreign_user<'a>(
+    state: &State,
+    stack: &Stack,
+    point: &'a RestorePoint,
+) -> Option<&'a DataId> {
+    let found = point.data.iter().find(|entry| {
+        let tasks = state.find_load(entry.node).into_iter().flat_map(|load| &load.tasks);
+        let mut foreign = tasks.filter_map(|task| state.task(*task)).filter(|task| {
+            let service = state.service(task.service);
+            !task.is_final() && service.is_some_and(|own| own.is_run() || *own.name.stack != *stack.name)
+        });
+        foreign.any(|task| {
+            // Tools for metrics and backups read whole trees of the host, and must not prevent a return.
+            let mut mounts = state.list_task_data(task).into_iter();
+            mounts.any(|own| {
+                own.data == entry.data || (own.is_writable && state.is_same_data(&own.data, &entry.data))
+            })
+        })
+    });
+    found.map(|entry| &entry.data)
+}
+
+/// Returns the point to which a stack returns by default: the newest one whose data no failed update has had.
+fn find_default_point(stack: &Stack) -> Option<(&Release, &RestorePoint)> {
+    let kept = || stack.list_points().filter(|(_, point)| point.is_kept());
+    kept().find(|(_, point)| !point.follows_failure).or_else(|| kept().last())
+}
+
+/// Returns the offer for a stack whose last update has failed after it had started on the data.
+#[must_use]
+pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
+    let (release, last) = stack.list_points().find(|(_, point)| point.is_kept())?;
+    let has_failed = matches!(release.outcome, ReleaseOutcome::Failed | ReleaseOutcome::RolledBack);
+    let has_started = release.services.values().any(|change| change.progress != Progress::Waiting);
+    let mut later = stack.releases.iter().filter(|later| later.number > release.number);
+    let is_over = later.any(|later| {
+        let is_returning = later.point.as_ref().is_some_and(|point| point.is_in_progress());
+        is_returning || (later.outcome == ReleaseOutcome::Good && !later.origin.is_return())
+    });
+    if !has_failed || !has_started || is_over || last.restores.is_some() || last.is_in_progress() {
+        return None;
+    }
+    let (_, point) = find_default_point(stack)?;
+    let was_tried = stack.list_points().any(|(_, other)| {
+        other.is_automatic() && other.restores.as_ref().is_some_and(|from| from.release == release.number)
+    });
+    let obstacle = if was_tried { None } else { find_obstacle(state, stack, last) };
+    let taken = point.taken.filter(|_| point.data.iter().all(|entry| state.is_in_place(entry)))?;
+    Some(ReturnOffer { release: release.number, taken, obstacle })
+}
+
+/// Plans the return of a stack to the release `to`, with the data that it had before the next update. By
+/// default, it takes back the last update or return that has a point.
+///
+/// # Errors
+/// When there is no such point, or the stack cannot return to it.
+pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnPlan, Rejection> {
+    let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
+    let (release, point) = choose_point(stack, to)?;
+    check_data(state, stack, point)?;
+    let earlier = stack.releases.iter().map(|release| release.number).rfind(|number| *number < point.first);
+    let (Some(to), Some(taken)) = (to.or(earlier), point.taken) else { return Err(lack_point(name)) };
+    let releases = list_releases_since(stack, to + 1);
+    let scope = create_scope(state, stack, &releases, Some(release.number));
+    let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
+    check_members_return(point, &rollback)?;
+    let members = point.list_members().filter_map(|name| rollback.spec.services.get(name));
+    let files = members.flat_map(|spec| &spec.template.container.files);
+    let changed = files.filter(|file| {
+        file.kind == FileKind::Secret
+            && state.file(file.kind, &file.source).is_some_and(|stored| *stored.current != *file.version)
+    });
+    let changed_secrets = changed.map(|file| file.source.clone()).collect();
+    let data = point.data.iter().map(|entry| entry.data.clone()).collect();
+    Ok(ReturnPlan { rollback, to, taken, data, gaps: point.gaps.clone(), changed_secrets })
+}
+
+fn lack_point(name: &str) -> Rejection {
+    Rejection::Precondition(format!(
+        "stack {name} has no restore point for that release; to list its releases: wharf rollout history {name}"
+    ))
+}
+
+fn choose_point(stack: &Stack, to: Option<u64>) -> Result<(&Release, &RestorePoint), Rejection> {
+    let name = &stack.name;
+    let Some(to) = to else {
+        let (release, point) = find_default_point(stack).ok_or_else(|| lack_point(name))?;
+        // In `wharf apply || wharf rollout undo --with-data`, nobody wants the failed version back.
+        if point.is_automatic() {
+            return Err(Rejection::Precondition(format!(
+                "stack {name}: the last update failed, and its data has returned already, so there is nothing \
+                 to undo. To choose another release: wharf rollout history {name}"
+            )));
+        }
+        return Ok((release, point));
+    };
+    // Data that a later update has had does not fit the release, even if only that one has a point.
+    let has_had_data = |point: &RestorePoint| point.taken.is_some() || point.step == PointStep::Skipped;
+    let later = stack.list_points().take_while(|(_, point)| point.first > to);
+    let next = later.filter(|(_, point)| has_had_data(point)).last();
+    let is_between = |own: &Release, point: &RestorePoint| own.number > to && own.number < point.first;
+    let found = next.filter(|(_, point)| {
+        let is_rollback = |own: &Release| own.origin == ReleaseOrigin::Rollback && own.undoes.contains(&to);
+        stack.release(to).is_some()
+            && point.is_kept()
+            && !stack.releases.iter().any(|own| is_between(own, point) && is_rollback(own))
+    });
+    found.ok_or_else(|| lack_point(name))
+}
+
+/// Checks that the data of a point can be replaced now.
+fn check_data(state: &State, stack: &Stack, point: &RestorePoint) -> Result<(), Rejection> {
+    let refuse = |reason: String| {
+        Err(Rejection::Precondition(format!("the data of stack {} cannot return: {reason}", stack.name)))
+    };
+    for entry in &point.data {
+        let (data, node) = (&entry.data, state.node_name(entry.node));
+        if !state.is_in_place(entry) {
+            return refuse(format!(
+                "the restore point of {data} has stayed on node {node}, which no longer has that data; restore \
+                 a backup instead"
+            ));
+        }
+        if state.node(entry.node).is_some_and(|node| node.status.state == NodeState::Down) {
+            return refuse(format!("node {node}, which has {data}, is down; try again when it is back"));
+        }
+        if is_busy(state, data) {
+            return refuse(format!("{data} is being moved or restored; try again later"));
+        }
+    }
+    if let Some(name) = find_lost_task(state, stack, point) {
+        return refuse(format!(
+            "{name} may still run on a node that is down; if the machine is off: wharf node down NODE"
+        ));
+    }
+    match find_foreign_user(state, stack, point) {
+        Some(data) => refuse(format!("another stack or a single container uses {data}; stop that first")),
+        None => Ok(()),
+    }
+}

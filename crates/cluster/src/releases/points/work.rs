@@ -1,0 +1,252 @@
+//! Finds the next thing to do for the point of a stack's last release. It follows from the state alone, so a
+//! new leader repeats the present step.
+
+use super::{report, returns::plan_take_back};
+use crate::{
+    command::{Command, PointNews},
+    handlers::find_lost_task,
+    ids::Timestamp,
+    model::{
+        DataId, DesiredState, Mode, NodeState, PointStep, Release, ReleaseOutcome, RestorePoint,
+        ReturnObstacle, Service, ServiceName, Stack, Task, TaskState,
+    },
+    planted_bugs::{self, Bug},
+    state::{State, dependency::is_one_shot},
+};
+use std::{sync::Arc, time::Duration};
+
+/// Longest time in which the orchestrator creates the first new task of a service.
+const CREATION_TIME: Duration = Duration::from_secs(5);
+/// Time for the end of the application's tasks, besides their grace periods.
+const STOP_MARGIN: Duration = Duration::from_secs(60);
+/// Longest time for the last copy of an application that is stopped.
+const MAX_TAKING_TIME: Duration = Duration::from_secs(15 * 60);
+/// Longest time for which clients wait for the new version. It is longer than a task may stay unhealthy, so
+/// that this failure still returns with the data.
+const MAX_STARTING_TIME: Duration = Duration::from_secs(15 * 60);
+
+/// What the leader does for a point.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Work {
+    /// Nothing, until the state changes or this time has come.
+    Wait(Option<Timestamp>),
+    /// Proposes this command.
+    Propose(Box<Command>),
+    /// Has the nodes do the point's step, which is `Preparing`, `Taking` or `Replacing`, and reports the
+    /// result. The state may call for other work before that, at the latest at this time.
+    Copy(Option<Timestamp>),
+}
+
+/// Returns the work for the point of the last release of `stack`, or `None` if there will be none.
+#[must_use]
+pub fn find_work(state: &State, stack: &Stack, now: Timestamp) -> Option<Work> {
+    let (release, point) = stack.find_last_point()?;
+    let steps = Steps { state, stack, release, point, now: now.max(state.now()) };
+    match point.step {
+        PointStep::Preparing | PointStep::Stopping | PointStep::Taking => Some(match steps.find_failure() {
+            Some(reason) => steps.propose(PointNews::Failed { reason }),
+            None if point.step == PointStep::Preparing => steps.prepare(),
+            None if point.step == PointStep::Stopping => steps.await_stop(),
+            None => steps.take(),
+        }),
+        PointStep::Replacing => Some(steps.replace()),
+        PointStep::Starting => Some(steps.await_start()),
+        PointStep::Failed => plan_take_back(state, stack, point).map(|command| Work::Propose(command.into())),
+        PointStep::Open | PointStep::Cancelled | PointStep::Skipped | PointStep::Expired => None,
+    }
+}
+
+struct Steps<'a> {
+    state: &'a State,
+    stack: &'a Stack,
+    release: &'a Release,
+    point: &'a RestorePoint,
+    now: Timestamp,
+}
+
+impl<'a> Steps<'a> {
+    fn propose(&self, news: PointNews) -> Work {
+        Work::Propose(Box::new(report(&self.stack.name, self.point, news)))
+    }
+
+    fn list_services(&self, names: impl Iterator<Item = &'a String>) -> Vec<&'a Service> {
+        let state = self.state;
+        let found = names.filter_map(|name| state.service_named(&ServiceName::new(&self.stack.name, name)));
+        found.map(|service| &**service).collect()
+    }
+
+    /// Returns the services that the point stops, and those that its release removes.
+    fn list_stopped(&self) -> Vec<&'a Service> {
+        let mut services = self.list_services(self.point.list_members());
+        services.retain(|service| self.state.is_stopped(service));
+        services.extend(
+            self.state.removing_services_in(&Arc::from(self.stack.name.as_str())).map(|service| &**service),
+        );
+        services
+    }
+
+    fn is_on_live_node(&self, task: &Task) -> bool {
+        let node = task.node.and_then(|node| self.state.node(node));
+        node.is_some_and(|node| node.status.state != NodeState::Down)
+    }
+
+    /// Returns why the point cannot be taken any more.
+    fn find_failure(&self) -> Option<String> {
+        let Steps { state, stack, release, point, .. } = *self;
+        // Nothing is stopped for a release that is paused already.
+        if point.is_quiet && release.outcome == ReleaseOutcome::Failed {
+            return Some(release.reason.clone());
+        }
+        for entry in &point.data {
+            let (data, node) = (&entry.data, state.node_name(entry.node));
+            if !state.is_in_place(entry) {
+                return Some(format!("{data} is no longer on node {node}"));
+            }
+            if state.node(entry.node).is_some_and(|node| node.status.state == NodeState::Down) {
+                return Some(format!("node {node}, which has {data}, is down"));
+            }
+            if point.step != PointStep::Preparing && is_busy(state, data) {
+                return Some(format!("{data} is being moved or restored"));
+            }
+        }
+        point.restores.as_ref()?;
+        if point.obstacle == Some(ReturnObstacle::Recovered) {
+            return Some("the cluster was recovered meanwhile".to_owned());
+        }
+        if let Some(name) = find_lost_task(state, stack, point) {
+            return Some(format!("{name} may still run on a node that is down"));
+        }
+        let user = super::returns::find_foreign_user(state, stack, point)?;
+        Some(format!("another stack or a single container uses {user}"))
+    }
+
+    /// Lets the nodes copy once the images are there, so that the point is as late as possible.
+    fn prepare(&self) -> Work {
+        if self.point.data.iter().any(|entry| is_busy(self.state, &entry.data)) {
+            return Work::Wait(None);
+        }
+        let deadline = self.point.since.plus(CREATION_TIME);
+        for service in self.list_services(self.point.services.keys()) {
+            if self.state.is_stopped(service) || service.spec.has_runs() || service.skips_run() {
+                continue;
+            }
+            let wanted = Vec::from_iter(self.state.tasks_of(service.id).filter(|task| task.is_wanted()));
+            let is_new = |task: &Task| task.template_version == service.template_version;
+            if wanted.iter().any(|task| is_new(task) && self.is_unprepared(service, task)) {
+                return Work::Wait(None);
+            }
+            let lacks_task = !wanted.is_empty() && !wanted.iter().any(|task| is_new(task));
+            let is_expected = self.state.prepares_ahead(service, service.template_version);
+            if lacks_task && is_expected && deadline > self.now {
+                return Work::Wait(Some(deadline));
+            }
+        }
+        Work::Copy(None)
+    }
+
+    fn is_unprepared(&self, service: &Service, task: &Task) -> bool {
+        match task.status.state {
+            TaskState::New => true,
+            // The application must not stop for a version that finds no node.
+            TaskState::Pending => {
+                self.point.is_quiet
+                    && self.point.restores.is_none()
+                    && !service.waits.contains(&task.template_version)
+            }
+            state => state < TaskState::Ready && self.is_on_live_node(task),
+        }
+    }
+
+    fn await_stop(&self) -> Work {
+        let services = self.list_stopped();
+        let mut tasks = services.iter().flat_map(|service| self.state.tasks_of(service.id));
+        let is_left =
+            |task: &&Arc<Task>| !task.is_final() && (task.is_wanted() || self.is_on_live_node(task));
+        let Some(task) = tasks.find(is_left) else { return self.propose(PointNews::Stopped) };
+        // Dependents stop first, so the periods can follow each other.
+        let deadline = services.iter().fold(self.point.since.plus(STOP_MARGIN), |deadline, service| {
+            let periods = service.templates.values().map(|own| own.spec.container.stop_grace_period);
+            deadline.plus(periods.max().unwrap_or_default())
+        });
+        if deadline > self.now {
+            return Work::Wait(Some(deadline));
+        }
+        self.propose(PointNews::Failed { reason: format!("{} has not ended", self.state.task_name(task)) })
+    }
+
+    fn take(&self) -> Work {
+        let deadline = self.point.is_quiet.then(|| self.point.since.plus(MAX_TAKING_TIME));
+        if deadline.is_some_and(|deadline| deadline <= self.now) {
+            return self.propose(PointNews::Failed { reason: "the nodes have taken too long".to_owned() });
+        }
+        Work::Copy(deadline)
+    }
+
+    /// Only the nodes can finish or undo a replacement. So it waits for one that is down, as the tasks with
+    /// its data would.
+    fn replace(&self) -> Work {
+        let Steps { state, point, .. } = *self;
+        if point.obstacle == Some(ReturnObstacle::Recovered) {
+            let reason = "the cluster was recovered meanwhile".to_owned();
+            return self.propose(PointNews::Stranded { reason });
+        }
+        if let Some(entry) = point.data.iter().find(|entry| !state.is_in_place(entry)) {
+            let reason = format!("{} is no longer on node {}", entry.data, state.node_name(entry.node));
+            return self.propose(PointNews::Stranded { reason });
+        }
+        let mut nodes = point.data.iter().filter_map(|entry| state.node(entry.node));
+        if nodes.any(|node| node.status.state == NodeState::Down) {
+            Work::Wait(None)
+        } else {
+            Work::Copy(None)
+        }
+    }
+
+    /// Admits the clients once the services are ready, or once there is no reason to hold them back.
+    fn await_start(&self) -> Work {
+        let Steps { state, stack, release, point, .. } = *self;
+        if planted_bugs::is_active(Bug::ClientsHeldForEver) {
+            return Work::Wait(None);
+        }
+        let deadline = point.since.plus(MAX_STARTING_TIME);
+        let mut members = self.list_services(point.list_members());
+        members.retain(|service| !state.is_stopped(service) || service.stop.is_some());
+        let is_pointless = release.outcome == ReleaseOutcome::Failed
+            || (point.restores.is_none() && super::returns::find_obstacle(state, stack, point).is_some())
+            || members
+                .iter()
+                .any(|service| service.stop.is_some() && !point.writers.contains(&*service.name.service));
+        members.retain(|service| point.interrupts(&service.name.service) && service.stop.is_none());
+        if is_pointless || deadline <= self.now || members.iter().all(|service| self.is_ready(service)) {
+            return self.propose(PointNews::Admitted);
+        }
+        Work::Wait(Some(deadline))
+    }
+
+    /// Returns whether a service has done its migration, or can serve clients.
+    fn is_ready(&self, service: &Service) -> bool {
+        let name = &*service.name.service;
+        if service.spec.has_runs() || service.skips_run() {
+            return true;
+        }
+        if is_one_shot(self.state, service) {
+            return !self.state.awaits_verdict(service);
+        }
+        let must_listen = self.point.listeners.contains(name);
+        let mut tasks = self.state.tasks_of(service.id).filter(|task| !self.state.precedes_stop(task));
+        service.spec.mode == Mode::Replicated { replicas: 0 }
+            || tasks.any(|task| match task.status.state {
+                TaskState::Running => {
+                    task.desired == DesiredState::Running && (task.is_listening() || !must_listen)
+                }
+                // A service may run once, although nothing waits for that.
+                state => state == TaskState::Complete && !must_listen,
+            })
+    }
+}
+
+/// Returns whether a volume is being moved or restored.
+pub(super) fn is_busy(state: &State, data: &DataId) -> bool {
+    matches!(data, DataId::Volume(name)
+        if state.volume(name).is_some_and(|volume| volume.moving.is_some() || volume.hold.is_some()))
+}

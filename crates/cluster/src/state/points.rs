@@ -1,0 +1,226 @@
+//! What a restore point in progress means for services and tasks, and the event that changes a point.
+
+use super::{
+    ReconcileQueue, State,
+    domain::Domain,
+    history::Content,
+    releases::{edit_release, settle},
+};
+use crate::{
+    event::Event,
+    model::{
+        DataId, HeldService, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service, Task,
+        Volume,
+    },
+    planted_bugs::{self, Bug},
+};
+use std::sync::Arc;
+
+impl Task {
+    /// Returns whether the node has seen that the task accepts connections.
+    #[must_use]
+    pub fn is_listening(&self) -> bool {
+        false
+    }
+}
+
+impl State {
+    /// Returns the point of the last release of a service's stack.
+    fn find_point_of(&self, service: &Service) -> Option<&RestorePoint> {
+        if service.is_run() {
+            return None;
+        }
+        Some(self.stack(&service.name.stack)?.find_last_point()?.1)
+    }
+
+    /// Returns whether a step of a point wants a service to have no tasks.
+    pub(super) fn is_stopped_for_point(&self, service: &Service) -> bool {
+        let Some(point) = self.find_point_of(service).filter(|point| point.is_closed()) else { return false };
+        let name = &*service.name.service;
+        let is_waiting_writer = point.restores.is_none() && point.writers.contains(name);
+        if is_waiting_writer && planted_bugs::is_active(Bug::WritersGoOn) {
+            return false;
+        }
+        is_waiting_writer || (point.step != PointStep::Starting && point.interrupts(name))
+    }
+
+    /// Returns whether routes hold the requests for a service, and its published ports admit nobody.
+    /// Connections within its stack work.
+    #[must_use]
+    pub fn holds_clients(&self, service: &Service) -> bool {
+        self.find_point_of(service).is_some_and(|point| {
+            point.is_closed()
+                && point.interrupts(&service.name.service)
+                && !(point.step == PointStep::Starting && planted_bugs::is_active(Bug::ClientsAdmittedEarly))
+        })
+    }
+
+    /// Returns whether a point has stopped a service that has no result of its next start yet. Its ports are
+    /// open, but requests do better to wait.
+    #[must_use]
+    pub fn is_resuming(&self, service: &Service) -> bool {
+        let has_result = |task: &Arc<Task>| {
+            !self.precedes_stop(task) && (task.status.running.is_some() || task.is_final())
+        };
+        self.find_point_of(service).is_some_and(|point| {
+            point.is_quiet
+                && point.step == PointStep::Open
+                && point.interrupts(&service.name.service)
+                && self.tasks_of(service.id).next().is_some()
+                && !self.tasks_of(service.id).any(has_result)
+        })
+    }
+
+    /// Returns the entry of a service whose new version waits for a point.
+    fn find_held_service(&self, service: &Service) -> Option<&HeldService> {
+        let point = self.find_point_of(service).filter(|point| point.holds_versions())?;
+        point.services.get(&*service.name.service)
+    }
+
+    /// Returns whether the update of a service waits for a point. It prepares tasks, but stops none.
+    #[must_use]
+    pub fn awaits_point(&self, service: &Service) -> bool {
+        self.find_held_service(service).is_some()
+    }
+
+    /// Returns whether the new tasks of a service have started without clients. Until these are admitted,
+    /// nothing shows that the tasks work.
+    #[must_use]
+    pub fn awaits_admission(&self, service: &Service) -> bool {
+        self.find_point_of(service).is_some_and(|point| {
+            point.step == PointStep::Starting && point.services.contains_key(&*service.name.service)
+        })
+    }
+
+    /// Returns whether the tasks of a template version get a node before their dependencies are ready. Their
+    /// images are then pulled before the outage. These tasks never run.
+    pub(crate) fn prepares_ahead(&self, service: &Service, version: u64) -> bool {
+        self.find_point_of(service).is_some_and(|point| point.is_quiet && point.step == PointStep::Preparing)
+            && self.find_held_service(service).is_some_and(|held| held.versions.contains(&version))
+            && service.spec.template.container.shared_namespaces.is_empty()
+    }
+
+    /// Returns whether no task of a template version may start: it waits for a point, or does not fit the
+    /// data any more.
+    #[must_use]
+    pub fn is_held_back(&self, service: &Service, version: u64) -> bool {
+        match self.find_held_service(service) {
+            Some(held) => {
+                held.versions.contains(&version) && !planted_bugs::is_active(Bug::StartedBeforePoint)
+            }
+            None => version != service.template_version && self.has_only_current_version(service),
+        }
+    }
+
+    /// Returns the version that a slot gets in place of one that is held back.
+    pub(crate) fn find_fitting_version(&self, service: &Service, version: u64) -> u64 {
+        if !self.is_held_back(service, version) {
+            return version;
+        }
+        match self.find_held_service(service) {
+            Some(held) => {
+                held.earlier.filter(|earlier| service.templates.contains_key(earlier)).unwrap_or(version)
+            }
+            None => service.template_version,
+        }
+    }
+
+    /// Returns whether the other versions of a service must not start again. That is so while a quiet point
+    /// starts its new version, after a return, and after the rollback of a version that never got its point.
+    fn has_only_current_version(&self, service: &Service) -> bool {
+        let Some(stack) = self.stack(&service.name.stack).filter(|_| !service.is_run()) else { return false };
+        let name = &*service.name.service;
+        let last = stack.list_changes(name).find(|(_, change)| change.replaces_tasks);
+        let Some((release, _)) = last else { return false };
+        let is_return = |point: &Arc<RestorePoint>| point.restores.is_some() && point.taken.is_some();
+        let was_cancelled = |number: &u64| {
+            let point = stack.release(*number).and_then(|undone| undone.point.as_ref());
+            point.is_some_and(|point| point.step == PointStep::Cancelled && point.services.contains_key(name))
+        };
+        self.awaits_admission(service)
+            || release.point.as_ref().is_some_and(is_return)
+            || release.undoes.iter().any(was_cancelled)
+    }
+
+    /// Returns whether a return is replacing the data of a volume.
+    pub(crate) fn is_being_replaced(&self, volume: &Volume) -> bool {
+        let writers = volume.data.list_writers().iter().map(|writer| &writer.service.stack);
+        let mut stacks = volume.stack.iter().chain(writers).filter_map(|name| self.stack(name));
+        stacks.any(|stack| {
+            stack.find_last_point().is_some_and(|(_, point)| {
+                point.restores.is_some()
+                    && matches!(point.step, PointStep::Taking | PointStep::Replacing)
+                    && point.covers(&DataId::Volume(volume.name.clone()))
+            })
+        })
+    }
+
+    /// Returns whether tasks still get this data from the node that has its point.
+    #[must_use]
+    pub fn is_in_place(&self, entry: &PointData) -> bool {
+        let is_removed = matches!(&entry.data, DataId::Volume(name)
+            if self.volume(name).is_none_or(|volume| volume.removing));
+        !is_removed
+            && self.node(entry.node).is_some()
+            && self.find_data(&entry.data).is_none_or(|record| !record.has_home() || record.is_on(entry.node))
+    }
+}
+
+/// Keeps a recovered state from replacing data by itself. Its points may have been opened long ago.
+pub(super) fn distrust_points(state: &mut State) {
+    let in_progress = state.stacks().filter_map(|stack| {
+        let (release, point) = stack.find_last_point().filter(|(_, point)| point.is_in_progress())?;
+        Some((Arc::<str>::from(stack.name.as_str()), release.number, point.clone()))
+    });
+    for (stack, number, mut point) in Vec::from_iter(in_progress) {
+        point.obstacle = Some(ReturnObstacle::Recovered);
+        store(state, &stack, number, &Arc::new(point));
+    }
+}
+
+fn store(state: &mut State, stack: &Arc<str>, number: u64, point: &Arc<RestorePoint>) {
+    let now = state.now;
+    edit_release(state, stack, number, |release: &mut Release| {
+        let has_new_step = release.point.as_ref().is_none_or(|earlier| earlier.step != point.step);
+        release.point = Some(point.clone());
+        if has_new_step && release.is_watched() {
+            settle(release, now);
+        }
+    });
+}
+
+/// Events about restore points.
+pub(crate) struct Points;
+
+impl Domain for Points {
+    fn apply(&self, state: &mut State, event: &Event) {
+        if let Event::PointChanged { stack, number, point } = event {
+            store(state, stack, *number, point);
+        }
+    }
+
+    fn describe(&self, state: &State, event: &Event) -> Option<Content> {
+        let Event::PointChanged { stack, number, point } = event else { return None };
+        let earlier = state.stack(stack)?.release(*number)?.point.as_deref()?;
+        let (action, message) = match (point.step, &point.restores) {
+            (step, _) if step == earlier.step => return None,
+            (PointStep::Failed, _) => ("point failed", format!("release {number}: {}", point.failure)),
+            (PointStep::Expired, _) => ("point expired", format!("release {number}")),
+            (PointStep::Starting, Some(restored)) => {
+                ("data returned", format!("to the restore point of release {}", restored.release))
+            }
+            (_, None) if earlier.taken.is_none() && point.taken.is_some() => {
+                ("point taken", format!("release {number}"))
+            }
+            _ => return None,
+        };
+        Some(Content::new("stack", stack, action, &message))
+    }
+
+    fn wake(&self, queue: &mut ReconcileQueue, state: &State, event: &Event) {
+        if let Event::PointChanged { stack, .. } = event {
+            queue.services.extend(state.services_of(stack).map(|service| service.id));
+            queue.needs_scheduling = true;
+        }
+    }
+}
