@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // for each of them.
         .boxed(".wharf.v1.Object.object.service")
         .boxed(".wharf.v1.Task.listed")
+        .boxed(".wharf.v1.CopyVolume.direction.copy_saved")
         .boxed(".wharf.v1.Volume.standby")
         .boxed(".wharf.v1.Volume.default_backups")
         .boxed(".wharf.v1.Service.scaling")

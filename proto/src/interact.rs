@@ -96,7 +96,18 @@ fn check_volume_copy(request: &v1::CopyVolume) -> Result<(), Invalid> {
         Some(Direction::CopyIn(_)) => {
             Err(Invalid::new("user", "must be empty, because a volume has no users"))
         }
+        Some(Direction::CopySaved(copy)) => check_saved_copy(copy),
         None => Err(Invalid::new("direction", "is missing")),
+    }
+}
+
+fn check_saved_copy(copy: &v1::CopySaved) -> Result<(), Invalid> {
+    use v1::copy_saved::Origin;
+    check_copy_out(copy.files.as_ref().ok_or_else(|| Invalid::new("files", "is missing"))?)?;
+    match &copy.origin {
+        Some(Origin::Backup(id)) => limits::check_text("backup", id),
+        Some(Origin::Snapshot(name)) => crate::convert::check_snapshot_name(name),
+        None => Err(Invalid::new("origin", "is missing, or not supported by this version")),
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tonic::Code;
 use wharf_image::rootfs::file_copy::{IdMaps, Ownership, Root};
-use wharf_proto::v1::{CopyVolume, copy_volume::Direction};
+use wharf_proto::v1::{CopyOut, CopyVolume, copy_volume::Direction};
 
 use super::copy::{Place, open_file, parse_path, receive_archive, send_file};
 use super::frames::{ClientFrames, FrameSender};
@@ -34,13 +34,19 @@ pub(super) async fn copy(
     // A volume that gets or loses a standby has its data moved on the node. The claim delays that.
     let _claim = worker.standbys().begin_job(&volume.name).await.map_err(refuse)?;
     let creates = matches!(direction, Direction::CopyIn(_));
-    let directory = worker.open_volume_root(&volume, creates).await.map_err(refuse)?;
+    let (directory, _temporary) = if let Direction::CopySaved(request) = &direction {
+        let (directory, temporary) =
+            Box::pin(worker.open_saved_root(&volume, request)).await.map_err(refuse)?;
+        (directory, Some(temporary))
+    } else {
+        (worker.open_volume_root(&volume, creates).await.map_err(refuse)?, None)
+    };
     let (root, owner) = create_root(&directory).map_err(refuse)?;
     match direction {
-        Direction::CopyOut(request) => {
-            let (file, found, root) =
-                open_file(&place, root, &parse_path(&request.path), request.follow).await?;
-            send_file(&place, &root, (file, found), &request, sender).await
+        Direction::CopyOut(request) => send_path(&place, root, &request, sender).await,
+        Direction::CopySaved(request) => {
+            let place = Place(format!("that copy of {}", place.0));
+            send_path(&place, root, &request.files.unwrap_or_default(), sender).await
         }
         Direction::CopyIn(request) => {
             let ended = receive_archive(&place, root, request, owner, client).await?;
@@ -48,6 +54,16 @@ pub(super) async fn copy(
             Ok(ended)
         }
     }
+}
+
+async fn send_path(
+    place: &Place,
+    root: ContainerRoot,
+    request: &CopyOut,
+    sender: &FrameSender,
+) -> InteractionResult {
+    let (file, found, root) = open_file(place, root, &parse_path(&request.path), request.follow).await?;
+    send_file(place, &root, (file, found), request, sender).await
 }
 
 /// Returns a directory as the root of a copy, and its owner, who is usually the user of the volume's program.

@@ -6,6 +6,8 @@
 
 mod attempts;
 mod confinement;
+pub(crate) mod disks;
+mod excerpt;
 mod process;
 pub(crate) mod registry;
 mod supervision;
@@ -271,9 +273,22 @@ impl Restic {
 
     /// Checks the structure of the repository, and a random part of its data.
     pub(crate) async fn check(&self) -> Result<()> {
-        let args = ["check", "--quiet", "--read-data-subset=2%"];
+        // Before version 0.12, restic knows no percentage, and can only read one of several fixed parts.
+        let part = match self.read_version().await {
+            1..=11 => format!("--read-data-subset={}/50", jiff::Timestamp::now().as_second() % 50 + 1),
+            _ => "--read-data-subset=2%".to_owned(),
+        };
+        let args = ["check", "--quiet", part.as_str()];
         self.run_with_lock(&args, /* directory */ None, LOCK_WAIT).await?;
         Ok(())
+    }
+
+    /// Returns the minor version of restic 0.x, or 0 if it is unknown.
+    pub(crate) async fn read_version(&self) -> u32 {
+        // If restic does not run, the next command says why.
+        let output = self.launcher.run(&["version"], /* directory */ None).await.unwrap_or_default();
+        let text = String::from_utf8_lossy(&output);
+        text.strip_prefix("restic 0.").and_then(|rest| rest.split('.').next()?.parse().ok()).unwrap_or(0)
     }
 
     /// Returns the backups that any cluster has made of a volume, the oldest first.

@@ -9,6 +9,7 @@
 //! * `services`, `routes`, `directories`, `splits`, `standbys`, `timing`: the facts about each kind of part
 //! * `node_loss`: simulates the loss of each node; `log_tails`: reads the logs of failed tasks
 //! * `registries`: checks the cluster's registries; `removed_nodes`: removed nodes that still try to connect
+//! * `repository_access`: has the nodes read the repository for backups
 
 mod api;
 mod directories;
@@ -18,6 +19,7 @@ mod node_loss;
 mod queue;
 mod registries;
 mod removed_nodes;
+mod repository_access;
 mod rounds;
 mod routes;
 mod services;

@@ -11,6 +11,7 @@
 //! * `inner_volumes`: chooses the nested directories of a restore; `kept_files`: guards a node's directory
 //! * `conflicts`: finds and ends the conflicts in the copies of a project's paths
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
+//! * `reading`: finds the backup for `wharf cp`, and tests whether a node can read the cluster's repository
 //! * `registry_backups`: adds the images of the cluster's registry to each backup of the state
 //! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes
@@ -41,6 +42,7 @@ mod legacy_copy;
 mod locks;
 mod moves;
 mod probes;
+mod reading;
 mod registry_backups;
 mod repositories;
 mod restore;
@@ -63,6 +65,7 @@ pub(crate) use job::Job;
 pub(crate) use job_volume::JobVolume;
 pub(crate) use locks::ResourceLocks;
 pub(crate) use moves::VolumeMover;
+pub(crate) use reading::{locate_backup, read_cluster_repository};
 pub(crate) use running::RunningJobs;
 pub(crate) use state_backups::{StateWork, run_due_state_backup};
 pub(crate) use task_moves::TaskMover;

@@ -85,6 +85,7 @@ define_kinds! {
     FailedOver: "failed-over", Volume;
     FailoverWaiting: "failover-waiting", Volume;
     StateBackupFailing: "state-backup-failing", Controller;
+    RepositoryUnusable: "repository-unusable", Node;
     DataSplit: "data-split", Volume;
     FileConflict: "file-conflict", Volume;
     PathSplit: "path-split", Service;
@@ -183,6 +184,7 @@ impl Kind {
                 | Kind::NodeNeeded
                 | Kind::NodeClockWrong
                 | Kind::NodeRemoved
+                | Kind::RepositoryUnusable
                 | Kind::RegistryUnreachable
                 | Kind::RegistryUnreplicated
                 | Kind::RegistryDiverged

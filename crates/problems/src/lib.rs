@@ -47,6 +47,7 @@ mod problem;
 mod programs;
 mod registries;
 mod removed_nodes;
+mod repository_access;
 mod routes;
 mod services;
 mod silent_cluster;
@@ -95,6 +96,7 @@ pub use registries::{
     examine_registry_standbys,
 };
 pub use removed_nodes::describe_removed_node;
+pub use repository_access::{RepositoryReading, find_repository_problems};
 pub use routes::{
     Traffic, blame_dependency, describe_lost_proxies, describe_missing_proxy, find_route_errors,
     find_route_problem,

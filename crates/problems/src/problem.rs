@@ -146,7 +146,11 @@ pub fn find_logged_task(problem: &Problem) -> Option<&str> {
 #[must_use]
 pub fn may_read(rights: &Rights, problem: &Problem) -> bool {
     match problem.stack.as_str() {
-        "" if matches!(problem.kind(), Some(Kind::TargetFailing | Kind::StateBackupFailing)) => {
+        "" if matches!(
+            problem.kind(),
+            Some(Kind::TargetFailing | Kind::StateBackupFailing | Kind::RepositoryUnusable)
+        ) =>
+        {
             rights.is_admin()
         }
         "" => rights.check_anywhere(Action::Read).is_ok(),

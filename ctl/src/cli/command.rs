@@ -271,8 +271,8 @@ Examples:
     /// Back up the state of the cluster, on a schedule or to a file
     ///
     /// With --repository, the cluster makes a first backup there, and then one at each time of the schedule.
-    /// It also saves each written volume each night, and keeps 7 days and 4 weeks, unless the Compose file says
-    /// otherwise. The nodes need the program restic.
+    /// It also saves each written volume each night, and keeps 7 days and 4 weeks, unless the Compose file
+    /// says otherwise. The nodes need the program restic.
     ///
     /// A FILE is not encrypted, and contains the private key of the cluster's certificate authority: anyone
     /// who can read it can control the cluster.

@@ -310,8 +310,15 @@ Examples:
   wharf cp -a shop/db.1:/var/lib/data/. backup/
   wharf cp shop/web.3:/etc - | tar tv
   tar c assets | wharf cp - shop/web.3:/srv
-  wharf cp chat_dir.files:/homeserver.yaml files/")]
+  wharf cp chat_dir.files:/homeserver.yaml files/
+  wharf cp --backup latest wiki_uploads:/2024/logo.png .")]
 pub struct Cp {
+    /// Copy from this backup of the volume: its ID, or latest
+    #[arg(long, value_name = "ID", group = "origin")]
+    pub backup: Option<String>,
+    /// Copy from this snapshot of the volume
+    #[arg(long, value_name = "NAME", group = "origin")]
+    pub snapshot: Option<String>,
     /// Copy the target of a symbolic link instead of the link
     #[arg(short = 'L', long)]
     pub follow_link: bool,

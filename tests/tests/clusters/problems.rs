@@ -288,6 +288,7 @@ fn each_kind_of_problem_is_listed_and_reported_and_ends() {
         // `state_backups` causes this one, too.
         Kind::ClusterSilent,
         Kind::StateBackupFailing,
+        Kind::RepositoryUnusable,
         Kind::NodeRemoved,
         Kind::RegistryUnreachable,
         Kind::RegistryUnreplicated,

@@ -10,6 +10,7 @@
 
 pub(in crate::worker) mod files;
 mod root;
+mod saved_files;
 mod upload;
 
 use std::io;

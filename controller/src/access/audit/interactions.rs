@@ -23,6 +23,9 @@ pub(crate) fn describe_interaction(
         What::CopyVolume(request) => {
             let (action, copied) = match request.direction.as_ref()? {
                 wharf_proto::v1::copy_volume::Direction::CopyOut(copy) => ("volume.copy-out", &copy.path),
+                wharf_proto::v1::copy_volume::Direction::CopySaved(copy) => {
+                    ("volume.copy-out", &copy.files.as_ref()?.path)
+                }
                 wharf_proto::v1::copy_volume::Direction::CopyIn(copy) => ("volume.copy-in", &copy.path),
             };
             return Some(

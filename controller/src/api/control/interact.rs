@@ -100,6 +100,9 @@ pub(super) async fn start_interaction(
     if interaction.what.as_ref().is_some_and(target::starts_container) {
         target::check_start(&state, &target)?;
     }
+    if let Some(interaction::What::CopyVolume(request)) = &mut interaction.what {
+        volume::unlock_backup(&call, &sessions, &interaction.target, target.node, request).await?;
+    }
     // Open the stream to the agent.
     let task = target.task.map(|task| task.to_string()).unwrap_or_default();
     // An attached task continues if the connection breaks. The relay needs its name to tell the client so.

@@ -67,10 +67,12 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
     let mut tails = LogTails::default();
     let risks = LossRisks::default();
     let outages = RegistryOutages::default();
+    let unreadable = super::repository_access::RepositoryProblems::default();
     // The set ends its tasks together with this loop.
     let mut watchers = JoinSet::new();
     watchers.spawn(node_loss::watch(core.clone(), risks.clone()));
     watchers.spawn(registries::watch(core.clone(), sessions.clone(), outages.clone()));
+    watchers.spawn(super::repository_access::watch(core.clone(), sessions.clone(), unreadable.clone()));
     loop {
         let round_start = Instant::now();
         // Collect the facts. Readers are taken first, so that the round includes all changes before their
@@ -89,7 +91,8 @@ pub(crate) async fn run(core: Arc<Core>, sessions: Arc<Sessions>) -> Result<(), 
         let facts = Facts {
             timing,
             controllers: convert_controllers(&core, &state),
-            measurements: is_measurement_due.then(|| read_measurements(&core, &sessions, &risks, &outages)),
+            measurements: is_measurement_due
+                .then(|| read_measurements(&core, &sessions, &risks, [&*outages, &*unreadable])),
             has_connections: term_start.elapsed() >= CONNECT_TIME,
             has_measurements: term_start.elapsed() >= MEASUREMENT_TIME,
             now: core.proposer.now(),
@@ -163,7 +166,7 @@ fn read_measurements(
     core: &Core,
     sessions: &Sessions,
     risks: &LossRisks,
-    outages: &RegistryOutages,
+    found: [&parking_lot::Mutex<Vec<wharf_proto::v1::Problem>>; 2],
 ) -> Measurements {
     let proxy_failures = sessions.with_dispatcher(|dispatcher, _, _| dispatcher.list_proxy_failures());
     let mut observed = core.extension::<PublishedProblems>().removed_nodes.list_problems();
@@ -171,6 +174,8 @@ fn read_measurements(
     if core.published.state().balance_settings().checks_node_loss {
         observed.extend(risks.lock().values().cloned());
     }
-    observed.extend(outages.lock().iter().cloned());
+    for problems in found {
+        observed.extend(problems.lock().iter().cloned());
+    }
     Measurements { recent: sessions.extension::<Reported>().read_recent(), proxy_failures, observed }
 }

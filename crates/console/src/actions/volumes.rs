@@ -98,8 +98,7 @@ async fn wait_for_end(
 /// Lists the backups and the snapshots of a volume.
 pub(super) async fn list_copies(visitor: &Visitor, name: &str) -> Result<Reply> {
     let volume: Volume = visitor.find(Kind::Volume, name).await?;
-    let has_backups =
-        volume.last_backup.is_some() || volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    let has_backups = volume.last_backup.is_some() || crate::pages::volume::find_policy(&volume).is_some();
     // A volume that was never used is on no node, so it has no snapshots.
     let is_on_node = !volume.homes.is_empty();
     let (backups, snapshots) = tokio::join!(

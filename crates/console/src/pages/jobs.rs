@@ -106,7 +106,7 @@ fn render_backups(volumes: &[Volume], rights: &Rights, filter: &str) -> Markup {
     let table = Table {
         name: "backups",
         columns: &[Main("Volume"), Main("Last backup"), Main("Next backup"), Extra("Schedule"), Actions],
-        empty: "No volume has backups. It gets them with x-wharf-backup in its Compose file.",
+        empty: "No volume has backups. Written volumes get nightly ones once the cluster has a repository.",
         command: "wharf volume ls",
     };
     table.render_matching(filter, volumes, |found| {

@@ -49,7 +49,7 @@ pub(super) async fn load(visitor: &Visitor, name: &str) -> Result<View> {
     problems.retain(|problem| find_subject(problem) == Some(Subject::Volume(name)));
     job_list.jobs.retain(|job| job.volumes.contains(name));
     job_list.ended_jobs.retain(|job| job.volumes.contains(name));
-    let policy = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    let policy = find_policy(&volume);
     // The browser requests the lists of backups and snapshots again whenever `version` changes. Reading a
     // repository is slow and may cost money, so `version` changes only with a new backup or an ended job.
     let last_job = job_list.ended_jobs.last().map_or("", |job| job.id.as_str());
@@ -198,7 +198,13 @@ pub(super) fn find_schedule(volume: &Volume) -> Option<&Schedule> {
     if !volume.backups_declared {
         return None;
     }
-    volume.spec.as_ref()?.backup.as_ref()?.schedule.as_ref()
+    find_policy(volume)?.schedule.as_ref()
+}
+
+/// Returns the settings of the backups: the cluster's default, or those of the volume's file.
+pub(crate) fn find_policy(volume: &Volume) -> Option<&wharf_proto::v1::BackupPolicy> {
+    let declared = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
+    volume.default_backups.as_deref().or(declared).filter(|policy| !policy.is_off)
 }
 
 pub(super) fn render_last_backup(volume: &Volume) -> Markup {
@@ -319,7 +325,7 @@ pub(crate) fn render_copies(
     backups: &Result<Vec<SavedCopy>>,
     snapshots: &Result<Vec<SavedCopy>>,
 ) -> Markup {
-    let has_policy = volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some());
+    let has_policy = find_policy(volume).is_some();
     let backup_table = Table {
         name: "backups",
         columns: &[Main("Backup"), Main("Time of the data"), Extra("Started by"), Actions],

@@ -10,6 +10,7 @@ use crate::{
     failure::{Failure, Result},
     interact::{Session, open_session, read_stdin},
     names,
+    output::advise_wharf,
 };
 use std::{
     ffi::{OsStr, OsString},
@@ -26,8 +27,8 @@ use wharf_image::rootfs::file_copy::{
 use wharf_proto::{
     interact::FRAME_DATA_SIZE,
     v1::{
-        CopiedSource, CopyIn, CopyOut, CopyVolume, EndOfInput, GetRequest, Interaction, Kind, client_frame,
-        copy_volume::Direction, interaction::What, server_frame::Frame,
+        CopiedSource, CopyIn, CopyOut, CopySaved, CopyVolume, EndOfInput, GetRequest, Interaction, Kind,
+        client_frame, copy_saved::Origin, copy_volume::Direction, interaction::What, server_frame::Frame,
     },
 };
 
@@ -69,11 +70,14 @@ impl Endpoint {
 /// If the task or a file does not exist, or a file cannot be copied.
 pub(crate) async fn copy(client: &Client, args: Cp) -> Result<()> {
     match (Endpoint::parse(&args.source)?, Endpoint::parse(&args.destination)?) {
+        (Endpoint::Stream | Endpoint::Local(_), _) if find_origin(&args).is_some() => {
+            Err(Failure::usage("saved data cannot be changed: the source must be VOLUME:PATH"))
+        }
         (Endpoint::Task(task, path), Endpoint::Stream) => {
             if io::stdout().is_terminal() {
                 return Err(Failure::usage("cannot write an archive to a terminal: redirect the output"));
             }
-            let (session, _) = open_copy_out(client, &task, &path, args.follow_link).await?;
+            let (session, _) = open_copy_out(client, &args, &task, &path).await?;
             session.print_output().await
         }
         (Endpoint::Task(task, path), Endpoint::Local(to)) => copy_out(client, &args, &task, &path, to).await,
@@ -97,7 +101,9 @@ pub(crate) async fn copy(client: &Client, args: Cp) -> Result<()> {
 /// Opens the session of a copy with the task or the volume `name`. A service of this name comes first.
 async fn open_copy(client: &Client, name: &str, direction: Direction) -> Result<Session> {
     let resolved = names::resolve_service_or_task(client, name).await;
-    let is_task = resolved.as_ref().is_ok_and(|target| target.contains('/'));
+    // Only volumes have saved data.
+    let is_task = !matches!(direction, Direction::CopySaved(_))
+        && resolved.as_ref().is_ok_and(|target| target.contains('/'));
     let interaction = if !is_task && is_volume(client, name).await {
         let request = CopyVolume { direction: Some(direction), volume: None };
         Interaction { target: name.to_owned(), what: Some(What::CopyVolume(request)) }
@@ -105,10 +111,21 @@ async fn open_copy(client: &Client, name: &str, direction: Direction) -> Result<
         let what = match direction {
             Direction::CopyOut(request) => What::CopyOut(request),
             Direction::CopyIn(request) => What::CopyIn(request),
+            Direction::CopySaved(_) => {
+                let command = advise_wharf(["volume", "ls"]);
+                return Err(Failure::not_found(format!(
+                    "there is no volume {name}; to list them: {command}"
+                )));
+            }
         };
         Interaction { target: resolved?, what: Some(what) }
     };
     open_session(client, interaction).await
+}
+
+/// Returns the earlier state of the volume that the options name.
+fn find_origin(args: &Cp) -> Option<Origin> {
+    args.backup.clone().map(Origin::Backup).or_else(|| args.snapshot.clone().map(Origin::Snapshot))
 }
 
 async fn is_volume(client: &Client, name: &str) -> bool {
@@ -118,14 +135,15 @@ async fn is_volume(client: &Client, name: &str) -> bool {
 }
 
 /// Opens a session that sends the files at a path in a task. Also returns whether the path is a directory.
-async fn open_copy_out(
-    client: &Client,
-    task: &str,
-    path: &[u8],
-    follow_link: bool,
-) -> Result<(Session, bool)> {
-    let request = CopyOut { path: path.to_vec().into(), follow: follow_link, ..CopyOut::default() };
-    let mut session = open_copy(client, task, Direction::CopyOut(request)).await?;
+async fn open_copy_out(client: &Client, args: &Cp, task: &str, path: &[u8]) -> Result<(Session, bool)> {
+    let request = CopyOut { path: path.to_vec().into(), follow: args.follow_link, ..CopyOut::default() };
+    let direction = match find_origin(args) {
+        None => Direction::CopyOut(request),
+        origin => {
+            Direction::CopySaved(Box::new(CopySaved { files: Some(request), origin, repository: None }))
+        }
+    };
+    let mut session = open_copy(client, task, direction).await?;
     loop {
         match session.next_frame().await? {
             Some(Frame::Found(found)) => return Ok((session, found.folder)),
@@ -138,7 +156,7 @@ async fn open_copy_out(
 
 /// Copies files from a task to this machine.
 async fn copy_out(client: &Client, args: &Cp, task: &str, path: &[u8], to: PathBuf) -> Result<()> {
-    let (mut session, is_directory) = open_copy_out(client, task, path, args.follow_link).await?;
+    let (mut session, is_directory) = open_copy_out(client, args, task, path).await?;
     // Paths in a task start at its root, even without a slash. `name` is the last component of the path.
     let copy_path = CopyPath::new(&[b"/", path].concat());
     let name = copy_path.split().map(|(_, name)| name.to_vec()).unwrap_or_default();

@@ -288,31 +288,41 @@ async fn create_request(
         _ => Purpose::Snapshot,
     };
     let names = match volumes.stack {
-        Some(stack) => find_volumes_of_stack(client, stack, purpose).await?,
+        Some(stack) => find_volumes_of_stack(client, stack, purpose, &what).await?,
         None => volumes.names,
     };
     Ok(VolumeJobRequest { names, backup, what: Some(what), ..VolumeJobRequest::default() })
 }
 
 /// Returns the volumes of a stack that can be copied, and tells the user about the others.
-async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose) -> Result<Vec<String>> {
+async fn find_volumes_of_stack(
+    client: &Client,
+    stack: String,
+    purpose: Purpose,
+    what: &What,
+) -> Result<Vec<String>> {
     let mut names = Vec::new();
     let volumes = into_volumes(client.get(&list_request(Kind::Volume)).await?).into_iter();
     // A stack also uses external volumes, and volumes that a user has created before it.
     let volumes = Vec::from_iter(volumes.filter(|volume| {
         volume.stack == stack || volume.used_by.iter().any(|user| is_of_stack(user, &stack))
     }));
-    // A file that declares no backups at all has chosen no volumes, so all go to the cluster's repository.
-    let has_policy =
-        volumes.iter().any(|volume| volume.spec.as_ref().is_some_and(|spec| spec.backup.is_some()));
+    // A file that leaves the times to the cluster has chosen no volumes, so all go to its repository.
+    let has_policy = volumes.iter().any(|volume| {
+        let declared = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        declared.is_some_and(|policy| !policy.is_off) && volume.default_backups.is_none()
+    });
+    let uses_own_settings = purpose == Purpose::Backup { needs_policy: true };
     let purpose = match purpose {
         Purpose::Backup { needs_policy } => Purpose::Backup { needs_policy: needs_policy && has_policy },
         Purpose::Snapshot => purpose,
     };
-    for volume in volumes {
-        match find_reason_to_omit(&volume, &stack, purpose) {
+    for volume in &volumes {
+        let by_backups =
+            || if uses_own_settings { find_missing_backup(volume, &volumes, what) } else { None };
+        match find_reason_to_omit(volume, &stack, purpose).or_else(by_backups) {
             Some(reason) => eprintln!("leaving out {}: {reason}", volume.name),
-            None => names.push(volume.name),
+            None => names.push(volume.name.clone()),
         }
     }
     if names.is_empty() {
@@ -322,6 +332,28 @@ async fn find_volumes_of_stack(client: &Client, stack: String, purpose: Purpose)
         )));
     }
     Ok(names)
+}
+
+/// Returns why a volume has no part in the backups of its stack, whose volumes are `all`.
+fn find_missing_backup(volume: &Volume, all: &[Volume], what: &What) -> Option<&'static str> {
+    if volume.spec.as_ref().and_then(|spec| spec.backup.as_ref()).is_some_and(|policy| policy.is_off) {
+        return Some("it has x-wharf-backup: false");
+    }
+    let What::RestoreBackup(wanted) = what else { return None };
+    let find_time = |volume: &Volume| volume.last_backup.as_ref().map(|backup| backup.at);
+    // Without default backups, the user has chosen the volumes, and a missing backup is an error.
+    let last_night =
+        all.iter().filter(|other| other.default_backups.is_some()).filter_map(find_time).min()?;
+    let is_declared = volume.backups_declared && volume.default_backups.is_none();
+    match find_time(volume) {
+        _ if is_declared => None,
+        None => Some("it has no backup, and keeps its data"),
+        // It would take the whole stack back to its last manual backup.
+        Some(time) if time < last_night && wanted == "latest" => {
+            Some("it has no nightly backups, and keeps its data")
+        }
+        Some(_) => None,
+    }
 }
 
 fn is_of_stack(service: &str, stack: &str) -> bool {

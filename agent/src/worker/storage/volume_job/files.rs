@@ -110,6 +110,13 @@ impl JobFiles {
         Snapshots::of(self.worker.volumes_dir(), &self.name)
     }
 
+    /// Returns whether a directory is on the disk that has the volume.
+    pub(super) fn shares_disk_with(&self, directory: &Path) -> bool {
+        let own =
+            self.node_path.as_ref().map_or(self.worker.volumes_dir(), |node_path| Path::new(&node_path.path));
+        crate::volumes::restic::disks::share_disk(own, directory)
+    }
+
     fn data_dir(&self) -> PathBuf {
         volume_data_dir(self.worker.volumes_dir(), &self.name)
     }

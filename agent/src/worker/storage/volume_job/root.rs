@@ -40,17 +40,7 @@ impl Worker {
                 copy.create_mount_point(CONTENT_NAME, /* is_directory */ true)?;
             }
             let data = files.find_data()?;
-            if !is_project_copy {
-                return File::open(data);
-            }
-            // The content can be a single file, and a container can have made it a link.
-            let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
-            match File::options().read(true).custom_flags(flags).open(data.join(CONTENT_NAME)) {
-                Err(error) if matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP)) => {
-                    File::open(data)
-                }
-                opened => opened,
-            }
+            if is_project_copy { open_content(&data) } else { File::open(data) }
         };
         Ok(tokio::task::spawn_blocking(open).await??)
     }
@@ -68,5 +58,15 @@ impl Worker {
         ensure!(is_same, "it was moved, restored or removed during the copy; copy the files again");
         self.refresh_volumes().await;
         Ok(())
+    }
+}
+
+/// Opens the directory that containers see of a project's path. `data` is the directory of its volume.
+pub(super) fn open_content(data: &std::path::Path) -> io::Result<File> {
+    // The content can be a single file, and a container can have made it a link.
+    let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+    match File::options().read(true).custom_flags(flags).open(data.join(CONTENT_NAME)) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP)) => File::open(data),
+        opened => opened,
     }
 }

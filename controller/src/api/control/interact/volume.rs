@@ -1,18 +1,26 @@
 //! Authorizes a copy of files out of a volume or into it, and finds the node that has the volume.
 
+use std::sync::Arc;
+
 use tonic::Status;
 
 use super::target::InteractionTarget;
-use crate::{access::refuse, features::volume_jobs::JobVolume};
+use crate::{
+    access::{Call, refuse},
+    features::volume_jobs::{JobVolume, locate_backup},
+    leader::dispatcher::Sessions,
+};
 use wharf_cluster::{
     access::{Rights, Subject},
-    backup::check_path_permit,
-    model::{StandbyPhase, Volume},
+    backup::{check_path_permit, list_nodes_with_restic},
+    ids::NodeId,
+    model::{NodeState, StandbyPhase, Volume},
     state::State,
+    trust::choose_trusted_nodes,
 };
 use wharf_proto::{
     missing_error,
-    v1::{CopiedVolume, CopyVolume, copy_volume::Direction},
+    v1::{CopiedVolume, CopyVolume, copy_saved::Origin, copy_volume::Direction},
 };
 
 /// Checks that a client may read and change the files of a volume. It needs the same rights as for a
@@ -37,10 +45,18 @@ pub(super) fn find_target(
             "volume {name} has a driver or driver_opts, so only a task can mount it; copy from or to such a task"
         )));
     }
-    let found =
-        JobVolume::find(state, volume).map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+    let origin = match &request.direction {
+        Some(Direction::CopySaved(copy)) => copy.origin.clone(),
+        _ => None,
+    };
+    let reader = if matches!(origin, Some(Origin::Backup(_))) { choose_reader(state, volume) } else { None };
+    let found = match reader {
+        Some(node) => JobVolume::find_for_node(state, volume, node),
+        None => JobVolume::find(state, volume),
+    };
+    let found = found.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
     // New files would make the node's empty directory look like the data.
-    if volume.data.is_missing_on(found.node) {
+    if origin.is_none() && volume.data.is_missing_on(found.node) {
         return Err(Status::failed_precondition(format!(
             "the data of volume {name} is missing on {}; for the next step: wharf status",
             found.node_name
@@ -55,9 +71,40 @@ pub(super) fn find_target(
         name: name.to_owned(),
         has_limit: volume.spec.size_limit().is_some() && volume.spec.standby.is_none(),
         path: volume.spec.find_node_path().unwrap_or_default().to_owned(),
-        is_project_copy: volume.spec.directory.is_some() && volume.spec.is_directory(),
+        // Snapshots and backups of a directory in place have the layout of an uploaded one.
+        is_project_copy: volume.spec.directory.is_some() && (volume.spec.is_directory() || origin.is_some()),
     });
     Ok(InteractionTarget { task: None, node: found.node, node_name: found.node_name })
+}
+
+/// Returns a trusted node that reads the backups of a volume, if no node of the volume is ready.
+fn choose_reader(state: &State, volume: &Volume) -> Option<NodeId> {
+    let is_ready = |id| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
+    if volume.data.list_homes().any(is_ready) {
+        return None;
+    }
+    let with_restic = list_nodes_with_restic(state);
+    let nodes = choose_trusted_nodes(state, |node| is_ready(node.id).then(|| with_restic.contains(&node.id)));
+    nodes.first().map(|node| node.id)
+}
+
+/// For a copy out of a backup of the volume `name`: writes its id and its repository into `request`.
+pub(super) async fn unlock_backup(
+    call: &Call,
+    sessions: &Arc<Sessions>,
+    name: &str,
+    node: NodeId,
+    request: &mut CopyVolume,
+) -> Result<(), Status> {
+    let Some(Direction::CopySaved(copy)) = &mut request.direction else { return Ok(()) };
+    copy.repository = None;
+    let Some(Origin::Backup(wanted)) = &mut copy.origin else { return Ok(()) };
+    let (id, repository) = Box::pin(locate_backup(call, sessions, name, node, wanted))
+        .await
+        .map_err(|error| call.confine_error(Status::failed_precondition(format!("{error:#}"))))?;
+    *wanted = id;
+    copy.repository = Some(repository);
+    Ok(())
 }
 
 fn is_busy(volume: &Volume) -> bool {

@@ -317,14 +317,29 @@ fn needs_restore(volume: &Volume) -> bool {
 fn group_by_schedule(volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
     let mut groups: BTreeMap<_, Vec<Volume>> = BTreeMap::new();
     for volume in volumes {
-        let schedule = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref()?.schedule.as_ref());
+        let declared = volume.spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let schedule =
+            volume.default_backups.as_deref().or(declared).and_then(|policy| policy.schedule.as_ref());
         let schedule = schedule.map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()));
         // A volume without a backup would leave its group without a common moment.
-        let is_alone = volume.stack.is_empty() || volume.last_backup.is_none();
-        let key = (volume.stack.clone(), schedule, is_alone.then(|| volume.name.clone()));
+        let stack = find_saving_stack(&volume).to_owned();
+        let is_alone = stack.is_empty() || volume.last_backup.is_none();
+        let key = (stack, schedule, is_alone.then(|| volume.name.clone()));
         groups.entry(key).or_default().push(volume);
     }
     groups.into_values().collect()
+}
+
+/// Returns the stack with whose volumes a volume is saved. The default backups save an external volume with
+/// its last writer.
+fn find_saving_stack(volume: &Volume) -> &str {
+    match &volume.last_writer {
+        Some(writer) if volume.stack.is_empty() && volume.default_backups.is_some() => {
+            let stack = writer.service.split_once('/').map(|(stack, _)| stack);
+            stack.filter(|stack| *stack != wharf_cluster::model::RUN_STACK).unwrap_or_default()
+        }
+        _ => &volume.stack,
+    }
 }
 
 /// Restores each group of volumes from its newest common moment, or else each volume from its newest backup.
