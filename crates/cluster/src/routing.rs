@@ -125,7 +125,7 @@ impl Routing {
             Event::ServiceRemoving { id, .. }
             | Event::ServiceRemoved { id }
             | Event::ServiceSwitched { id, .. } => self.inputs.contains_key(id),
-            Event::PointChanged { stack, .. } => {
+            Event::PointChanged { stack, .. } | Event::ReleaseBegan { stack, .. } => {
                 state.services_of(stack).any(|service| self.inputs.contains_key(&service.id))
             }
             Event::ServiceScaled { id, .. } => self.monitored.contains(id),

@@ -113,15 +113,17 @@ impl Control {
         let previous = proxy.routes.read().clone();
         let handshakes = std::mem::take(&mut table.handshakes);
         // These are the ids of services that can be scaled to zero while idle, that are scaled to zero now,
-        // and that a user has stopped.
+        // that a user has stopped, and whose clients a release holds back.
         let sleepers = std::mem::take(&mut table.sleepers);
         let asleep = std::mem::take(&mut table.asleep);
         let stopped = std::mem::take(&mut table.stopped);
+        let held = std::mem::take(&mut table.held);
         let (mut routes, mut problems) =
             Routes::compile(table, &previous, &mut proxy.pools.lock(), &mut proxy.counts_by_route.lock());
         routes.handshakes =
             Handshakes::compile(handshakes, &previous.handshakes, &proxy.certificates, &mut problems);
         proxy.pools.lock().set_sleepers(&sleepers);
+        proxy.pools.lock().set_held(&held);
         proxy.pools.lock().set_absent(&asleep, &stopped);
         *proxy.routes.write() = Arc::new(routes);
         // Counters count as used while a route refers to them, so the previous routes are dropped first.

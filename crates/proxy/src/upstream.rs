@@ -161,7 +161,8 @@ pub(crate) async fn send(
 ///
 /// * A user has stopped the service: the request is refused.
 /// * The service sleeps, and an uptime monitor asks: the proxy itself answers with 200.
-/// * The service is waking, or its tasks are being replaced: the request waits, and begins a new round.
+/// * The service is waking, a release holds its clients back, or its tasks are being replaced: the request
+///   waits, and begins a new round.
 /// * Otherwise: the request fails with the error of its last attempt.
 async fn try_tasks(
     delivery: &Delivery<'_>,
@@ -172,6 +173,7 @@ async fn try_tasks(
     let thread = record.client().slot.worker.index;
     let mut attempts = Attempts { failures: 0, may_reuse: true, last_refusal: None };
     let mut waiting_since = None;
+    let mut held_since = None;
     // The request's place in the bounded queue of requests that wait for the service to wake.
     let mut queue_slot = None;
     // The request counts for autoscaling, and keeps the service awake until its record is dropped.
@@ -194,7 +196,14 @@ async fn try_tasks(
             let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
             let is_pool_empty = attempts.failures == 0;
             let is_waking = delivery.pool.demand.wait_for_wake(&mut queue_slot, is_pool_empty, waited)?;
-            let keeps_waiting = is_waking || (delivery.pool.is_changing() && waited <= MAX_WAIT);
+            let is_held = delivery.pool.demand.is_held();
+            if is_held {
+                let held_for = held_since.get_or_insert_with(Instant::now).elapsed();
+                delivery.pool.demand.wait_for_release(&mut queue_slot, held_for)?;
+                // The wait for the tasks begins when the release admits its clients.
+                waiting_since = None;
+            }
+            let keeps_waiting = is_waking || is_held || (delivery.pool.is_changing() && waited <= MAX_WAIT);
             if !keeps_waiting {
                 return Err(attempts.last_refusal.unwrap_or_else(|| {
                     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "no task is healthy; see: wharf get tasks")

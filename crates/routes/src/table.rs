@@ -42,6 +42,9 @@ pub struct Table {
     /// Ids of the services that a user has stopped. Their requests are refused without waiting for a task.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped: BTreeSet<u64>,
+    /// Ids of the services whose clients a release holds back. Their requests wait.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub held: BTreeSet<u64>,
     /// Settings for the handshakes of TLS.
     #[serde(skip_serializing_if = "Handshakes::is_empty")]
     pub handshakes: Handshakes,

@@ -77,10 +77,11 @@ impl Routing {
         if self.table.services.contains_key(&service.id.0) {
             return Ok(service.id.0);
         }
+        let is_held = state.holds_clients(service);
         let reach = if uses_host_network {
-            let running = state
-                .tasks_of(service.id)
-                .filter(|task| task.is_wanted() && task.status.visible_state() == TaskState::Running);
+            let running = state.tasks_of(service.id).filter(|task| {
+                !is_held && task.is_wanted() && task.status.visible_state() == TaskState::Running
+            });
             // A global service keeps its tasks on nodes that are down, so these nodes are filtered out.
             let servers = running.filter_map(|task| {
                 let node = state.node(task.node?).filter(|node| node.status.state != NodeState::Down)?;
@@ -108,7 +109,9 @@ impl Routing {
         if service.spec.can_sleep() {
             self.table.sleepers.push(service.id.0);
         }
-        if state.activity(service) == Activity::Stopped {
+        if is_held && service.stop.is_none() {
+            self.table.held.insert(service.id.0);
+        } else if state.activity(service) == Activity::Stopped {
             self.table.stopped.insert(service.id.0);
         }
         Ok(service.id.0)

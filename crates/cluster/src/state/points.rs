@@ -10,17 +10,17 @@ use crate::{
     event::Event,
     model::{
         DataId, HeldService, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service, Task,
-        Volume,
+        TaskState, Volume,
     },
     planted_bugs::{self, Bug},
 };
 use std::sync::Arc;
 
 impl Task {
-    /// Returns whether the node has seen that the task accepts connections.
+    /// Returns whether the task runs, and its node waits for none of its ports.
     #[must_use]
     pub fn is_listening(&self) -> bool {
-        false
+        self.status.state == TaskState::Running && !self.status.hindrances.is_not_listening
     }
 }
 
@@ -52,22 +52,6 @@ impl State {
             point.is_closed()
                 && point.interrupts(&service.name.service)
                 && !(point.step == PointStep::Starting && planted_bugs::is_active(Bug::ClientsAdmittedEarly))
-        })
-    }
-
-    /// Returns whether a point has stopped a service that has no result of its next start yet. Its ports are
-    /// open, but requests do better to wait.
-    #[must_use]
-    pub fn is_resuming(&self, service: &Service) -> bool {
-        let has_result = |task: &Arc<Task>| {
-            !self.precedes_stop(task) && (task.status.running.is_some() || task.is_final())
-        };
-        self.find_point_of(service).is_some_and(|point| {
-            point.is_quiet
-                && point.step == PointStep::Open
-                && point.interrupts(&service.name.service)
-                && self.tasks_of(service.id).next().is_some()
-                && !self.tasks_of(service.id).any(has_result)
         })
     }
 

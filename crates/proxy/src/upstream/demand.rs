@@ -31,6 +31,8 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Demand {
     requests: AtomicU64,
     can_sleep: AtomicBool,
+    /// True while a release holds the requests back.
+    is_held: AtomicBool,
     absence: Mutex<Option<NoTaskReason>>,
     /// Counter of open requests: each [`OpenRequest`] holds a clone.
     open: Arc<()>,
@@ -67,6 +69,14 @@ impl Drop for QueueSlot<'_> {
 impl Demand {
     pub(super) fn set_can_sleep(&self, can_sleep: bool) {
         self.can_sleep.store(can_sleep, Relaxed);
+    }
+
+    pub(super) fn set_held(&self, is_held: bool) {
+        self.is_held.store(is_held, Relaxed);
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held.load(Relaxed)
     }
 
     pub(super) fn set_absence(&self, absence: Option<NoTaskReason>) {
@@ -113,6 +123,27 @@ impl Demand {
                 return Ok(false);
             }
         }
+        self.join_queue(slot).map(|()| true)
+    }
+
+    /// Lets a request wait for a release that holds it back. The caller repeats this call like
+    /// `wait_for_wake`.
+    ///
+    /// # Errors
+    /// If the request has waited too long, or the queue is full.
+    pub(super) fn wait_for_release<'a>(
+        &'a self,
+        slot: &mut Option<QueueSlot<'a>>,
+        waited: Duration,
+    ) -> Result<(), Refusal> {
+        if waited > WAKE_TIME {
+            let cause = "an update holds the requests back until its new version is ready; see: wharf status";
+            return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));
+        }
+        self.join_queue(slot)
+    }
+
+    fn join_queue<'a>(&'a self, slot: &mut Option<QueueSlot<'a>>) -> Result<(), Refusal> {
         if slot.is_none() {
             // The slot is created before the check, because dropping it undoes the increment.
             *slot = Some(QueueSlot(&self.waiting));
@@ -121,7 +152,7 @@ impl Demand {
                 return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, cause));
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the counters for one of the `services` that share the pool. The total of the requests is

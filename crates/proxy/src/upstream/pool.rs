@@ -315,6 +315,18 @@ impl Pools {
         }
     }
 
+    /// Marks the pools whose requests a release holds back.
+    pub(crate) fn set_held(&self, held: &BTreeSet<u64>) {
+        for (key, pool) in self.list_live() {
+            let is_held = key.services.iter().any(|id| held.contains(id));
+            // The tasks arrive in another message, and those of a stopped front have yet to start.
+            if pool.demand.is_held() && !is_held {
+                *pool.changing_until.lock() = Some(Instant::now() + REPLACEMENT_TIME);
+            }
+            pool.demand.set_held(is_held);
+        }
+    }
+
     /// Marks the pools that have no tasks on purpose, because each of their services is asleep or was stopped
     /// by a user.
     pub(crate) fn set_absent(&self, asleep: &BTreeSet<u64>, stopped: &BTreeSet<u64>) {

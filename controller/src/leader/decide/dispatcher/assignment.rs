@@ -56,6 +56,7 @@ struct SentTask {
     allowed_sources: AllowedSources,
     image_volumes: image_volumes::Summary,
     is_cluster_silent: bool,
+    holds_clients: bool,
     data: Option<DataPlan>,
 }
 
@@ -71,6 +72,7 @@ impl SentTask {
             allowed_sources: find_host_limits(state, task).cloned().unwrap_or_default(),
             image_volumes: image_volumes::Summary::of(state, task),
             is_cluster_silent: state.is_silent(),
+            holds_clients: state.service(task.service).is_some_and(|service| state.holds_clients(service)),
             data: create_data_plan(state, task),
         }
     }
@@ -277,6 +279,7 @@ impl Assignment {
             is_awaited: service.spec.can_sleep()
                 || is_awaited_by_rollout(service, task)
                 || has_changed_node(state, task),
+            holds_clients: state.holds_clients(service),
             follows_compose,
             origin: Some(describe_origin(service, task)),
             stop_timeout: state.find_stop_timeout(task).map(|timeout| to_millis(timeout.to_duration())),

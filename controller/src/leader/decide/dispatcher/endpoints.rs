@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use wharf_cluster::{
     expand::{TaskContext, expand},
-    ids::{NodeId, TaskId},
+    ids::{NodeId, ServiceId, TaskId},
     model::{
         ContainerSpec, DesiredState, NetworkDriver, NetworkMode, Node, NodeState, Service, Slot, Task,
         TaskState, choose_hostname,
@@ -30,6 +30,17 @@ const SHORT_ID_LENGTH: usize = 12;
 /// name, the name resolves to the new service.
 pub(super) fn is_resolvable(state: &State, service: &Service) -> bool {
     !service.removing || state.service_named(&service.name).is_none()
+}
+
+/// Returns the services of a stack whose clients may be held back, or may have been until now. A new release
+/// ends the hold of the previous one.
+pub(super) fn list_holdable_services<'a>(
+    state: &'a State,
+    stack: &'a str,
+) -> impl Iterator<Item = ServiceId> + 'a {
+    let mut releases = state.stack(stack).into_iter().flat_map(|stack| stack.releases.iter().rev().take(2));
+    let has_hold = releases.any(|release| release.point.as_ref().is_some_and(|point| point.is_quiet));
+    state.services_of(stack).filter(move |_| has_hold).map(|service| service.id)
 }
 
 /// Returns whether a task is running, has to stop, and may still receive connections from other tasks. If its
@@ -109,6 +120,7 @@ pub(super) fn describe_endpoint(
         exposed_port: task.status.exposed_port.unwrap_or(0).into(),
         version: task.template_version,
         holds_requests: must_hold_requests(state, task),
+        holds_clients: state.holds_clients(service),
         canary: find_canary_share(service, task),
         is_fallback: is_fallback(state, service, task),
         ..TaskEndpoint::default()

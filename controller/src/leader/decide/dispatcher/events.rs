@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::{
-    DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, list_controller_addresses,
-    networks::NetworkIndex, node_tasks::NodeTasks,
+    DispatcherState, EndReason, JOIN_TIMEOUT, draining::DrainingTasks, endpoints::list_holdable_services,
+    list_controller_addresses, networks::NetworkIndex, node_tasks::NodeTasks,
 };
 use wharf_cluster::{
     event::Event,
@@ -54,6 +54,11 @@ impl DispatcherState {
                 if may_change_allowed_sources(state, *id, rollout.is_some()) =>
             {
                 self.mark_tasks_changed(state, *id);
+            }
+            Event::PointChanged { stack, .. } | Event::ReleaseBegan { stack, .. } => {
+                for service in list_holdable_services(state, stack) {
+                    self.mark_tasks_changed(state, service);
+                }
             }
             // Writers of shared storage wait for this on their nodes.
             Event::ClusterActivated => {
@@ -155,8 +160,6 @@ impl DispatcherState {
             | Event::DeploymentChanged { .. }
             | Event::StackUpdated { .. }
             | Event::StackRemoved { .. }
-            | Event::PointChanged { .. }
-            | Event::ReleaseBegan { .. }
             | Event::ReleaseProgressed { .. }
             | Event::ReleaseEnded { .. }
             | Event::ReleaseAccepted { .. }

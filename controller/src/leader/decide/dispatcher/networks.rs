@@ -193,6 +193,13 @@ impl NetworkIndex {
                     self.update_task(state, task.id, notify);
                 }
             }
+            Event::PointChanged { stack, .. } | Event::ReleaseBegan { stack, .. } => {
+                for task in
+                    super::endpoints::list_holdable_services(state, stack).flat_map(|id| state.tasks_of(id))
+                {
+                    self.update_task(state, task.id, notify);
+                }
+            }
             // The new service takes the name from a service that is being removed, so the tasks of that
             // service are withdrawn.
             Event::ServiceCreated { name, .. } => {
