@@ -5,6 +5,7 @@
 //! * `directory`: writable bind mounts of a Compose project's files, which are volumes that receive the
 //!   project's changes
 //! * `snapshots`: copies that stay beside their volume; `restic`: backups in a repository
+//! * `points`: restore points, which share unchanged files with their volume
 //! * `standby`: copies on a second node, which can take over
 //! * `quota`: size limits; `progress`: notices whether work advances
 //! * `trash`: deleted volumes that can still come back; `room`: frees space; `removed`: deletes directories
@@ -14,6 +15,7 @@ pub(crate) mod csi;
 pub mod directory;
 pub(crate) mod mirror;
 pub(crate) mod plugins;
+pub(crate) mod points;
 pub(crate) mod progress;
 pub(crate) mod quota;
 pub(crate) mod removed;

@@ -31,6 +31,7 @@ pub(crate) fn spawn_updates(
     description: &watch::Sender<NodeDescription>,
 ) {
     tokio::spawn(super::programs::update_programs(host.user_namespace.is_none(), description.clone()));
+    tokio::spawn(update_points(worker.clone(), description.clone()));
     if host.ignores_memory_limits() {
         tokio::spawn(update_memory(worker.clone(), description.clone()));
     }
@@ -50,6 +51,14 @@ pub(crate) async fn update_adoptions(adoptions: Arc<Adoptions>, description: wat
             set_limitation(&description, topic, text.as_deref());
         }
         sleep(ADOPTION_INTERVAL).await;
+    }
+}
+
+/// Reports the restore points that a full disk has taken.
+async fn update_points(worker: Arc<Worker>, description: watch::Sender<NodeDescription>) {
+    loop {
+        set_limitation(&description, "restore-points", worker.describe_given_up_points().as_deref());
+        sleep(MEMORY_INTERVAL).await;
     }
 }
 

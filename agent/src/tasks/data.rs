@@ -126,6 +126,12 @@ impl TaskAssignment {
         mounts.filter_map(describe).collect()
     }
 
+    /// Returns whether the task may write to a path of the node for which `is_wanted` holds.
+    pub(crate) fn writes_path(&self, is_wanted: impl Fn(&Path) -> bool) -> bool {
+        let is_match = |data: &TaskData| matches!(&data.storage, Storage::NodePath(path) if is_wanted(path));
+        self.list_data().iter().any(|data| data.is_writable && is_match(data))
+    }
+
     fn find_storage(&self, volume: &str, mount: &Mount) -> Storage {
         if self.plugin_volumes.contains_key(volume) {
             return Storage::Foreign;

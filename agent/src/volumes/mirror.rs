@@ -9,11 +9,11 @@
 //! * `extras`: preserves the properties of files that a backup with restic loses
 //! * `staging`: copies for a backup only the files that `selection` chooses, and shows all in a `view`
 
-mod blocks;
-mod description;
+pub(super) mod blocks;
+pub(super) mod description;
 pub(crate) mod extras;
-mod replica;
-mod scanner;
+pub(super) mod replica;
+pub(super) mod scanner;
 mod selection;
 mod staging;
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod attempts;
 mod confinement;
 pub(crate) mod disks;
 mod excerpt;
+mod files;
 mod process;
 pub(crate) mod registry;
 mod supervision;
@@ -360,6 +361,9 @@ impl Restic {
 pub(crate) fn classify_failure(error: &anyhow::Error) -> Option<StepFailure> {
     if error.is::<DirectoryError>() {
         return Some(StepFailure::RepositoryDirectory);
+    }
+    if let Some(failure) = super::points::classify_failure(error) {
+        return Some(failure);
     }
     error.downcast_ref::<ResticError>()?.is_missing().then_some(StepFailure::NoRepository)
 }

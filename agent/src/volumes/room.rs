@@ -3,12 +3,14 @@
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use rustix::fs::statvfs;
 use wharf_image::rootfs::file_copy::{FileHandle, measure_tree};
 
+use super::points;
 use super::removed::delete_removed_data;
 use super::trash::Trash;
 
@@ -22,8 +24,8 @@ static MAKING_ROOM: Mutex<()> = Mutex::new(());
 
 /// Data that can give way.
 pub(crate) struct Expendable {
-    /// Directory with its files.
-    pub(crate) directory: PathBuf,
+    /// Returns the bytes that it would free.
+    pub(crate) measure: Box<dyn Fn() -> u64>,
     /// Gives it up, with `move_to_removed`, and records that for users.
     pub(crate) give_up: Box<dyn FnOnce() -> io::Result<()>>,
 }
@@ -32,9 +34,18 @@ pub(crate) struct Expendable {
 fn list_expendable(volumes: &Path) -> io::Result<Vec<Expendable>> {
     let deleted = Trash::of(volumes).list_directories()?.into_iter().map(|directory| {
         let (trash, evicted) = (Trash::of(volumes), directory.clone());
-        Expendable { directory, give_up: Box::new(move || trash.evict(&evicted)) }
+        Expendable {
+            measure: Box::new(move || measure_directory(&directory)),
+            give_up: Box::new(move || trash.evict(&evicted)),
+        }
     });
-    Ok(deleted.collect())
+    Ok(deleted.chain(points::expiry::list_expendable(volumes, SystemTime::now())?).collect())
+}
+
+/// Returns the size of a directory's files. Data that has gone meanwhile frees nothing.
+pub(crate) fn measure_directory(directory: &Path) -> u64 {
+    let files = FileHandle::open_local(directory, /* follow */ false).ok();
+    files.and_then(|files| measure_tree(files).ok()).unwrap_or_default().bytes
 }
 
 /// Makes sure that the disk of `volumes` can take `bytes` more, and still has its reserve. For that it gives
@@ -81,10 +92,7 @@ fn can_suffice(disk: &Path, bytes: u64, expendable: &[Expendable]) -> io::Result
         if missing == 0 {
             break;
         }
-        // Data that has gone meanwhile frees nothing.
-        let files = FileHandle::open_local(&data.directory, /* follow */ false).ok();
-        let size = files.and_then(|files| measure_tree(files).ok()).unwrap_or_default();
-        missing = missing.saturating_sub(size.bytes);
+        missing = missing.saturating_sub((data.measure)());
     }
     Ok(missing == 0)
 }

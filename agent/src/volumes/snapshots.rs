@@ -17,6 +17,8 @@ use crate::tasks::task::to_timestamp;
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 /// File beside it that names the latest restore, its phase and its snapshot. This name is stored, too.
 pub(crate) const RESTORE_FILE: &str = "restore";
+/// File beside the `_data` of a snapshot that expires. This name is stored, too.
+const EXPIRING_FILE: &str = "expires";
 
 /// Snapshots of one volume. All methods block.
 pub(crate) struct Snapshots {
@@ -81,6 +83,17 @@ impl Snapshots {
         }
         File::open(&self.directory)?.sync_all()?;
         Ok(path)
+    }
+
+    /// Lets the snapshot of a restore expire, if it exists. Its name cannot tell that: users can choose any,
+    /// and earlier versions have promised to keep the snapshots of their restores.
+    pub(crate) fn mark_expiring(&self, name: &str) -> io::Result<()> {
+        if_exists(File::create(self.build_path(name)?.join(EXPIRING_FILE))).map(drop)
+    }
+
+    /// Returns the directory of a snapshot, if it is one that expires.
+    pub(crate) fn find_expiring(&self, name: &str) -> Option<PathBuf> {
+        self.build_path(name).ok().filter(|directory| directory.join(EXPIRING_FILE).exists())
     }
 
     /// Returns the directory with the files of an existing snapshot.

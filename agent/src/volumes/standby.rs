@@ -357,11 +357,20 @@ impl Standbys {
     /// Prepares the restore of a volume that is in a unit: copies `source` into the store, beside the
     /// volume's present data. Returns `None` for plain volumes. Blocks.
     pub(crate) fn prepare_replacement(&self, name: &str, source: &Path) -> io::Result<Option<Replacement>> {
+        let Some(unit) = self.find_writable_unit(name)? else { return Ok(None) };
+        Replacement::prepare(&unit.store, &self.volumes, name, source).map(Some)
+    }
+
+    /// Fails if a volume is in a unit to which this node may not write. Blocks.
+    pub(crate) fn check_writable(&self, name: &str) -> io::Result<()> {
+        self.find_writable_unit(name).map(drop)
+    }
+
+    fn find_writable_unit(&self, name: &str) -> io::Result<Option<Arc<Unit>>> {
         let Some(id) = find_unit(&self.volumes, name) else { return Ok(None) };
         // A restore writes to the volume, so it needs the same permission as a task.
         let unit = self.find(&id).filter(|unit| unit.admit(name).is_ok());
-        let unit = unit.ok_or_else(|| io::Error::other("this node may not write to it at present"))?;
-        Replacement::prepare(&unit.store, &self.volumes, name, source).map(Some)
+        unit.map(Some).ok_or_else(|| io::Error::other("this node may not write to it at present"))
     }
 
     /// Enforces the size limit of a volume that is in a unit. Returns `None` for other volumes. Blocks.

@@ -50,6 +50,10 @@ use crate::{
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+/// Number of the snapshots with the data from before a restore that a node keeps of each volume.
+pub const RESTORE_SNAPSHOTS: usize = 3;
+/// Number of days for which it keeps them.
+pub const RESTORE_SNAPSHOT_DAYS: u32 = 14;
 /// Largest number of attempts for one time of a schedule.
 const MAX_ATTEMPTS: u32 = 3;
 /// Delay between these attempts.

@@ -23,30 +23,30 @@ const BLOCKS_PER_THREAD: usize = 256;
 const MAX_THREADS: usize = 8;
 
 /// Hashes of the blocks of a file that are not holes, by their offsets.
-pub(super) type BlockHashes = BTreeMap<u64, [u8; blake3::OUT_LEN]>;
+pub(crate) type BlockHashes = BTreeMap<u64, [u8; blake3::OUT_LEN]>;
 
 /// Returns the size of the blocks for a tree with this number of bytes.
 pub(super) fn choose_block_size(bytes: u64) -> u64 {
     (bytes / MAX_BLOCKS).next_power_of_two().clamp(MIN_BLOCK_SIZE, MAX_BLOCK_SIZE)
 }
 
-pub(super) fn hash_block(data: &[u8]) -> [u8; blake3::OUT_LEN] {
+pub(crate) fn hash_block(data: &[u8]) -> [u8; blake3::OUT_LEN] {
     *blake3::hash(data).as_bytes()
 }
 
 /// File that is read up to the size that it had at the start.
-pub(super) struct BlockReader<'a> {
-    pub(super) file: &'a File,
-    pub(super) size: u64,
-    pub(super) block_size: u64,
-    pub(super) cancelled: &'a CancellationToken,
+pub(crate) struct BlockReader<'a> {
+    pub(crate) file: &'a File,
+    pub(crate) size: u64,
+    pub(crate) block_size: u64,
+    pub(crate) cancelled: &'a CancellationToken,
 }
 
 impl BlockReader<'_> {
     /// Returns the offsets of the blocks that are not entirely a hole, in ascending order.
     ///
     /// With blocks of 16 bytes, data in the range `20..40` gives `[16, 32]`.
-    pub(super) fn list_blocks(&self) -> io::Result<Vec<u64>> {
+    pub(crate) fn list_blocks(&self) -> io::Result<Vec<u64>> {
         let mut offsets = Vec::new();
         let mut position = 0;
         while position < self.size {
@@ -70,13 +70,13 @@ impl BlockReader<'_> {
     }
 
     /// Returns the length of the block at an offset.
-    pub(super) fn find_length(&self, offset: u64) -> u64 {
+    pub(crate) fn find_length(&self, offset: u64) -> u64 {
         self.block_size.min(self.size.saturating_sub(offset))
     }
 
     /// Reads a block. If the file has become shorter, the rest of the block is zeros, and the next round
     /// corrects the size.
-    pub(super) fn read_block(&self, offset: u64) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_block(&self, offset: u64) -> io::Result<Vec<u8>> {
         if self.cancelled.is_cancelled() {
             return Err(io::Error::other("the copy was cancelled"));
         }
@@ -95,7 +95,7 @@ impl BlockReader<'_> {
 
     /// Returns the offsets of the blocks whose hashes differ from `known_hashes`. It uses several threads,
     /// because the volume's containers are paused during the last round of a copy.
-    pub(super) fn find_changed(&self, offsets: &[u64], known_hashes: &BlockHashes) -> io::Result<Vec<u64>> {
+    pub(crate) fn find_changed(&self, offsets: &[u64], known_hashes: &BlockHashes) -> io::Result<Vec<u64>> {
         if offsets.len() <= BLOCKS_PER_THREAD {
             return self.compare(offsets, known_hashes);
         }

@@ -15,18 +15,18 @@ use wharf_proto::v1::{BinaryAttribute, FileAttributes, FileType};
 use super::blocks::BlockHashes;
 
 /// Path and metadata of a file.
-pub(super) struct Description {
+pub(crate) struct Description {
     /// Path relative to the root of the tree.
-    pub(super) path: Bytes,
-    pub(super) file_type: FileType,
-    pub(super) attributes: FileAttributes,
+    pub(crate) path: Bytes,
+    pub(crate) file_type: FileType,
+    pub(crate) attributes: FileAttributes,
     /// Size of a regular file. `None` for other types, and for the second and later hard links to a file.
-    pub(super) size: Option<u64>,
+    pub(crate) size: Option<u64>,
 }
 
 /// Calls `visit` for each file of a tree, sorted by name. Sockets are left out, because they cannot be
 /// copied.
-pub(super) fn describe_tree(
+pub(crate) fn describe_tree(
     root: &Path,
     visit: &mut dyn FnMut(&FileHandle, Description) -> io::Result<()>,
 ) -> io::Result<()> {

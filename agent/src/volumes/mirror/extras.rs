@@ -210,7 +210,7 @@ fn is_applicable(replica: &Replica, FileUpdate { path, update }: &FileUpdate) ->
 }
 
 /// Frees the blocks of a file that have only zeros.
-fn make_holes(reader: &BlockReader<'_>) -> io::Result<()> {
+pub(crate) fn make_holes(reader: &BlockReader<'_>) -> io::Result<()> {
     let zeros = vec![0; HOLE_SIZE as usize];
     for offset in reader.list_blocks()? {
         if zeros.starts_with(&reader.read_block(offset)?) {

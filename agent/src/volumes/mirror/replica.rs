@@ -176,9 +176,14 @@ impl Replica {
         }
     }
 
+    /// Creates a hard link to a file of the agent.
+    pub(crate) fn link(&self, path: &[u8], file: &Path) -> io::Result<()> {
+        fs::hard_link(file, &self.locate(path)?.path)
+    }
+
     /// Opens a regular file, and refuses other types: writing to a device or through a symbolic link would
     /// change something outside of the copy.
-    fn open(&mut self, path: &Bytes) -> io::Result<&File> {
+    pub(crate) fn open(&mut self, path: &Bytes) -> io::Result<&File> {
         let opened = match self.open_file.take().filter(|(open_path, _)| open_path == path) {
             Some(opened) => opened,
             None => {
@@ -257,17 +262,21 @@ impl UpdateSink for Replica {
     }
 
     fn clone_data(&mut self, path: &Bytes, original: &File) -> io::Result<bool> {
-        let file = self.open(path)?;
-        file.set_len(0)?;
-        // If the first attempt fails, the files may differ in `chattr +C`, so the second one aligns that.
-        let is_cloned = ioctl_ficlone(file, original).is_ok()
-            || (copy_no_cow_flag(original, file).is_ok() && ioctl_ficlone(file, original).is_ok());
-        if !is_cloned {
-            // A failed attempt may have cloned a part of the file, and the scanner expects an empty file.
-            file.set_len(0)?;
-        }
-        Ok(is_cloned)
+        clone_file(original, self.open(path)?)
     }
+}
+
+/// Makes `file` a reflink of `original`. If that is not possible, empties it and returns false.
+pub(crate) fn clone_file(original: &File, file: &File) -> io::Result<bool> {
+    file.set_len(0)?;
+    // If the first attempt fails, the files may differ in `chattr +C`, so the second one aligns that.
+    let is_cloned = ioctl_ficlone(file, original).is_ok()
+        || (copy_no_cow_flag(original, file).is_ok() && ioctl_ficlone(file, original).is_ok());
+    if !is_cloned {
+        // A failed attempt may have cloned a part of the file.
+        file.set_len(0)?;
+    }
+    Ok(is_cloned)
 }
 
 /// Gives an empty file the setting of `chattr +C` that its original has. btrfs shares data only between files

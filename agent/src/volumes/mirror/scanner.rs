@@ -29,7 +29,7 @@ use super::description::{Description, TreeDigest, describe_selected};
 /// Minimum age of a file's ctime before the ctime is trusted to reveal further changes. The kernel sets it
 /// when a write begins, so a more recent write may still be in progress. The value is the kernel's timeout
 /// for disk requests.
-pub(super) const QUIET_TIME: Duration = Duration::from_secs(30);
+pub(crate) const QUIET_TIME: Duration = Duration::from_secs(30);
 /// Magic numbers of the file systems that also set the times for writes to mapped memory: ext4, XFS and
 /// btrfs.
 const FILE_SYSTEMS_WITH_EXACT_TIMES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
@@ -234,14 +234,14 @@ impl ScanRound<'_> {
 
 /// Returns whether each write to a file from now on changes its version, so that later rounds need not read
 /// it.
-fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> bool {
+pub(crate) fn will_show_changes(file: &File, metadata: &Metadata, quiet_time: Duration) -> bool {
     let changed = UNIX_EPOCH + Duration::new(metadata.ctime().unsigned_abs(), metadata.ctime_nsec() as u32);
     let is_quiet = SystemTime::now().duration_since(changed).is_ok_and(|age| age >= quiet_time);
     is_quiet && has_exact_times(file) && make_writes_visible(file)
 }
 
 /// Returns whether the file system of a file sets its times for all kinds of writes.
-pub(super) fn has_exact_times(file: &File) -> bool {
+pub(crate) fn has_exact_times(file: &File) -> bool {
     // The width of the type differs between architectures; magic numbers have 32 bits.
     rustix::fs::fstatfs(file)
         .is_ok_and(|found| FILE_SYSTEMS_WITH_EXACT_TIMES.contains(&(found.f_type as u32)))

@@ -24,6 +24,7 @@ use super::sightings::look_at;
 use crate::spec::volume_data_dir;
 use crate::tasks::data::{Storage, TaskData};
 use crate::tasks::task::{Status, TaskAssignment};
+use crate::volumes::points::Store;
 use crate::volumes::standby::find_unit;
 use crate::worker::Worker;
 use crate::worker::runner::Runner;
@@ -120,6 +121,30 @@ impl Worker {
         )
     }
 
+    /// Returns why data must not be used or saved, if it has only a part of the files of a restore point.
+    pub(super) fn describe_unfinished_return(&self, id: &DataId) -> Option<String> {
+        let mark = Store::of(self.volumes_dir(), id).find_unfinished_return()?;
+        Some(format!(
+            "the return of {} to a restore point has not finished; wait for it, or accept the mixed files by \
+             deleting {} on {}",
+            escape_value(&id.to_string()),
+            mark.display(),
+            self.components.node_config.name
+        ))
+    }
+
+    /// Fails if the source of a bind mount does not have its data. Blocks.
+    pub(super) fn check_bind_source(&self, path: &Path) -> io::Result<()> {
+        // The copy keeps the check from counting as a backup of the path.
+        let check = |memory: &mut Memory| {
+            check_path(&mut memory.clone(), (path, None), &Visitor::Copy, Precision::Rough)
+        };
+        match self.data_memory.change_here(&identify_path(path), check)? {
+            Some(loss) => Err(io::Error::other(format!("{}: bring it back", describe_loss(&loss, path)))),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the path of a task's mount, and remembers its state. Returns `None` if it does not answer.
     pub(super) async fn visit_path(
         self: &Arc<Self>,
@@ -162,6 +187,9 @@ impl Worker {
         has_run: bool,
     ) -> Option<Obstacle> {
         let name = data.id.as_str();
+        if let Some(reason) = self.describe_unfinished_return(&data.id) {
+            return Some(Obstacle::Unknown(reason));
+        }
         let is_listed = |names: &[String]| names.iter().any(|other| other == name);
         let was_used = match &data.storage {
             Storage::NodePath(path) => {
@@ -213,6 +241,9 @@ impl Worker {
     /// ones. `path` is the directory of the node that the volume mounts. Blocks.
     pub(super) fn check_before_copy(&self, volume: &str, path: Option<&Path>) -> io::Result<()> {
         let id = DataId::Volume(volume.into());
+        if let Some(reason) = self.describe_unfinished_return(&id) {
+            return Err(io::Error::other(reason));
+        }
         let directory = volume_data_dir(self.volumes_dir(), volume);
         let loss = if let Some(path) = path {
             let check = |memory: &mut Memory| {

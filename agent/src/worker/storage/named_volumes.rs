@@ -20,7 +20,7 @@ use crate::volumes::snapshots::SNAPSHOTS_DIR;
 
 // The following names are stored on the disks of nodes, so they stay the same in all versions.
 /// Prefix of the directories of unfinished copies, such as volumes that are being moved to this node.
-const INCOMING_PREFIX: &str = ".arriving-";
+pub(super) const INCOMING_PREFIX: &str = ".arriving-";
 /// Prefix of the directories of copies that are being backed up.
 const BACKUP_PREFIX: &str = ".backup-";
 /// File beside the data of a volume that was moved to this node. Contains the number of the move.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -120,12 +120,19 @@ impl Drop for PausedWriters {
 }
 
 impl Worker {
-    /// Returns the tasks with a running or paused container that mounts a volume writably.
+    /// Returns the tasks with a running or paused container that mounts a volume writably. For an absolute
+    /// path instead of a name, they mount it, a part of it, or a directory around it.
     async fn list_writers(&self, volume: &str) -> Result<Vec<Writer>> {
         let mut writers = Vec::new();
         for task in self.assignments() {
             let mut mounts = task.container.iter().flat_map(|spec| &spec.mounts);
-            if !mounts.any(|mount| mount.volume_name() == Some(volume) && !mount.read_only) {
+            let overlaps = |path: &Path| path.starts_with(volume) || Path::new(volume).starts_with(path);
+            let is_writer = if volume.starts_with('/') {
+                task.writes_path(overlaps)
+            } else {
+                mounts.any(|mount| mount.volume_name() == Some(volume) && !mount.read_only)
+            };
+            if !is_writer {
                 continue;
             }
             match self.components.runtime.inspect(&task.id.to_string()).await {

@@ -9,6 +9,7 @@
 //! may the containers have to be paused or stopped.
 
 pub(in crate::worker) mod files;
+mod points;
 mod root;
 mod saved_files;
 mod upload;
@@ -30,7 +31,6 @@ use wharf_proto::v1::{
     CopyRound, FindConflicts, OpenVolume, RunCommand, StreamData, VolumeReply, VolumeStep,
 };
 
-use super::named_volumes::is_volume_name;
 use super::paused_writers::PausedWriters;
 use super::volume_transfer::stream_data;
 use crate::tasks::hooks;
@@ -51,6 +51,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Job {
     worker: Arc<Worker>,
+    /// Name of the volume, or the source of a bind mount.
     name: String,
     sender: mpsc::Sender<StreamData>,
     /// State of the work on the disk; `None` only while the job is dropped.
@@ -70,7 +71,7 @@ impl Worker {
         sender: &mpsc::Sender<StreamData>,
         stream: &mut Streaming<StreamData>,
     ) -> Result<()> {
-        ensure!(is_volume_name(&name), "{name:?} is not a valid volume name");
+        let name = points::name_data(name, &path)?;
         // A volume that gets or loses a standby has its data moved on the node. The claim delays that until
         // the job has ended.
         let _claim = self.standbys.begin_job(&name).await?;
@@ -157,6 +158,7 @@ impl Job {
 
     async fn take_step(&mut self, step: Step) -> Result<VolumeReply> {
         let mut reply = VolumeReply::default();
+        points::check_step(&self.name, &step)?;
         match step {
             Step::PrepareMove(_) => reply.bytes = self.use_files(JobFiles::prepare_move).await?,
             Step::SendUpdates(round) => {
@@ -251,7 +253,8 @@ impl Job {
                 self.worker.refresh_volumes().await;
             }
             Step::UndoReplace(snapshot) => self.use_files(move |files| files.undo_restore(&snapshot)).await?,
-            Step::Point(_) | Step::TaskMove(_) => bail!("the leader has requested a step of another job"),
+            Step::Point(step) => reply = Box::pin(self.take_point_step(step)).await?,
+            Step::TaskMove(_) => bail!("the leader has requested a step of another job"),
             Step::RunCommand(request) => self.run_command(request).await?,
         }
         Ok(reply)

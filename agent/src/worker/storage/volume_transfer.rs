@@ -63,12 +63,13 @@ impl Worker {
         wait_for_no_task(name, || self.find_live_user(name).or_else(find_user_with_mount)).await
     }
 
-    /// Returns the id of a task that has not ended and may use a volume.
+    /// Returns the id of a task that has not ended and may use a volume, or write within an absolute path.
     fn find_live_user(&self, name: &str) -> Option<String> {
         let tasks = self.tasks.lock();
         for (id, entry) in tasks.iter() {
             let may_use_volume = match &entry.assignment.borrow().task {
                 Some(task) => match &task.container {
+                    Ok(_) if name.starts_with('/') => task.writes_path(|path| path.starts_with(name)),
                     Ok(spec) => spec.volume_names().any(|used| used == name),
                     // A task whose spec is not valid is rejected, so it never mounts a volume.
                     Err(_) => false,

@@ -32,7 +32,7 @@ use super::{
 };
 use wharf_cluster::{
     access::Action,
-    backup::{has_other_writer, list_cluster_names},
+    backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS, has_other_writer, list_cluster_names},
     command::Command,
     handlers::derive_events,
     level::Level,
@@ -186,7 +186,11 @@ pub(super) async fn finish(
     for OpenVolume { volume, agent } in &mut agents {
         let snapshots = agent.run(Step::ListSnapshots(NoArguments {})).await.unwrap_or_default().copies;
         if snapshots.iter().any(|other| other.id == snapshot) {
-            job.send_note(format!("the previous data of {} is in its snapshot {snapshot}", volume.name));
+            job.send_note(format!(
+                "the previous data of {} is in its snapshot {snapshot}, which expires after \
+                 {RESTORE_SNAPSHOT_DAYS} days or {RESTORE_SNAPSHOTS} further restores, or when the disk fills",
+                volume.name
+            ));
         }
     }
     standbys::wait_for_copies(job, volumes).await?;

@@ -10,6 +10,7 @@
 //! replicated to a second node, and its `_data` is a mount of a separate file system.
 
 mod node_path;
+mod points;
 mod restore;
 mod staged;
 
@@ -34,6 +35,7 @@ use crate::spec::volume_data_dir;
 use crate::volumes::directory::record_upload;
 use crate::volumes::mirror::extras::Extras;
 use crate::volumes::mirror::{Replica, Round, Scanner, Staging, UpdateSink};
+use crate::volumes::points::Draft;
 use crate::volumes::progress::Progress;
 use crate::volumes::quota;
 use crate::volumes::room::make_room;
@@ -79,6 +81,8 @@ pub(super) struct JobFiles {
     staging: Option<Staging>,
     extras: Option<Extras>,
     copy: Option<IncomingVolume>,
+    /// Restore point that is being taken.
+    draft: Option<Draft>,
 }
 
 impl JobFiles {
@@ -103,6 +107,7 @@ impl JobFiles {
             staging: None,
             extras: None,
             copy: None,
+            draft: None,
         }
     }
 

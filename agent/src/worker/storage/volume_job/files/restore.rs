@@ -67,6 +67,8 @@ impl JobFiles {
             self.swap_in(snapshot)?;
         }
         self.write_phase(DONE, snapshot)?;
+        self.snapshots().mark_expiring(snapshot)?;
+        self.worker.expire_old_data();
         self.discard_restored()
     }
 

@@ -1,0 +1,223 @@
+//! Hashes and copies the content of regular files, and knows when a file need not be read again.
+
+use std::collections::HashMap;
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::fs::{FallocateFlags, fallocate};
+use tokio_util::sync::CancellationToken;
+use tonic::codegen::Bytes;
+use wharf_image::rootfs::file_copy::FileHandle;
+
+use super::manifest::{Content, Entry, Header, Manifest, Version};
+use super::store::{HASHES_FILE, Store};
+use crate::volumes::mirror::blocks::{BlockHashes, BlockReader, hash_block};
+use crate::volumes::mirror::scanner::{QUIET_TIME, has_exact_times, will_show_changes};
+
+/// Size of the blocks of a hash. Stored hashes depend on it.
+pub(super) const BLOCK_SIZE: u64 = 64 << 10;
+/// Longest time for which the kernel gives all changes the same ctime.
+pub(super) const TICK: Duration = Duration::from_millis(20);
+/// Command of `fcntl`, which the crate `libc` lacks.
+const F_SETSIG: libc::c_int = 10;
+
+/// Returns the disk space of a file.
+pub(super) fn count_bytes(metadata: &Metadata) -> u64 {
+    // `st_blocks` counts units of 512 bytes.
+    metadata.blocks().saturating_mul(512)
+}
+
+/// Returns the content of a file of which nothing is kept or known yet.
+pub(super) fn describe_content(metadata: &Metadata) -> Content {
+    Content { size: metadata.len(), bytes: count_bytes(metadata), ..Content::default() }
+}
+
+/// Returns whether no process has a file open for writing, or mapped. Returns false if that is unknown: an
+/// agent without root can ask only for its own files.
+pub(super) fn is_idle(file: &File) -> bool {
+    let fd = file.as_raw_fd();
+    // The kernel grants a read lease only for such a file. A program that opens the file before the lease
+    // ends causes a signal, so one is chosen that is ignored.
+    // SAFETY: The descriptor is open, and the calls take no pointers.
+    unsafe {
+        libc::fcntl(fd, F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(fd, libc::F_SETLEASE, libc::F_RDLCK) == 0
+            && libc::fcntl(fd, libc::F_SETLEASE, libc::F_UNLCK) == 0
+    }
+}
+
+pub(super) fn has_changed_within(metadata: &Metadata, span: Duration) -> bool {
+    let changed = UNIX_EPOCH + Duration::from_nanos(Version::of(metadata).changed.unsigned_abs());
+    !SystemTime::now().duration_since(changed).is_ok_and(|age| age >= span)
+}
+
+/// Returns whether no write to a file is in progress, and the next one changes its version.
+pub(super) fn is_settled(file: &File, metadata: &Metadata) -> bool {
+    (!has_changed_within(metadata, TICK) && is_idle(file)) || will_show_changes(file, metadata, QUIET_TIME)
+}
+
+/// Returns the version of a file, if any later write is certain to change it.
+pub(super) fn find_reliable_version(file: &File, metadata: &Metadata) -> Option<Version> {
+    (has_exact_times(file) && is_settled(file, metadata)).then(|| Version::of(metadata))
+}
+
+pub(super) fn read_blocks<'a>(
+    file: &'a File,
+    size: u64,
+    cancelled: &'a CancellationToken,
+) -> BlockReader<'a> {
+    BlockReader { file, size, block_size: BLOCK_SIZE, cancelled }
+}
+
+/// Hash of a file. It leaves out blocks of zeros, so that it does not depend on holes.
+struct FileHash {
+    hasher: blake3::Hasher,
+    size: u64,
+}
+
+impl FileHash {
+    fn new(size: u64) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&size.to_le_bytes());
+        FileHash { hasher, size }
+    }
+
+    fn add(&mut self, offset: u64, hash: &[u8; blake3::OUT_LEN]) {
+        static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
+        static OF_ZEROS: std::sync::LazyLock<[u8; blake3::OUT_LEN]> =
+            std::sync::LazyLock::new(|| hash_block(&ZEROS));
+        let length = BLOCK_SIZE.min(self.size - offset);
+        let of_zeros = if length == BLOCK_SIZE { *OF_ZEROS } else { hash_block(&ZEROS[..length as usize]) };
+        if *hash != of_zeros {
+            self.hasher.update(&offset.to_le_bytes()).update(hash);
+        }
+    }
+
+    fn finish(&self) -> Bytes {
+        Bytes::copy_from_slice(self.hasher.finalize().as_bytes())
+    }
+}
+
+pub(super) fn hash_file(reader: &BlockReader<'_>) -> io::Result<Bytes> {
+    let mut hash = FileHash::new(reader.size);
+    for offset in reader.list_blocks()? {
+        hash.add(offset, &hash_block(&reader.read_block(offset)?));
+    }
+    Ok(hash.finish())
+}
+
+/// Makes `copy` equal to the file of `reader`. `blocks` describes the copy, before and afterwards. Returns
+/// the hash of the copy, and the number of written bytes.
+pub(super) fn update_copy(
+    reader: &BlockReader<'_>,
+    copy: &File,
+    blocks: &mut BlockHashes,
+) -> io::Result<(Bytes, u64)> {
+    copy.set_len(reader.size)?;
+    blocks.split_off(&reader.size);
+    let offsets = reader.list_blocks()?;
+    let holes =
+        Vec::from_iter(blocks.keys().copied().filter(|offset| offsets.binary_search(offset).is_err()));
+    for offset in holes {
+        blocks.remove(&offset);
+        fallocate(copy, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, BLOCK_SIZE)?;
+    }
+    let mut written = 0;
+    for offset in reader.find_changed(&offsets, blocks)? {
+        // The block may have changed again, so the hash is computed from the data that is written.
+        let data = reader.read_block(offset)?;
+        copy.write_all_at(&data, offset)?;
+        blocks.insert(offset, hash_block(&data));
+        written += data.len() as u64;
+    }
+    let mut hash = FileHash::new(reader.size);
+    for (offset, block) in &*blocks {
+        hash.add(*offset, block);
+    }
+    Ok((hash.finish(), written))
+}
+
+/// What the points of a store know about the versions of files.
+#[derive(Default)]
+pub(super) struct Known {
+    hashes: HashMap<Version, Bytes>,
+    /// Copies that no program can change, by the version of their original.
+    copies: HashMap<Version, Content>,
+    /// Hashes that this value has computed or used.
+    recent: HashMap<Version, Bytes>,
+}
+
+impl Known {
+    pub(super) fn load(store: &Store) -> io::Result<Self> {
+        let mut known = Known::default();
+        for path in store.list_manifests()?.into_iter().chain([store.directory.join(HASHES_FILE)]) {
+            // What cannot be read is computed again.
+            let Ok(manifest) = Manifest::read(&path) else { continue };
+            for content in manifest.contents() {
+                let Some(version) = content.original else { continue };
+                // The copy of the hash lets the memory of the manifest go.
+                let hash = Bytes::copy_from_slice(&content.hash);
+                if content.is_copy && !content.is_link && content.file != 0 {
+                    known.copies.insert(version, Content { hash: hash.clone(), ..content.clone() });
+                }
+                if !hash.is_empty() {
+                    known.hashes.insert(version, hash);
+                }
+            }
+        }
+        Ok(known)
+    }
+
+    /// Stores the recent hashes for the next step of a return, which runs during the outage.
+    pub(super) fn save(&self, store: &Store) -> io::Result<()> {
+        let describe = |(version, hash): (&Version, &Bytes)| Entry {
+            content: Some(Content { original: Some(*version), hash: hash.clone(), ..Content::default() }),
+            ..Entry::default()
+        };
+        Manifest::new(Header::default(), self.recent.iter().map(describe).collect())
+            .write(&store.directory.join(HASHES_FILE))
+    }
+
+    pub(super) fn find_hash(&self, version: Version) -> Option<&Bytes> {
+        self.hashes.get(&version)
+    }
+
+    pub(super) fn find_copy(&self, version: Version) -> Option<&Content> {
+        self.copies.get(&version)
+    }
+
+    /// Returns the hash of a regular file, and reads the file only if necessary.
+    pub(super) fn hash(&mut self, handle: &FileHandle, cancelled: &CancellationToken) -> io::Result<Bytes> {
+        let metadata = handle.metadata();
+        let version = Version::of(metadata);
+        if let Some(hash) = self.hashes.get(&version) {
+            self.recent.insert(version, hash.clone());
+            return Ok(hash.clone());
+        }
+        let file = File::open(handle.path())?;
+        let reliable = find_reliable_version(&file, metadata);
+        let hash = hash_file(&read_blocks(&file, metadata.len(), cancelled))?;
+        if let Some(version) = reliable {
+            self.hashes.insert(version, hash.clone());
+            self.recent.insert(version, hash.clone());
+        }
+        Ok(hash)
+    }
+
+    /// Returns whether a regular file has this content.
+    pub(super) fn has_content(
+        &mut self,
+        handle: &FileHandle,
+        content: &Content,
+        cancelled: &CancellationToken,
+    ) -> io::Result<bool> {
+        let version = Version::of(handle.metadata());
+        Ok(version.size == content.size
+            && (content.size == 0
+                || content.original == Some(version)
+                || (!content.hash.is_empty() && self.hash(handle, cancelled)? == content.hash)))
+    }
+}

@@ -1,0 +1,178 @@
+//! Gives up old points, and the snapshots in which restores have kept the previous data.
+//!
+//! The controllers remove points by number and age. The node does so only for points of which they no longer
+//! know, and when its disk fills.
+
+use std::collections::HashSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use wharf_cluster::backup::{RESTORE_SNAPSHOT_DAYS, RESTORE_SNAPSHOTS};
+use wharf_files::if_exists;
+
+use super::content::count_bytes;
+use super::store::{POINTS_DIR, Store};
+use crate::tasks::task::to_timestamp;
+use crate::volumes::removed::move_to_removed;
+use crate::volumes::room::{Expendable, measure_directory};
+use crate::volumes::snapshots::Snapshots;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Age of a point that the controllers must have forgotten.
+const MAX_POINT_AGE: Duration = DAY.saturating_mul(35);
+/// Time for which the snapshot of a restore never gives way. The restore needs it if another volume fails.
+const UNDO_TIME: Duration = Duration::from_secs(3600);
+/// File in the directory of all points that names what a full disk has taken, in one line each.
+const GIVEN_UP_FILE: &str = ".given-up";
+/// Number of lines in that file.
+const MAX_GIVEN_UP: usize = 5;
+
+/// Returns the space that the returns of all needed points would take.
+pub(super) fn count_promised_bytes(volumes: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for store in Store::list_all(volumes)? {
+        let needed = store.list_headers()?.into_iter().filter(|header| store.is_needed(&header.summary.name));
+        bytes += needed.map(|header| header.return_bytes).sum::<u64>();
+    }
+    Ok(bytes)
+}
+
+/// Snapshot of the data from before a restore.
+struct RestoreSnapshot {
+    volume: String,
+    name: String,
+    directory: PathBuf,
+    created: u64,
+    /// Number of newer ones of the same volume.
+    rank: usize,
+}
+
+fn list_restore_snapshots(volumes: &Path) -> io::Result<Vec<RestoreSnapshot>> {
+    let mut found = Vec::new();
+    for entry in if_exists(fs::read_dir(volumes))?.into_iter().flatten() {
+        let volume = entry?.file_name().to_string_lossy().into_owned();
+        if volume.starts_with('.') {
+            continue;
+        }
+        let snapshots = Snapshots::of(volumes, &volume);
+        // A volume that cannot be read, or is being removed, must not hold up the others.
+        let all = snapshots.list().unwrap_or_default().into_iter().rev();
+        let expiring = all.filter_map(|snapshot| Some((snapshots.find_expiring(&snapshot.id)?, snapshot)));
+        found.extend(expiring.enumerate().map(|(rank, (directory, snapshot))| RestoreSnapshot {
+            volume: volume.clone(),
+            name: snapshot.id,
+            directory,
+            created: snapshot.created,
+            rank,
+        }));
+    }
+    Ok(found)
+}
+
+fn is_older(created: u64, age: Duration, now: SystemTime) -> bool {
+    Duration::from_millis(to_timestamp(now).0.saturating_sub(created)) >= age
+}
+
+/// Removes what has expired, and the files that a killed agent has left. `delete_removed_data` deletes the
+/// files of the snapshots. Returns whether one of these has expired.
+pub(crate) fn expire(volumes: &Path, now: SystemTime) -> io::Result<bool> {
+    let mut has_expired = false;
+    for RestoreSnapshot { volume, name, directory, created, rank } in list_restore_snapshots(volumes)? {
+        if rank >= RESTORE_SNAPSHOTS || is_older(created, DAY * RESTORE_SNAPSHOT_DAYS, now) {
+            move_to_removed(volumes, &directory)?;
+            tracing::info!(volume, snapshot = name, "the data from before a restore has expired");
+            has_expired = true;
+        }
+    }
+    for store in Store::list_all(volumes)? {
+        let clean = || -> io::Result<()> {
+            for point in store.list()?.iter().filter(|point| is_older(point.created, MAX_POINT_AGE, now)) {
+                store.give_up(&point.name)?;
+            }
+            store.delete_unused_files()
+        };
+        if let Err(error) = clean() {
+            tracing::warn!(path = %store.directory.display(), %error, "cannot remove old restore points");
+        }
+    }
+    Ok(has_expired)
+}
+
+/// Returns the points and snapshots that can give way, the oldest first.
+pub(crate) fn list_expendable(volumes: &Path, now: SystemTime) -> io::Result<Vec<Expendable>> {
+    let mut all = Vec::new();
+    for store in Store::list_all(volumes)? {
+        for point in store.list()?.into_iter().filter(|point| !store.is_needed(&point.name)) {
+            let (measured, name) = (store.clone(), point.name.clone());
+            let measure = Box::new(move || measure_point(&measured, &name).unwrap_or(0));
+            let (store, name) = (store.clone(), point.name);
+            let give_up = Box::new(move || -> io::Result<()> {
+                if store.give_up(&name)? {
+                    note_given_up(&store.volumes, &format!("restore point {name}"));
+                }
+                Ok(())
+            });
+            all.push((point.created, Expendable { measure, give_up }));
+        }
+    }
+    for RestoreSnapshot { volume, name, directory, created, .. } in list_restore_snapshots(volumes)? {
+        if !is_older(created, UNDO_TIME, now) {
+            continue;
+        }
+        let (volumes, measured) = (volumes.to_owned(), directory.clone());
+        let give_up = Box::new(move || -> io::Result<()> {
+            move_to_removed(&volumes, &directory)?;
+            note_given_up(&volumes, &format!("snapshot {name} of {volume}"));
+            Ok(())
+        });
+        all.push((created, Expendable { measure: Box::new(move || measure_directory(&measured)), give_up }));
+    }
+    all.sort_by_key(|(created, _)| *created);
+    Ok(all.into_iter().map(|(_, data)| data).collect())
+}
+
+/// Returns the space that a point frees after the older ones have gone. That includes the shared files that
+/// programs have deleted.
+fn measure_point(store: &Store, name: &str) -> io::Result<u64> {
+    let point = store.read(name)?;
+    let mut files: HashSet<u64> = point.contents().map(|content| content.file).collect();
+    for other in store.list()?.iter().filter(|other| other.name != name) {
+        if other.created > point.header.summary.created || store.is_needed(&other.name) {
+            for content in store.read(&other.name)?.contents() {
+                files.remove(&content.file);
+            }
+        }
+    }
+    let found = files.into_iter().filter_map(|number| store.locate_file(number).symlink_metadata().ok());
+    Ok(found.filter(|file| file.nlink() == 1).map(|file| count_bytes(&file)).sum())
+}
+
+fn read_given_up(volumes: &Path) -> Option<String> {
+    let path = volumes.join(POINTS_DIR).join(GIVEN_UP_FILE);
+    let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+    if age < DAY { fs::read_to_string(path).ok() } else { None }
+}
+
+fn note_given_up(volumes: &Path, what: &str) {
+    tracing::warn!("the disk of the volumes is nearly full, so the {what} was given up");
+    let earlier = read_given_up(volumes).unwrap_or_default();
+    let others = earlier.lines().filter(|line| *line != what);
+    let lines = Vec::from_iter([what].into_iter().chain(others).take(MAX_GIVEN_UP));
+    let directory = volumes.join(POINTS_DIR);
+    // The disk may be too full even for this. The log has it then.
+    let _ = fs::create_dir_all(&directory)
+        .and_then(|()| fs::write(directory.join(GIVEN_UP_FILE), lines.join("\n")));
+}
+
+/// Tells users what a full disk has taken, for a day after the last time.
+pub(crate) fn describe_given_up(volumes: &Path) -> Option<String> {
+    let text = read_given_up(volumes).filter(|text| !text.is_empty())?;
+    Some(format!(
+        "the disk of its volumes was nearly full, so it has given up earlier versions of data, most recently {}: \
+         free some space, or it cannot keep restore points",
+        Vec::from_iter(text.lines()).join(", ")
+    ))
+}

@@ -1,0 +1,102 @@
+//! The directory or single file of which points are taken. Containers control its content, so no symbolic
+//! link in it is followed.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, openat2, statx};
+use tokio_util::sync::CancellationToken;
+use tonic::codegen::Bytes;
+use wharf_files::if_exists;
+use wharf_image::rootfs::file_copy::FileHandle;
+
+use super::manifest::Entry;
+use crate::volumes::mirror::description::describe_tree;
+
+pub(crate) struct Live {
+    directory: File,
+    /// Name in `directory`, if the data is a single file.
+    only: Option<Bytes>,
+    /// For a path of the node: where it leads, and what is mounted below it. A point can return only to the
+    /// same location.
+    pub(crate) location: String,
+    /// True if the store can have reflinks of the files.
+    pub(crate) can_clone: bool,
+    /// True if the store can and may have hard links to the files.
+    pub(crate) can_link: bool,
+    pub(super) cancelled: CancellationToken,
+}
+
+impl Live {
+    /// Opens a directory or a single file by a path without symbolic links. `volumes` has the store.
+    pub(crate) fn open(path: &Path, volumes: &Path, cancelled: CancellationToken) -> io::Result<Self> {
+        let is_directory = if_exists(path.symlink_metadata())?.is_some_and(|found| found.is_dir());
+        let (directory, only) = match path.parent().zip(path.file_name()) {
+            Some((parent, name)) if !is_directory => (parent, Some(Bytes::copy_from_slice(name.as_bytes()))),
+            _ => (path, None),
+        };
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let directory = File::from(openat2(CWD, directory, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?);
+        let mut live =
+            Live { directory, only, location: String::new(), can_clone: false, can_link: false, cancelled };
+        let find_mount = |path: &Path| {
+            let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+            Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))
+        };
+        live.can_link = find_mount(&live.root()) == find_mount(volumes);
+        Ok(live)
+    }
+
+    /// Returns a path of the directory that stays valid whatever is renamed.
+    pub(crate) fn root(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/.", self.directory.as_raw_fd()))
+    }
+
+    pub(super) fn directory(&self) -> &File {
+        &self.directory
+    }
+
+    pub(crate) fn is_single_file(&self) -> bool {
+        self.only.is_some()
+    }
+
+    /// Calls `visit` for each file, with an entry without content. The flag says whether it needs one.
+    pub(super) fn walk(
+        &self,
+        visit: &mut dyn FnMut(&FileHandle, Entry, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut start = self.root();
+        if let Some(name) = &self.only {
+            start.push(OsStr::from_bytes(name));
+            match if_exists(start.symlink_metadata())? {
+                None => return Ok(()),
+                Some(found) if found.is_dir() => return Err(io::Error::other("the file is now a directory")),
+                Some(_) => {}
+            }
+        }
+        describe_tree(&start, &mut |handle, file| {
+            if self.cancelled.is_cancelled() {
+                return Err(io::Error::other("the job was cancelled"));
+            }
+            let path = self.only.clone().unwrap_or(file.path);
+            let entry = Entry { path, file_type: file.file_type, attributes: file.attributes, content: None };
+            visit(handle, entry, file.size.is_some())
+        })
+    }
+}
+
+/// Opens the regular file at `path` below a directory. Returns `None` if there is none, or only behind a
+/// symbolic link.
+pub(super) fn open_below(directory: &File, path: &Path) -> Option<FileHandle> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let opened = openat2(directory, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve).ok()?;
+    FileHandle::new(opened).ok().filter(|file| file.metadata().is_file())
+}
+
+pub(super) fn to_path(path: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(path))
+}

@@ -1,0 +1,160 @@
+//! The stored form of a point: a `Header` and an `Entry` for each file, as length-delimited Protocol Buffers.
+//! Nodes have such files, so the numbers of the fields stay the same in all versions.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use prost::Message;
+use tonic::codegen::Bytes;
+use wharf_files::{Durability, write_atomically};
+use wharf_proto::v1::{FileAttributes, FileType, StoredPoint};
+
+/// Largest size of a header that is read without its entries.
+const MAX_HEADER_SIZE: u64 = 256 << 10;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Header {
+    #[prost(message, required, tag = "1")]
+    pub(super) summary: StoredPoint,
+    /// See `Live::location`.
+    #[prost(string, tag = "2")]
+    pub(super) location: String,
+    /// Disk space that is kept free for the return while the point is needed.
+    #[prost(uint64, tag = "3")]
+    pub(super) return_bytes: u64,
+    /// Name of the point for whose return this data was set aside; otherwise empty.
+    #[prost(string, tag = "4")]
+    pub(super) set_aside_for: String,
+    /// Number of entries. A file that lacks some must not pass for a point with fewer files.
+    #[prost(uint64, tag = "5")]
+    pub(super) entries: u64,
+}
+
+/// File of any type. A directory precedes its files.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Entry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) path: Bytes,
+    #[prost(message, required, tag = "2")]
+    pub(super) file_type: FileType,
+    #[prost(message, required, tag = "3")]
+    pub(super) attributes: FileAttributes,
+    /// Only for a regular file, and only at the first of its hard links.
+    #[prost(message, optional, tag = "4")]
+    pub(super) content: Option<Content>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Content {
+    #[prost(uint64, tag = "1")]
+    pub(super) size: u64,
+    /// Disk space of the file.
+    #[prost(uint64, tag = "2")]
+    pub(super) bytes: u64,
+    /// Empty for a reflink, which is made without reading the file.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) hash: Bytes,
+    /// A file with this version is certain to have this content.
+    #[prost(message, optional, tag = "4")]
+    pub(super) original: Option<Version>,
+    /// Number of the file in the store; 0 if it has none.
+    #[prost(uint64, tag = "5")]
+    pub(super) file: u64,
+    /// True if that file is a hard link, so that programs may have written to it.
+    #[prost(bool, tag = "6")]
+    pub(super) is_link: bool,
+    /// True if the point does not share the content, and a return copies it.
+    #[prost(bool, tag = "7")]
+    pub(super) is_copy: bool,
+}
+
+/// Metadata that changes when a file is written or replaced. Times are nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub(super) struct Version {
+    #[prost(uint64, tag = "1")]
+    pub(super) device: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) inode: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) size: u64,
+    #[prost(int64, tag = "4")]
+    pub(super) modified: i64,
+    #[prost(int64, tag = "5")]
+    pub(super) changed: i64,
+}
+
+impl Version {
+    pub(super) fn of(metadata: &Metadata) -> Self {
+        let join = |seconds: i64, rest: i64| seconds.saturating_mul(1_000_000_000).saturating_add(rest);
+        Version {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.len(),
+            modified: join(metadata.mtime(), metadata.mtime_nsec()),
+            changed: join(metadata.ctime(), metadata.ctime_nsec()),
+        }
+    }
+
+    /// Returns the numbers that identify the file.
+    pub(super) fn id(self) -> (u64, u64) {
+        (self.device, self.inode)
+    }
+
+    /// Returns whether the difference may be only a new link, name or owner.
+    pub(super) fn resembles(self, other: Version) -> bool {
+        Version { changed: other.changed, ..self } == other
+    }
+}
+
+pub(super) struct Manifest {
+    pub(super) header: Header,
+    pub(super) entries: Vec<Entry>,
+}
+
+impl Manifest {
+    /// Completes `header` with the sizes of the entries.
+    pub(super) fn new(header: Header, entries: Vec<Entry>) -> Self {
+        let mut manifest = Manifest { header, entries };
+        let bytes = manifest.contents().map(|content| content.bytes).sum();
+        let shared =
+            manifest.contents().filter(|content| !content.is_copy).map(|content| content.bytes).sum();
+        manifest.header.summary.bytes = bytes;
+        manifest.header.summary.shared_bytes = shared;
+        manifest.header.entries = manifest.entries.len() as u64;
+        manifest
+    }
+
+    pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
+        self.entries.iter().filter_map(|entry| entry.content.as_ref())
+    }
+
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        let mut data = Bytes::from(fs::read(path)?);
+        let header = Header::decode_length_delimited(&mut data).map_err(|_| describe_damage(path))?;
+        let entries = (0..header.entries)
+            .map(|_| Entry::decode_length_delimited(&mut data).map_err(|_| describe_damage(path)))
+            .collect::<io::Result<_>>()?;
+        Ok(Manifest { header, entries })
+    }
+
+    pub(super) fn read_header(path: &Path) -> io::Result<Header> {
+        let mut data = Vec::new();
+        File::open(path)?.take(MAX_HEADER_SIZE).read_to_end(&mut data)?;
+        Header::decode_length_delimited(&data[..]).map_err(|_| describe_damage(path))
+    }
+
+    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
+        let mut data = self.header.encode_length_delimited_to_vec();
+        for entry in &self.entries {
+            entry.encode_length_delimited(&mut data).map_err(io::Error::other)?;
+        }
+        write_atomically(path, &data, 0o600, Durability::Full)
+    }
+}
+
+fn describe_damage(path: &Path) -> io::Error {
+    let text = format!("the restore point {} is damaged: delete this file on the node", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}

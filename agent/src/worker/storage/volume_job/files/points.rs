@@ -1,0 +1,150 @@
+//! Applies the steps of restore points to the data of a job. All methods block.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use wharf_cluster::model::DataId;
+use wharf_files::if_exists;
+use wharf_proto::v1::{PointEstimate, PointReturn, StoredPoint, VolumeReply};
+
+use super::{JobFiles, can_clone, no_copy_error};
+use crate::volumes::points::{self, Draft, Live, Return, Store};
+use crate::volumes::removed::list_mounts_below;
+
+impl JobFiles {
+    pub(in crate::worker) fn points(&self) -> Store {
+        Store::of(self.worker.volumes_dir(), &DataId::parse(&self.name))
+    }
+
+    /// Returns the source of a bind mount, if the job is about one.
+    fn find_bind_source(&self) -> Option<&Path> {
+        Some(Path::new(&self.name)).filter(|path| path.is_absolute())
+    }
+
+    /// Opens the data. Fails if it is not there, or is in the middle of a return.
+    fn open_complete_data(&self) -> io::Result<Live> {
+        if let Some(reason) = self.worker.describe_unfinished_return(&DataId::parse(&self.name)) {
+            return Err(io::Error::other(reason));
+        }
+        match self.find_bind_source() {
+            Some(path) => self.worker.check_bind_source(path)?,
+            None => drop(self.find_data_to_save()?),
+        }
+        self.open_live()
+    }
+
+    fn open_live(&self) -> io::Result<Live> {
+        let volumes = self.worker.volumes_dir();
+        fs::create_dir_all(volumes)?;
+        let open = |path: &Path| Live::open(path, volumes, self.cancelled.clone());
+        let mut live = if let Some(path) = self.find_bind_source() {
+            let resolved = resolve_bind_source(path, volumes)?;
+            let mut live = open(&resolved)?;
+            let mut places = list_mounts_below(&resolved)?;
+            places.push(resolved);
+            places.sort();
+            places.dedup();
+            live.location = Vec::from_iter(places.iter().map(|place| place.to_string_lossy())).join(", ");
+            live
+        } else {
+            let data = self.find_data()?.canonicalize()?;
+            // Neither hard links nor reflinks cross the mount at `_data`, but the path itself may allow them.
+            let identify = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+            let path = self.node_path.as_ref().map(|node_path| Path::new(&node_path.path));
+            let direct = path.filter(|path| list_mounts_below(path).is_ok_and(|mounts| mounts.is_empty()));
+            match direct.and_then(|path| open(path).ok()) {
+                Some(live) if identify(&live.root()) == identify(&data) && !live.is_single_file() => live,
+                _ => open(&data)?,
+            }
+        };
+        live.can_clone = can_clone(&live.root(), volumes);
+        // A deleted file would count against the limit for as long as a point has a link to it.
+        live.can_link &= !self.has_limit;
+        Ok(live)
+    }
+
+    pub(in crate::worker) fn estimate_point(&self, has_repository: bool) -> io::Result<PointEstimate> {
+        points::estimate(&self.points(), &self.open_complete_data()?, has_repository)
+    }
+
+    pub(in crate::worker) fn run_point_round(
+        &mut self,
+        backup_began: Option<u64>,
+        is_last: bool,
+    ) -> io::Result<VolumeReply> {
+        let mut draft = match self.draft.take() {
+            Some(draft) => draft,
+            None => Draft::begin(self.points(), self.open_complete_data()?, backup_began)?,
+        };
+        let bytes = draft.run_round(is_last)?;
+        self.draft = Some(draft);
+        Ok(VolumeReply { bytes, ..VolumeReply::default() })
+    }
+
+    pub(in crate::worker) fn keep_point(&mut self, name: &str, backup: &str) -> io::Result<StoredPoint> {
+        let draft = self.draft.take().ok_or_else(no_copy_error)?;
+        // The volume may have been moved or removed meanwhile.
+        self.open_live()?;
+        draft.keep(name, backup)
+    }
+
+    /// Runs a step of the return to `point`.
+    pub(in crate::worker) fn use_return<T>(
+        &self,
+        point: &str,
+        work: impl FnOnce(&Return<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let store = self.points();
+        let live = if store.find_unfinished_return().is_some() {
+            self.open_live()?
+        } else {
+            self.open_complete_data()?
+        };
+        work(&Return { store: &store, live: &live, point })
+    }
+
+    /// Runs a step of a return that changes the data.
+    pub(in crate::worker) fn rewrite_data(
+        &self,
+        PointReturn { point, previous }: &PointReturn,
+        work: fn(&Return<'_>, &str) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if self.find_bind_source().is_none() {
+            self.worker.standbys.check_writable(&self.name)?;
+            // The work is too long for this lock. The release and the mark of the return keep new tasks away.
+            self.worker.volume_users.run_if_unused(&self.name, || Ok(()))?;
+        }
+        self.use_return(point, |returning| work(returning, previous))?;
+        match &self.node_path {
+            Some(node_path) if Path::new(&node_path.path).exists() => {
+                self.worker.remember_restore(Path::new(&node_path.path))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the relative path at which a backup has the files of a point.
+    pub(in crate::worker) fn locate_in_backup(&self) -> PathBuf {
+        self.locate_files(PathBuf::from("_data"))
+    }
+}
+
+/// Follows the links in the source of a bind mount, as the runtime does. A single file may be missing in the
+/// middle of a return.
+fn resolve_bind_source(path: &Path, volumes: &Path) -> io::Result<PathBuf> {
+    let resolved = match if_exists(path.canonicalize())? {
+        Some(resolved) => resolved,
+        None => wharf_files::parent(path).canonicalize()?.join(path.file_name().unwrap_or_default()),
+    };
+    // A point would contain itself, and a return would delete its own source.
+    let volumes = volumes.canonicalize()?;
+    if volumes.starts_with(&resolved) || resolved.starts_with(&volumes) {
+        return Err(io::Error::other(format!(
+            "{} overlaps the volumes of the node: mount another directory",
+            path.display()
+        )));
+    }
+    Ok(resolved)
+}
