@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use wharf_cluster::model::{ContainerSpec, DesiredState};
+use wharf_cluster::model::{ContainerSpec, DataId, DesiredState};
 use wharf_files::if_exists;
 use wharf_proto::v1::HeldDeletedVolume;
 
@@ -21,6 +21,7 @@ use super::new_volumes::VolumeUsers;
 use crate::error::format_error;
 use crate::spec::volume_data_dir;
 use crate::volumes::directory::DirectoryCopy;
+use crate::volumes::points::Store;
 use crate::volumes::snapshots::Snapshots;
 use crate::volumes::trash::Trash;
 use crate::worker::Worker;
@@ -192,6 +193,8 @@ impl Worker {
                 let removed = standbys.run_removal(|| {
                     if with_copies.contains(&name) {
                         named_volumes::mark_snapshots_removed(&directory, &name)?;
+                        // The links of restore points would keep the files of the volume on the disk.
+                        Store::of(&directory, &DataId::Volume(name.as_str().into())).remove_all()?;
                     }
                     named_volumes::mark_removed(&directory, &name, moved_by)
                 });
