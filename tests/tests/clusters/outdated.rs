@@ -30,7 +30,7 @@ fn publish(cluster: &Cluster, image: &str, names: &[&str]) {
 
 /// Builds an image that names its version as the official one does.
 fn publish_database(cluster: &Cluster, base: &str, tag: &str, version: &str) {
-    std::fs::create_dir_all(cluster.path("db")).unwrap();
+    std::fs::create_dir_all(cluster.path("db")).expect("a directory can be created");
     cluster.write_file("db/Dockerfile", &format!("FROM {base}\nENV PG_VERSION={version}-1.pgdg120+1\n"));
     let image = format!("{}/postgres:{tag}", cluster.registry_address());
     cluster.run_ok(&["image", "build", "--node", "a1", "-t", &image, &cluster.path("db")]);
@@ -38,7 +38,8 @@ fn publish_database(cluster: &Cluster, base: &str, tag: &str, version: &str) {
 
 fn read_row(cluster: &Cluster, service: &str) -> Value {
     let rows = cluster.read_json(&["outdated", "wiki"]);
-    rows.as_array().unwrap().iter().find(|row| row["service"] == service).unwrap().clone()
+    let mut rows = rows.as_array().expect("the output is a list").iter();
+    rows.find(|row| row["service"] == service).expect("the service is listed").clone()
 }
 
 fn count_requests(cluster: &Cluster, method: &str, path: &str) -> usize {
@@ -47,7 +48,7 @@ fn count_requests(cluster: &Cluster, method: &str, path: &str) -> usize {
 }
 
 fn count_releases(cluster: &Cluster) -> usize {
-    cluster.read_json(&["rollout", "history", "wiki/"]).as_array().unwrap().len()
+    cluster.read_json(&["rollout", "history", "wiki/"]).as_array().expect("the output is a list").len()
 }
 
 #[track_caller]

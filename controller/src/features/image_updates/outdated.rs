@@ -112,7 +112,7 @@ impl Survey<'_> {
             let (own, higher) = (own.map_err(&mut explain), higher.map_err(&mut explain));
             match own {
                 Ok((findings, versions)) => {
-                    self.add_new_image(&mut row, findings, versions, restriction).await
+                    self.add_new_image(&mut row, findings, versions, restriction).await;
                 }
                 Err(reason) => row.error = reason,
             }
