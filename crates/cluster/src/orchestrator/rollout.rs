@@ -262,8 +262,8 @@ pub(super) fn stop_replaced_tasks(
     }
 }
 
-/// Returns whether the old task of a slot has crashed while `new` could not start. The slot would stay empty for
-/// as long as that lasts.
+/// Returns whether the old task of a slot has crashed while `new` could not start. The slot would stay empty
+/// for as long as that lasts.
 fn blocks_restart(context: &Context<'_>, slot: &SlotTasks<'_>, new: &Task) -> bool {
     let service = context.service;
     let is_restarted = |ended: &Task| {

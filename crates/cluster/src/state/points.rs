@@ -57,6 +57,9 @@ impl State {
 
     /// Returns the entry of a service whose new version waits for a point.
     fn find_held_service(&self, service: &Service) -> Option<&HeldService> {
+        if planted_bugs::is_active(Bug::StartedBeforePoint) {
+            return None;
+        }
         let point = self.find_point_of(service).filter(|point| point.holds_versions())?;
         point.services.get(&*service.name.service)
     }
@@ -89,9 +92,7 @@ impl State {
     #[must_use]
     pub fn is_held_back(&self, service: &Service, version: u64) -> bool {
         match self.find_held_service(service) {
-            Some(held) => {
-                held.versions.contains(&version) && !planted_bugs::is_active(Bug::StartedBeforePoint)
-            }
+            Some(held) => held.versions.contains(&version),
             None => version != service.template_version && self.has_only_current_version(service),
         }
     }

@@ -92,7 +92,8 @@ impl<'a> Plan<'a> {
         let members = graph.find_application(&renewed, &covered.chain(coverage.written).collect());
         let mut point =
             RestorePoint { data: coverage.data, gaps: coverage.gaps, ..self.assign_roles(&graph, &members) };
-        point.follows_failure = point.list_members().any(|name| self.has_unproven_image(name));
+        let follows_failure = point.list_members().any(|name| self.has_unproven_image(name));
+        point.follows_failure = follows_failure;
         point.obstacle = self.find_obstacle(&graph, &point);
         // Without the prospect of an automatic return, the stop of healthy tasks would gain nothing.
         point.is_quiet = point.obstacle.is_none();
