@@ -266,7 +266,7 @@ pub struct Service {
     /// True if the service's anonymous volumes are removed together with it. (Since feature level 4.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub removes_volumes: bool,
-    /// Set while a person has stopped the service. Decisions ask `State::is_stopped`. (Since feature level 9.)
+    /// Set while a person has stopped the service. See `State::is_stopped`. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop: Option<super::Stop>,
     /// Creation time.
