@@ -26,7 +26,7 @@ use wharf_cluster::{
     state::Rejection,
 };
 
-fn parse_rights(roles: &str) -> Rights {
+pub fn parse_rights(roles: &str) -> Rights {
     roles.split_whitespace().map(|role| role.parse().unwrap()).collect()
 }
 
@@ -43,7 +43,7 @@ pub fn permit(world: &mut World, stacks: &str, allowed: &[&str]) {
     store(world, stacks, AccessValue::Permit(Permit { stacks: stacks.parse().unwrap(), allowed }));
 }
 
-fn add_user(world: &mut World, name: &str, roles: &str, groups: &[&str]) {
+pub fn add_user(world: &mut World, name: &str, roles: &str, groups: &[&str]) {
     let grants = parse_rights(roles).grants().to_vec();
     let groups = groups.iter().map(ToString::to_string).collect();
     let account = Account {

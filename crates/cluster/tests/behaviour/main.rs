@@ -32,6 +32,7 @@ mod data_effects;
 mod data_images;
 mod data_records;
 mod data_rollbacks;
+mod deleted_volumes;
 mod dependencies;
 mod device_shares;
 mod devices;

@@ -66,6 +66,8 @@ pub struct Coverage {
     pub damaged_disks: usize,
     /// Number of the recoveries and restores of the cluster.
     pub recoveries: usize,
+    /// Number of the deleted volumes that have come back.
+    pub undeletions: usize,
 }
 
 /// All that a new leader begins afresh.

@@ -51,7 +51,7 @@ fn a_short_lease_kills_more_healthy_writers_even_with_an_ideal_renewer() {
 
 #[test]
 fn no_confirmed_write_is_lost_or_left_behind_silently() {
-    let (mut failovers, mut refusals, mut faults) = (0, 0, 0);
+    let (mut failovers, mut refusals, mut faults, mut undeletions) = (0, 0, 0, 0);
     let mut failures = Vec::new();
     for seed in list_seeds(5 * STORY_KINDS, Share::All) {
         match run_copy_scenario(seed) {
@@ -59,6 +59,7 @@ fn no_confirmed_write_is_lost_or_left_behind_silently() {
                 failovers += coverage.failovers;
                 refusals += coverage.refusals;
                 faults += coverage.checked_faults;
+                undeletions += coverage.undeletions;
             }
             Err(violation) => failures.push(violation.detail),
         }
@@ -67,7 +68,8 @@ fn no_confirmed_write_is_lost_or_left_behind_silently() {
     failures.sort_by_key(String::len);
     let summaries = Vec::from_iter(failures.iter().filter_map(|detail| detail.lines().next())).join("\n");
     assert!(failures.is_empty(), "{summaries}\n\n{}", failures[..failures.len().min(3)].join("\n\n"));
-    let summary = format!("{failovers} failovers, {refusals} refusals, {faults} faults");
+    let summary =
+        format!("{failovers} failovers, {refusals} refusals, {faults} faults, {undeletions} undeletions");
     println!("{summary}");
-    assert!(failovers > 0 && refusals > 0 && faults > 0, "{summary}");
+    assert!(failovers > 0 && refusals > 0 && faults > 0 && undeletions > 0, "{summary}");
 }

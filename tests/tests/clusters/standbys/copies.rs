@@ -129,6 +129,22 @@ fn a_copy_stays_until_its_volume_is_removed() {
 }
 
 #[test]
+fn a_deleted_volume_leaves_its_store_and_comes_back_with_a_standby() {
+    let mut trial = Trial::start(2, &[]);
+    let image = import_busybox(&trial.cluster, "1");
+    trial.apply(STACK, &image, "");
+    let (writer, standby) = trial.wait_for_copy();
+    write_file(&trial, "rows");
+    trial.cluster.run_line("down shop --volumes --yes");
+    let count_stores = || list_stores(&trial, &writer).len() + list_stores(&trial, &standby).len();
+    wait_until("the stores are gone", TIMEOUT, count_stores, |count| *count == 0);
+    trial.cluster.run_line(&format!("volume undelete {VOLUME}"));
+    trial.apply(STACK, &image, "");
+    wait_for_file(&trial, "rows");
+    assert_eq!(trial.wait_for_copy().0, writer);
+}
+
+#[test]
 fn an_older_disk_waits_although_its_standby_is_away() {
     let mut trial = Trial::start(2, &[]);
     trial.apply(STACK, &import_busybox(&trial.cluster, "1"), "");

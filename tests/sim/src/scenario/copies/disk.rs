@@ -53,6 +53,8 @@ pub(super) struct Disk {
     pub(super) stores: BTreeMap<Arc<str>, Store>,
     /// Snapshots by volume and name.
     pub(super) snapshots: BTreeMap<(&'static str, String), Snapshot>,
+    /// Deleted volumes by id, each with a disk that has only its data and snapshots.
+    pub(super) deleted: BTreeMap<u64, (&'static str, Disk)>,
 }
 
 impl Disk {
@@ -86,6 +88,7 @@ impl Disk {
                 copies.push((id.as_str(), snapshot.writes));
             }
         }
+        copies.extend(self.deleted.values().flat_map(|(_, kept)| kept.list_writes(name)));
         copies
     }
 
@@ -125,6 +128,32 @@ impl Disk {
             }
         }
         self.snapshots.retain(|(volume, _), _| keeps_snapshots || *volume != name);
+    }
+
+    /// Puts a volume aside as the deleted volume `id`. Returns false while it is still in a store.
+    pub(super) fn keep_deleted(&mut self, name: &'static str, id: u64) -> bool {
+        if self.find_store(name).is_some() {
+            return false;
+        }
+        let mut kept = Disk::default();
+        kept.plain.extend(self.plain.remove_entry(name));
+        let own = self
+            .snapshots
+            .iter()
+            .filter(|((volume, _), snapshot)| *volume == name && snapshot.origin.is_none());
+        kept.snapshots.extend(own.map(|(key, snapshot)| (key.clone(), snapshot.clone())));
+        if !kept.plain.is_empty() || !kept.snapshots.is_empty() {
+            self.deleted.entry(id).or_insert((name, kept));
+        }
+        true
+    }
+
+    /// Brings the deleted volume `id` back under its name.
+    pub(super) fn undelete(&mut self, id: u64) {
+        if let Some((_, kept)) = self.deleted.remove(&id) {
+            self.plain.extend(kept.plain);
+            self.snapshots.extend(kept.snapshots);
+        }
     }
 
     /// Deletes the former copies from which the present data descends.

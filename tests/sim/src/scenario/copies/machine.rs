@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::{
     command::{Command, TaskReport},
     ids::{NodeId, TaskId, Timestamp},
-    model::{DesiredState, Exit, NodeDescription, Platform, Task, TaskState},
+    model::{DeletedVolumeReport, DesiredState, Exit, NodeDescription, Platform, Task, TaskState},
     standby::{Planner, is_home, judge_leftover, stays_plain},
     state::State,
 };
@@ -166,6 +166,14 @@ impl Machine {
         for name in VOLUMES {
             let is_removed =
                 state.volume(name).is_some_and(|volume| volume.removing && volume.data.is_on(node));
+            if let Some(record) = state.find_requested_custody(node, name)
+                && !self.disk.keep_deleted(name, record.id)
+            {
+                continue;
+            }
+            if !known.volumes.to_delete.contains_key(name) {
+                state.list_returns(&name.into()).for_each(|record| self.disk.undelete(record.id));
+            }
             match known.volumes.to_delete.get(name) {
                 None if !is_removed => continue,
                 // A move that fails has copied nothing.
@@ -178,6 +186,15 @@ impl Machine {
             Vec::from_iter((!names.is_empty()).then_some(Command::ForgetVolumes { node, names }));
         let held = VOLUMES.into_iter().filter(|name| self.disk.has_data(name)).map(str::to_owned);
         commands.push(Command::ReportVolumes { node, held: Some(held.collect()) });
+        let deleted = self.disk.deleted.iter().map(|(id, (name, _))| DeletedVolumeReport {
+            id: *id,
+            name: (*name).to_owned(),
+            is_evicted: false,
+        });
+        commands.push(Command::ReportDeletedVolumes {
+            node,
+            volumes: (!self.is_downgraded).then(|| deleted.collect()),
+        });
         if !self.is_downgraded {
             commands.push(Command::ReportVolumeCopies { node, copies: self.disk.list_copies(now) });
         }

@@ -6,8 +6,8 @@ use wharf_cluster::{
     command::Command,
     ids::{Millis, NodeId},
     model::{
-        Availability, CopyRole, Mode, Mount, MountKind, RestartCondition, Run, ServiceSpec, StackSpec,
-        StandbyPolicy, VolumeSpec,
+        Availability, CopyRole, DeletionOrder, Mode, Mount, MountKind, RestartCondition, Run, ServiceSpec,
+        StackSpec, StandbyPolicy, VolumeSpec,
     },
     state::{RecoveryController, Reply},
 };
@@ -15,6 +15,8 @@ use wharf_cluster::{
 const STACK: &str = "shop";
 /// Number of ticks for which a job waits until tasks have ended.
 const STOP_TICKS: u64 = 2;
+/// Longest wait until deleted volumes can come back.
+const RETURN_TICKS: u64 = 10;
 
 /// Command or fault. A text names a volume, and a `usize` is the index of a machine.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +49,8 @@ pub(super) enum Step {
     RemoveCopy(&'static str, usize),
     /// Removes the stack, and then its volumes.
     RemoveVolumes,
+    /// Removes the stack, deletes its volumes while this machine is off, and brings everything back.
+    DeleteAndReturn(usize),
     SetKey(bool),
     SetJoined(bool),
     /// Runs a one-off container with both volumes.
@@ -142,6 +146,7 @@ impl Cluster {
                 }
             }
             Step::RemoveVolumes => self.remove_volumes(),
+            Step::DeleteAndReturn(index) => self.delete_and_return(index),
             Step::SetKey(has_key) => {
                 self.has_key = has_key;
                 self.apply_stack();
@@ -270,6 +275,40 @@ impl Cluster {
             }
         }
         self.advance(STOP_TICKS);
+        self.apply_stack();
+    }
+
+    /// No write is given up, so the ledger requires all of them meanwhile and afterwards.
+    fn delete_and_return(&mut self, absent: usize) {
+        // Guests would take the names meanwhile.
+        if self.guests.is_some() {
+            return;
+        }
+        self.request(Command::RemoveStack { stack: STACK.to_owned() });
+        self.advance(STOP_TICKS + 1);
+        self.take(Step::SwitchOff(absent));
+        for name in VOLUMES {
+            self.request(Command::DeleteVolume { name: name.to_owned(), force: false });
+        }
+        let ticks = self.rng.range(0..=6);
+        self.advance(ticks);
+        let trouble = self.rng.pick([Step::Recover, Step::Wait(1)]);
+        self.take(trouble);
+        self.take(Step::SwitchOn(absent));
+        for _ in 0..RETURN_TICKS {
+            self.advance(1);
+            let state = self.state.clone();
+            for record in state.deleted_volumes().filter(|record| record.order == DeletionOrder::Keep) {
+                let name = record.volume.name.to_string();
+                self.coverage.undeletions +=
+                    usize::from(self.request(Command::UndeleteVolume { id: record.id, name }));
+            }
+            if VOLUMES.iter().all(|name| self.state.volume(name).is_some()) {
+                break;
+            }
+        }
+        // The nodes have not put the data back yet. A volume that has not returned starts empty, and fails
+        // the ledger.
         self.apply_stack();
     }
 

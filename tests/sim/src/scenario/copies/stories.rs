@@ -79,7 +79,10 @@ fn create_story(kind: u64, name: &'static str, writer: usize, standby: usize, rn
             vec![rng.pick([Step::RunOnce, nothing]), Step::Wait(2), change, Step::Wait(8)]
         }
         12 => vec![Step::Downgrade(either), Step::Wait(rng.range(3..=12))],
-        13 => vec![rng.pick([nothing, Step::SwitchOff(standby)]), Step::RemoveVolumes, pause],
+        13 => {
+            let removal = rng.pick([nothing, Step::SwitchOff(standby)]);
+            vec![Step::DeleteAndReturn(either), Step::Wait(12), removal, Step::RemoveVolumes, pause]
+        }
         _ => create_combined_story(kind, name, writer, standby, rng),
     }
 }
