@@ -24,6 +24,7 @@ mod node;
 mod node_lost;
 mod nomad;
 mod plan;
+mod protect;
 mod proxy;
 mod pull;
 mod rates;
@@ -110,6 +111,9 @@ enum Benchmark {
     /// moved to another node, and while a snapshot is made. Then the pause of Redis while it is moved with
     /// its memory
     Move(volume_move::MoveArgs),
+    /// Disk space, time and pause of a nightly backup, compared with plain restic, and the space and outage of
+    /// a restore point. A database of 300 MB changes on ext4, beside uploads that do not
+    Protect(protect::ProtectArgs),
     /// Outage of a program with a small and with a large volume, while `wharf adopt` takes it over from
     /// Docker, and gives it back
     Adopt(adopt::AdoptArgs),
@@ -189,6 +193,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Nomad(args) => nomad::measure(&args, &mut report)?,
         Benchmark::Failover(args) => failover::measure(&args, &mut report)?,
         Benchmark::Move(args) => volume_move::measure(&args, &mut report),
+        Benchmark::Protect(args) => protect::measure(&args, &mut report)?,
         Benchmark::Adopt(args) => adopt::measure(&args, &mut report)?,
         Benchmark::Deploy(args) => deploy::measure(&args, &dir, &mut report)?,
         Benchmark::Pull(args) => runtime()?.block_on(pull::measure(&args, &dir, &mut report))?,

@@ -113,6 +113,7 @@ mod site_certificates;
 mod sites;
 mod sources;
 mod stack;
+mod staged_backups;
 mod standbys;
 mod state_backups;
 mod status;
