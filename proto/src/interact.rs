@@ -106,7 +106,7 @@ fn check_saved_copy(copy: &v1::CopySaved) -> Result<(), Invalid> {
     check_copy_out(copy.files.as_ref().ok_or_else(|| Invalid::new("files", "is missing"))?)?;
     match &copy.origin {
         Some(Origin::Backup(id)) => limits::check_text("backup", id),
-        Some(Origin::Snapshot(name)) => crate::convert::check_snapshot_name(name),
+        Some(Origin::Snapshot(name) | Origin::Point(name)) => crate::convert::check_snapshot_name(name),
         None => Err(Invalid::new("origin", "is missing, or not supported by this version")),
     }
 }

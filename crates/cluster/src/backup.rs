@@ -10,6 +10,7 @@ mod labels;
 mod legacy;
 mod node_paths;
 mod origin;
+mod points;
 mod repository;
 mod restic_errors;
 mod retention;
@@ -37,6 +38,7 @@ pub use node_paths::{check_backup_permit, check_path_permit, check_scheduled_pat
 pub use origin::{
     StoredBackup, format_backup_owner, list_cluster_names, list_inherited_names, parse_backup_owner,
 };
+pub use points::{VolumePoint, list_volume_points};
 pub use repository::Repository;
 pub use restic_errors::{reports_missing_repository, reports_unknown_format, retries_missing_bucket};
 pub use retention::find_expired;

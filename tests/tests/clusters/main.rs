@@ -74,6 +74,7 @@ mod move_refusals;
 mod network_faults;
 mod network_repair;
 mod networks;
+mod nightly_backups;
 mod no_downtime;
 mod node_networks;
 mod notifications;

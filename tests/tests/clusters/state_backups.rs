@@ -53,7 +53,9 @@ fn read_hint(cluster: &Cluster) -> String {
         wait_until("there is no problem", 90, || cluster.run(&["status"]), |output| output.status.success());
     // The hint on the single controller comes only once the list of problems is complete.
     let hints = String::from_utf8_lossy(&output.stderr);
-    Vec::from_iter(hints.lines().filter(|line| !line.starts_with("the loss of"))).join("\n")
+    // The repository of these tests is beside the node's data, which has a notice.
+    let lines = hints.lines().take_while(|line| !line.starts_with("notice: the repository"));
+    Vec::from_iter(lines.filter(|line| !line.starts_with("the loss of"))).join("\n")
 }
 
 /// Destroys the controller and the node with all their data. Their hosts then stand for new machines.
@@ -214,7 +216,7 @@ fn check_other_user(cluster: &Cluster, image: &str) {
     cluster.run_line(&format!("user add ann --role deploy:blog --context-file {file}"));
     cluster.run_line(&format!("context add {file} --name ann"));
     let hint = String::from_utf8_lossy(&cluster.run(&["--context", "ann", "status"]).stderr).into_owned();
-    assert!(hint.starts_with("no backup of volume blog_data ("), "{hint}");
+    assert!(hint.starts_with("no backup of volume blog_data before the first"), "{hint}");
     cluster.expect_refusal("--context ann volume backup blog_data", "wharf permit add blog backup:cluster");
     cluster.run_line("permit add blog backup:cluster");
     cluster.run_line("--context ann volume backup blog_data");

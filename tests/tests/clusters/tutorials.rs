@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "this is a test; clippy only sees that of test functions")]
 
 use std::{fs, path::PathBuf, process::Command};
-use wharf_tests::{Cluster, Options, Terminal, wait_until};
+use wharf_tests::{Cluster, Host, Options, Process, Terminal, wait_until};
 
 /// Questions of the commands, and the prompt of a container's shell, with what the user types then.
 const ANSWERS: [(&str, &str); 2] = [("[y/N] ", "y\n"), ("/ # ", "exit\n")];
@@ -153,11 +153,36 @@ fn check_default_restart_policy(reader: &Reader) {
     reader.run("wharf rm policy");
 }
 
+/// Starts `sshd` with a user `saver`. This machine's own users and its directory `/run` stay as they are.
+const START_SFTP: &str = r#"
+ssh-keygen -q -t ed25519 -N '' -f host_key
+printf 'saver:*:0:0::%s:/bin/sh\nsshd:*:100:65534::/run/sshd:/bin/false\n' "$PWD" > passwd
+mount --bind passwd /etc/passwd && mount -t tmpfs none /run && mkdir -m 755 /run/sshd || exit
+exec "$0" -D -e -r -f /dev/null -h "$PWD/host_key" -o PidFile=none -o StrictModes=no -o PermitRootLogin=yes \
+    -o PasswordAuthentication=no -o "AuthorizedKeysFile=$PWD/authorized_keys" -o 'Subsystem=sftp internal-sftp'
+"#;
+
+/// Starts another machine with SFTP, on which the user's home is `directory`.
+fn start_file_server(cluster: &Cluster, directory: &str) -> (Host, Process) {
+    fs::create_dir(directory).unwrap();
+    let host = cluster.add_host("files", 62);
+    let sshd = format!("{}/../target/ssh-server/sshd", env!("CARGO_MANIFEST_DIR"));
+    let mut command = host.command("unshare");
+    command.args(["--mount", "sh", "-c", START_SFTP, &sshd]).current_dir(directory).env("PWD", directory);
+    let log = cluster.path("sshd.log");
+    let server = Process::spawn(command, log.as_ref());
+    let read_log = || fs::read_to_string(&log).unwrap_or_default();
+    wait_until("the file server listens", 30, read_log, |text| text.contains("listening"));
+    (host, server)
+}
+
 /// `tools/scripts/test-machines` types the first step, which needs a machine with SSH and systemd.
 #[test]
 fn the_first_guide_works_on_one_server() {
     let cluster = start_cluster(Options { controllers: 1, agents: 1, ..Options::with_real_timeouts() });
-    let repository = cluster.path("repository");
+    let served = cluster.path("served");
+    let (host, _server) = start_file_server(&cluster, &served);
+    let copy_key = format!("cp backup-key.pub {served}/authorized_keys");
     // The example's name is not in DNS, and gets its certificate from the cluster's CA.
     let curl = format!(
         "wharf certificate authority >ca.pem && curl -sSf --retry 30 --retry-delay 1 --retry-all-errors \
@@ -165,13 +190,15 @@ fn the_first_guide_works_on_one_server() {
         cluster.agent_host(0).address
     );
     let replacements = [
-        ("ssh root@203.0.113.7 ", ""),
-        ("/mnt/nas/wharf", repository.as_str()),
+        ("ssh-copy-id -i backup-key saver@198.51.100.9", copy_key.as_str()),
+        ("198.51.100.9", host.address.as_str()),
         ("curl https:", curl.as_str()),
     ];
     let reader = Reader::open(&cluster, "one-server.md", &replacements);
 
-    assert_contains(&reader.follow("2. Set up backups"), "created backup");
+    let printed = reader.follow("2. Set up backups");
+    assert_contains(&printed, "each written volume is saved");
+    assert!(printed.contains("created backup") && !printed.contains("same disk"), "{printed}");
     assert_contains(&reader.follow("3. Deploy"), "Welcome");
     assert_contains(&reader.follow("4. Update, and go back"), "nginx:1.28-alpine");
     let tasks = cluster.wait_for_running("shop/web", 1, 60);

@@ -12,7 +12,8 @@ use wharf_cluster::{
     access::Action,
     backup::{
         StoredBackup, check_backup_permit, find_backup_policy, find_default_start, find_expired,
-        is_repository_known, list_cluster_names, list_inherited_names, parse_backup_owner,
+        is_repository_known, list_cluster_names, list_inherited_names, list_volume_points,
+        parse_backup_owner,
     },
     command::Command,
     ids::Timestamp,
@@ -20,7 +21,8 @@ use wharf_cluster::{
     model::{BackupPolicy, RepositoryCheck},
 };
 use wharf_proto::v1::{
-    NoArguments, OpenRepository, RemoveBackups, SavedCopy, StepFailure, volume_step::Step,
+    ListPoints, NoArguments, OpenRepository, PointStep, RemoveBackups, SavedCopy, StepFailure, point_step,
+    volume_step::Step,
 };
 
 /// Largest number of expired backups that are deleted after a new backup, so that its result can name them
@@ -156,6 +158,9 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         job.running.begin_step(&format!("deleting old backups of {}", volume.name));
         let copies = agent.run(Step::ListBackups(volume.name.clone())).await?.copies;
         let backups = Vec::from_iter(copies.iter().map(convert));
+        let Some(needed) = Box::pin(list_backups_of_points(job, &volume.name)).await? else {
+            return Ok(String::new());
+        };
         let state = job.core.published.state();
         // Delete nothing if the policy has changed since the start of the job, or if the volume's data was
         // replaced meanwhile, which pauses its backups.
@@ -175,10 +180,35 @@ pub(super) async fn delete_expired(job: &Job, agent: &mut AgentJob, volume: &Job
         });
         // Repositories store whole seconds.
         let start = find_default_start(&state, current).unwrap_or_default().0 / 1_000;
-        let expired = find_expired(policy, own.filter(|backup| backup.at.0 / 1_000 >= start), now);
+        let ruled = own.filter(|backup| backup.at.0 / 1_000 >= start && !needed.contains(&backup.id));
+        let expired = find_expired(policy, ruled, now);
         delete_backups(agent, &expired).await
     };
     describe_deletion(delete.await)
+}
+
+/// Returns the ids of the backups from which restore points of a volume take changed files. Only their nodes
+/// know them. Returns `None` while a point is being taken, whose backup is not known yet.
+async fn list_backups_of_points(job: &Job, name: &str) -> Result<Option<Vec<String>>> {
+    let state = job.core.published.state();
+    let points = list_volume_points(&state, name);
+    if points.iter().any(|found| !found.point.is_kept()) {
+        return Ok(None);
+    }
+    let nodes = points.iter().map(|found| found.node).filter(|node| state.node(*node).is_some());
+    let mut ids = Vec::new();
+    for node in std::collections::BTreeSet::from_iter(nodes) {
+        let mut agent =
+            AgentJob::open(&job.sessions, &state, node, &state.node_name(node), name, &job.running)
+                .await
+                .context("a restore point may need one")?;
+        let step = PointStep { step: Some(point_step::Step::List(ListPoints {})) };
+        let stored = agent.run(Step::Point(step)).await?.points;
+        let listed =
+            stored.into_iter().filter(|stored| points.iter().any(|found| found.point.name == stored.name));
+        ids.extend(listed.map(|stored| stored.backup));
+    }
+    Ok(Some(ids))
 }
 
 /// Returns the text that names the expired backups which were deleted, or says why they stay.

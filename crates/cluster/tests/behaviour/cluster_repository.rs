@@ -19,7 +19,7 @@ use wharf_cluster::{
 
 const HOUR: u64 = 3_600_000;
 
-fn create_command(world: &World) -> Command {
+pub(crate) fn create_command(world: &World) -> Command {
     let schedule = Some(Schedule { cron: "@daily".to_owned(), ..Schedule::default() });
     let repository = ClusterRepository {
         policy: BackupPolicy { repository: "/backups".to_owned(), schedule, ..BackupPolicy::default() },

@@ -32,6 +32,7 @@ mod data_effects;
 mod data_images;
 mod data_records;
 mod data_rollbacks;
+mod default_backups;
 mod deleted_volumes;
 mod dependencies;
 mod device_shares;

@@ -71,6 +71,13 @@ fn backups_without_a_repository_use_that_of_the_cluster() {
 }
 
 #[test]
+fn a_volume_can_decline_backups() {
+    assert!(load("{x-wharf-backup: false}").unwrap().backup.unwrap().is_off);
+    assert_eq!(load("{driver: rclone, x-wharf-backup: false}").unwrap().backup, None);
+    assert!(load("{x-wharf-backup: true}").unwrap_err().contains("a mapping"));
+}
+
+#[test]
 fn a_volume_with_a_limit_can_have_backups() {
     let backup = "x-wharf-backup: {repository: /backups, secrets: {password: word}}";
     assert!(load(&format!("{{driver_opts: {{size: 10G}}, {backup}}}")).unwrap().backup.is_some());

@@ -125,7 +125,8 @@ async fn open_copy(client: &Client, name: &str, direction: Direction) -> Result<
 
 /// Returns the earlier state of the volume that the options name.
 fn find_origin(args: &Cp) -> Option<Origin> {
-    args.backup.clone().map(Origin::Backup).or_else(|| args.snapshot.clone().map(Origin::Snapshot))
+    let point = args.point.map(|release| Origin::Point(release.to_string()));
+    args.backup.clone().map(Origin::Backup).or(args.snapshot.clone().map(Origin::Snapshot)).or(point)
 }
 
 async fn is_volume(client: &Client, name: &str) -> bool {

@@ -10,6 +10,7 @@ use super::{
 use crate::checks::Check;
 use std::{collections::BTreeSet, sync::Arc};
 use wharf_cluster::{
+    backup::find_backup_policy,
     ids::Timestamp,
     model::{
         DeploymentState, ExecutionState, Mode, NetworkDriver, RestartCondition, Service, Source, Task,
@@ -195,14 +196,15 @@ impl Scenario {
     fn judge_backups(&self, volume: &Volume, since: Timestamp) -> Option<Trouble> {
         let state = &*self.state;
         let history = &volume.backups;
-        state.active_backup_policy(volume)?.schedule.as_ref()?;
+        find_backup_policy(state, volume)?.schedule.as_ref()?;
         let has_data = volume.data.is_used();
         if !has_data || history.last_good.as_ref().is_some_and(|good| good.at >= since) {
             return None;
         }
         // The volumes of a stack are copied at one moment, so their backups fail together.
-        let companions =
-            state.volumes().filter(|other| other.stack == volume.stack && other.spec.backup.is_some());
+        let companions = state
+            .volumes()
+            .filter(|other| other.stack == volume.stack && find_backup_policy(state, other).is_some());
         let names = Vec::from_iter(companions.flat_map(|other| state.services_using_volume(&other.name)));
         let mut users = names.iter().filter_map(|name| state.service_named(name));
         let has_failed_in_faults =

@@ -11,14 +11,35 @@ use wharf_cluster::{
     command::{Command, SourceChange},
     ids::{Millis, Timestamp},
     image_updates::keep_followed_images,
-    model::{Availability, BackupResult, DeploymentState, Service, Source, Switch},
+    model::{
+        Availability, BackupHistory, BackupPolicy, BackupResult, ClusterRepository, DefaultBackups,
+        DeploymentState, Schedule, Service, Source, Switch,
+    },
     preview::{Fate, plan_drain},
     releases::create_undo,
 };
 
 impl Scenario {
+    /// The state itself gets no schedule, because nothing here backs it up.
+    fn turn_on_default_backups(&mut self) {
+        let cron = if self.climate == Climate::Healthy { "@every 6h" } else { "@every 47s" };
+        let schedule = Schedule { cron: cron.to_owned(), ..Schedule::default() };
+        let repository = ClusterRepository {
+            policy: BackupPolicy { repository: "/cluster".to_owned(), ..BackupPolicy::default() },
+            key: vec![1].into(),
+            credentials: BTreeMap::new(),
+            history: BackupHistory::default(),
+            node: None,
+            default_backups: DefaultBackups::On { schedule, since: self.time },
+        };
+        self.platform.request(Command::SetClusterRepository { repository: Some(repository.into()) });
+    }
+
     /// Labels the nodes, and deploys all projects.
     pub(super) fn deploy_projects(&mut self) {
+        if self.projects.first().is_some_and(|project| project.blueprint.backup.is_none()) {
+            self.turn_on_default_backups();
+        }
         for (position, node) in self.state.nodes().enumerate() {
             let set = BTreeMap::from([("zone".to_owned(), ["a", "b"][position % 2].to_owned())]);
             self.platform.request(Command::SetNodeLabels { node: node.id, set, remove: Vec::new() });

@@ -1,8 +1,10 @@
 //! Opens an earlier state of a volume for `wharf cp`. Of a backup, only the requested path is downloaded.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -38,6 +40,7 @@ impl Worker {
     ) -> Result<(File, Temporary)> {
         ensure!(is_volume_name(&volume.name), "{:?} is not a valid volume name", volume.name);
         let path = request.files.as_ref().map_or(&[][..], |files| &files.path[..]);
+        let path = remove_dots(Path::new(OsStr::from_bytes(path)));
         match &request.origin {
             Some(Origin::Snapshot(name)) => {
                 let snapshots = Snapshots::of(self.volumes_dir(), &volume.name);
@@ -47,9 +50,15 @@ impl Worker {
             }
             Some(Origin::Backup(id)) => {
                 let repository = request.repository.as_ref().context("the request names no repository")?;
-                self.download_path(volume, repository, id, path).await
+                self.download_path(volume, repository, id, &path).await
             }
-            None => bail!("the request names no backup or snapshot"),
+            Some(Origin::Point(name)) => {
+                let copy = self.extract_point_files(volume, name, &path).await?;
+                let root = File::open(copy.path().join("_data"));
+                let temporary = Temporary(Some(Box::new(copy)));
+                Ok((root?, temporary))
+            }
+            None => bail!("the request names no earlier state"),
         }
     }
 
@@ -58,11 +67,9 @@ impl Worker {
         volume: &CopiedVolume,
         repository: &OpenRepository,
         id: &str,
-        path: &[u8],
+        path: &Path,
     ) -> Result<(File, Temporary)> {
-        let path =
-            str::from_utf8(path).context("restic finds only paths in UTF-8: copy the directory around it")?;
-        let path = locate_in_backup(path, volume.is_project_copy);
+        let path = locate_in_backup(path, volume.is_project_copy)?;
         let restic = Restic::open(repository, &self.components.node_config.data_dir, Arc::default()).await?;
         let bytes = restic.measure_excerpt(id, &path).await?;
         let (volumes, name) = (self.volumes_dir().to_owned(), volume.name.clone());
@@ -104,20 +111,28 @@ fn create_missing(path: &Path) -> io::Result<fs::Metadata> {
     }
 }
 
-/// Returns the part of a backup that has a path of the volume.
-fn locate_in_backup(path: &str, is_project_copy: bool) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
+/// Returns a path relative to the volume's root, which `..` cannot leave.
+fn remove_dots(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
         match part {
-            "" | "." => {}
-            ".." => parts.truncate(parts.len().saturating_sub(1)),
-            part => parts.push(part),
+            Component::Normal(name) => plain.push(name),
+            Component::ParentDir => {
+                plain.pop();
+            }
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }
+    plain
+}
+
+/// Returns the part of a backup that has a path of the volume.
+fn locate_in_backup(path: &Path, is_project_copy: bool) -> Result<String> {
+    let mut whole = PathBuf::from("/_data");
     // A single file of a project has the name of the content itself.
-    if is_project_copy && parts != [CONTENT_NAME] {
-        parts.insert(0, CONTENT_NAME);
+    if is_project_copy && path != Path::new(CONTENT_NAME) {
+        whole.push(CONTENT_NAME);
     }
-    parts.insert(0, "/_data");
-    parts.join("/")
+    whole.extend(path);
+    Ok(whole.to_str().context("restic finds only paths in UTF-8: copy the directory around it")?.to_owned())
 }

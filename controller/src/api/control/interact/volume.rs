@@ -12,7 +12,7 @@ use crate::{
 };
 use wharf_cluster::{
     access::{Rights, Subject},
-    backup::{check_path_permit, list_nodes_with_restic},
+    backup::{VolumePoint, check_path_permit, list_nodes_with_restic, list_volume_points},
     ids::NodeId,
     model::{NodeState, StandbyPhase, Volume},
     state::State,
@@ -49,7 +49,18 @@ pub(super) fn find_target(
         Some(Direction::CopySaved(copy)) => copy.origin.clone(),
         _ => None,
     };
-    let reader = if matches!(origin, Some(Origin::Backup(_))) { choose_reader(state, volume) } else { None };
+    let reader = match &mut request.direction {
+        Some(Direction::CopySaved(copy)) => match &mut copy.origin {
+            Some(Origin::Backup(_)) => choose_reader(state, volume),
+            Some(Origin::Point(wanted)) => {
+                let found = find_point(state, volume, wanted)?;
+                wanted.clone_from(&found.point.name);
+                Some(found.node)
+            }
+            Some(Origin::Snapshot(_)) | None => None,
+        },
+        _ => None,
+    };
     let found = match reader {
         Some(node) => JobVolume::find_for_node(state, volume, node),
         None => JobVolume::find(state, volume),
@@ -67,14 +78,30 @@ pub(super) fn find_target(
             "volume {name} is being moved, copied or restored; to see when that has ended: wharf volume ls"
         )));
     }
+    let has_copy_layout = matches!(origin, Some(Origin::Backup(_) | Origin::Snapshot(_)));
     request.volume = Some(CopiedVolume {
         name: name.to_owned(),
         has_limit: volume.spec.size_limit().is_some() && volume.spec.standby.is_none(),
         path: volume.spec.find_node_path().unwrap_or_default().to_owned(),
         // Snapshots and backups of a directory in place have the layout of an uploaded one.
-        is_project_copy: volume.spec.directory.is_some() && (volume.spec.is_directory() || origin.is_some()),
+        is_project_copy: volume.spec.directory.is_some() && (volume.spec.is_directory() || has_copy_layout),
     });
     Ok(InteractionTarget { task: None, node: found.node, node_name: found.node_name })
+}
+
+/// Returns the part of a volume in the point of a release. The releases of its own stack come first.
+fn find_point<'a>(state: &'a State, volume: &Volume, release: &str) -> Result<VolumePoint<'a>, Status> {
+    let mut points = list_volume_points(state, &volume.name);
+    points.retain(|found| found.point.is_kept());
+    points.sort_by_key(|found| volume.stack.as_deref() != Some(found.stack));
+    points.iter().find(|found| release.parse() == Ok(found.release)).copied().ok_or_else(|| {
+        let numbers = Vec::from_iter(points.iter().map(|found| found.release.to_string()));
+        let others = if numbers.is_empty() { "none".to_owned() } else { numbers.join(", ") };
+        Status::not_found(format!(
+            "release {release} has no restore point of volume {}; the releases with one: {others}",
+            volume.name
+        ))
+    })
 }
 
 /// Returns a trusted node that reads the backups of a volume, if no node of the volume is ready.

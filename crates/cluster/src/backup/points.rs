@@ -1,0 +1,37 @@
+//! Finds the restore points that have a volume. They may need one of its backups, and `wharf cp` reads them.
+
+use crate::{
+    ids::NodeId,
+    model::{DataId, RestorePoint},
+    state::State,
+};
+
+/// Part of a restore point that one node has of a volume.
+#[derive(Clone, Copy, Debug)]
+pub struct VolumePoint<'a> {
+    /// Name of the stack.
+    pub stack: &'a str,
+    /// Number of the release.
+    pub release: u64,
+    /// The whole point.
+    pub point: &'a RestorePoint,
+    /// Node that keeps this part, also if the volume has moved since.
+    pub node: NodeId,
+}
+
+/// Returns the points of a volume that are kept, or are being taken.
+#[must_use]
+pub fn list_volume_points<'a>(state: &'a State, name: &str) -> Vec<VolumePoint<'a>> {
+    let data = DataId::Volume(name.into());
+    let mut found = Vec::new();
+    for stack in state.stacks() {
+        for (release, point) in
+            stack.list_points().filter(|(_, point)| point.is_kept() || point.is_in_progress())
+        {
+            let nodes = point.data.iter().filter(|entry| entry.data == data).map(|entry| entry.node);
+            let (stack, release) = (stack.name.as_str(), release.number);
+            found.extend(nodes.map(|node| VolumePoint { stack, release, point, node }));
+        }
+    }
+    found
+}
