@@ -44,7 +44,8 @@ pub fn find_repository_problems(location: &str, readings: &[(&str, &RepositoryRe
         };
         let title = format!("Node {node} cannot use the repository for backups");
         let remedies = vec![advise("After a repair, try it again:", &["backup", "--now"])];
-        let problem = create_problem(Kind::RepositoryUnusable, node, Severity::Warning, title, &reason, remedies);
+        let problem =
+            create_problem(Kind::RepositoryUnusable, node, Severity::Warning, title, &reason, remedies);
         Some(Problem { node: node.to_owned(), ..problem })
     };
     readings.iter().filter_map(find_problem).collect()

@@ -24,8 +24,9 @@ impl Job {
         let restic_version = if request.asks_version { restic.read_version().await } else { 0 };
         self.restic = Some(restic);
         let location = std::path::PathBuf::from(&request.repository);
-        let shares_disk =
-            self.use_files(move |files| Ok(location.is_absolute() && files.shares_disk_with(&location))).await?;
+        let shares_disk = self
+            .use_files(move |files| Ok(location.is_absolute() && files.shares_disk_with(&location)))
+            .await?;
         Ok(VolumeReply { stages_files: true, shares_disk, restic_version, ..VolumeReply::default() })
     }
 
