@@ -174,6 +174,9 @@ fn convert_labels(service: &compose::Service) -> Labels {
     if let Some(name) = &service.container_name {
         labels.insert(cluster::CONTAINER_NAME_LABEL.to_owned(), name.clone());
     }
+    if let Some(is_wanted) = service.restore_point {
+        labels.insert(cluster::RESTORE_POINT_LABEL.to_owned(), is_wanted.to_string());
+    }
     // Entries look like `80`, `8000-8010/tcp` or `53/udp`.
     let tcp_ports =
         service.expose.iter().map(|port| port.trim_end_matches("/tcp")).filter(|port| !port.contains('/'));

@@ -186,6 +186,7 @@ pub mod distance;
 #[cfg(test)]
 mod lost_nodes;
 pub mod planned;
+pub mod points;
 pub mod registries;
 pub mod sources;
 pub mod standbys;

@@ -54,9 +54,6 @@ pub struct RestorePoint {
     /// Unchanged services that `services` depend on. Only a return stops them.
     #[serde(skip_serializing_if = "is_default")]
     pub dependencies: BTreeSet<String>,
-    /// Services whose tasks have listened on a port before the stop. Clients wait until they do so again.
-    #[serde(skip_serializing_if = "is_default")]
-    pub listeners: BTreeSet<String>,
     /// True if the application stops, and its clients are held back.
     #[serde(skip_serializing_if = "is_default")]
     pub is_quiet: bool,

@@ -30,6 +30,10 @@ impl State {
     /// Returns why the cluster deploys no commit and no image to a stack. Nobody could see whether they work.
     #[must_use]
     pub fn explain_stop(&self, stack: &str) -> Option<String> {
+        let last = self.stack(stack).and_then(|stack| stack.find_last_point());
+        if last.is_some_and(|(_, point)| point.restores.is_some() && point.is_in_progress()) {
+            return Some(format!("stack {stack} is getting the data of a restore point back"));
+        }
         let first = self.list_stopped_services(stack).next()?;
         Some(if self.is_stack_stopped(stack) {
             format!("stack {stack} is stopped")

@@ -89,6 +89,7 @@ mod replaced_writers;
 mod reported_texts;
 mod requests;
 mod restarts;
+mod restore_points;
 mod returned_nodes;
 mod rollouts;
 mod route_labels;

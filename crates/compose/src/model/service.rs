@@ -65,6 +65,8 @@ pub struct Service {
     pub volumes: Vec<Mount>,
     /// Nodes forward connections to tasks on the same node, if there are any (`x-wharf-traffic: local`).
     pub local_traffic: bool,
+    /// Whether a new image takes a restore point, if the file says so (`x-wharf-restore-point`).
+    pub restore_point: Option<bool>,
     /// Addresses that may connect to the published ports (`x-wharf-allow`).
     pub allowed_sources: AllowedSources,
     /// Which new images the service gets, and when (`x-wharf-update`).

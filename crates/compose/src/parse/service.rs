@@ -131,6 +131,7 @@ pub(super) fn parse_service(
         tmpfs,
         volumes,
         local_traffic: object.parse("x-wharf-traffic", report, parse_traffic),
+        restore_point: object.parse("x-wharf-restore-point", report, Field::parse_boolean),
     })
 }
 

@@ -344,6 +344,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("x-wharf-allow", Value, Replace),
     key("x-wharf-csi", Object(&CSI_DRIVER), Replace),
     key("x-wharf-disposable", Value, Unique),
+    key("x-wharf-restore-point", Value, Replace),
     key("x-wharf-route", Value, Replace),
     key("x-wharf-traffic", Value, Replace),
     key("x-wharf-update", Object(&IMAGE_POLICY), Deep),

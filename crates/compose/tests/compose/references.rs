@@ -20,6 +20,10 @@ const LINE_WIDTH: usize = 120;
 /// Meaning of Wharf's own keys, by the end of their path. The Compose specification explains the others.
 const MEANINGS: &[(&str, &str)] = &[
     (
+        "x-wharf-restore-point",
+        "With `true`, a build takes a restore point too, and no path is too large. `false` takes none.",
+    ),
+    (
         "x-wharf-route",
         "Host name with HTTPS and the container's port, as `shop.example.org:8080`, or a list of them.",
     ),

@@ -67,6 +67,7 @@ services:
     volumes: [/anon, "v:/v:ro", {type: volume, source: v, target: /v2, volume: {nocopy: true, subpath: s}}, {type: bind, source: /a, target: /a, read_only: true, bind: {propagation: rslave, recursive: writable}}, "./b:/b", {type: tmpfs, target: /x}, {type: tmpfs, target: /y, tmpfs: {size: 1k, mode: 0755}}]
     working_dir: /w
     x-wharf-disposable: [/var/cache/]
+    x-wharf-restore-point: true
     x-wharf-traffic: local
     x-wharf-update: {follow: digest, interval: 15m, min_age: 3d, window: "* 2-4 * * *", time_zone: Europe/Berlin, report_only: true}
     deploy:

@@ -40,6 +40,9 @@ impl Releases {
     pub fn apply_events(&mut self, state: &State, events: &[Event]) -> Checked {
         let mut began: Option<(&Arc<str>, &Release)> = None;
         let mut replaced = BTreeMap::new();
+        let is_return = |event: &Event| matches!(event, Event::PointChanged { point, .. } if point.is_automatic() && point.is_in_progress());
+        // The scenario of points checks which data the earlier image then gets.
+        let brings_data = events.iter().any(is_return);
         let mut checked = self.baselines.apply_events(state, events);
         for event in events {
             let (id, spec) = match event {
@@ -67,6 +70,7 @@ impl Releases {
                     let is_automatic =
                         began.is_some_and(|(_, release)| release.origin == ReleaseOrigin::Rollback);
                     let has_converted = self.started.remove(name)
+                        && !brings_data
                         && before
                             .as_ref()
                             .is_some_and(|(old, _)| can_convert(old) && has_data(state, name, old));

@@ -287,7 +287,7 @@ fn is_updated(state: &State, service: &Service) -> bool {
 }
 
 /// Returns the end of the cluster's history, and its services with their tasks.
-fn describe_cluster(state: &State) -> String {
+pub(super) fn describe_cluster(state: &State) -> String {
     let history = state.history().iter().map(|record| {
         format!(
             "{} {} {} {}: {}",

@@ -24,6 +24,7 @@ use wharf_sim::{
         automation::{Automation, run_automation_scenario},
         copies::{STORY_KINDS, run_copy_scenario},
         planned::run_planned_changes,
+        points::run_point_scenario,
         registries::run_registry_scenario,
         run_database_update_scenario, run_deposed_leader_scenario, run_restarted_loops_scenario,
         run_task_move_scenario,
@@ -163,6 +164,10 @@ fn run_rebalancing(seed: u64) -> Option<Violation> {
     run_automation_scenario(seed, Automation { rebalances: true, ..Automation::default() }).err()
 }
 
+fn run_points(seed: u64) -> Option<Violation> {
+    run_point_scenario(seed).err()
+}
+
 /// Defines a test for each `name: Bug => Check "symptom", simulation;`. The symptom is optional, and tells
 /// the rules of one check apart.
 macro_rules! test_bugs {
@@ -295,12 +300,18 @@ test_bugs! {
         |seed| run_registry_scenario(seed).err();
 
     // Restore points
-    a_start_before_the_point_is_found: StartedBeforePoint => WrongVersion, |seed| run_source_scenario(seed).err();
-    a_worker_that_writes_during_a_quiet_point_is_found: WritersGoOn => DataLost, |seed| run_source_scenario(seed).err();
-    clients_that_are_admitted_too_early_are_found: ClientsAdmittedEarly => DataLost, |seed| run_source_scenario(seed).err();
-    a_return_after_the_admission_is_found: OpenPointReturns => DataLost, |seed| run_source_scenario(seed).err();
-    a_start_before_the_data_is_back_is_found: StartedBeforeReturn => WrongVersion, |seed| run_source_scenario(seed).err();
-    a_stack_that_stays_held_is_found: ClientsHeldForEver => NotConverged, |seed| run_source_scenario(seed).err();
+    a_start_before_the_point_is_found: StartedBeforePoint => WrongVersion "without a point",
+        run_points;
+    a_worker_that_writes_during_a_quiet_point_is_found: WritersGoOn => DataLost "automatic return",
+        run_points;
+    clients_that_are_admitted_too_early_are_found: ClientsAdmittedEarly => DataLost "automatic return",
+        run_points;
+    a_return_after_the_admission_is_found: OpenPointReturns => DataLost "automatic return",
+        run_points;
+    a_start_before_the_data_is_back_is_found: StartedBeforeReturn => WrongVersion "runs on the data of",
+        run_points;
+    a_stack_that_stays_held_is_found: ClientsHeldForEver => NotConverged,
+        run_points;
 
     // Standbys and copies
     a_standby_that_confirms_during_its_takeover_is_found: StandbyKeepsConfirming => TwoWriters,

@@ -87,9 +87,9 @@ impl Cluster {
         }
     }
 
-    /// Adds a node with 4 processors, whose agent can do everything.
-    pub fn add_node(&mut self, name: &str, memory: u64) -> Result<()> {
-        let node = self.register_node(name, memory)?;
+    /// Adds a node with 4 processors, whose agent can do everything else.
+    pub fn add_node(&mut self, name: &str, memory: u64, keeps_points: bool) -> Result<()> {
+        let node = self.register_node(name, memory, keeps_points)?;
         self.machines.insert(name.to_owned(), Machine::new(node));
         Ok(())
     }
@@ -111,13 +111,13 @@ impl Cluster {
         for name in nodes {
             let (machine, known) =
                 machines.remove(name).zip(former.find_node(name)).context("no such node")?;
-            let node = self.register_node(name, known.description.memory)?;
+            let node = self.register_node(name, known.description.memory, known.description.keeps_points)?;
             self.machines.insert(name.clone(), machine.reset(node));
         }
         Ok(())
     }
 
-    fn register_node(&mut self, name: &str, memory: u64) -> Result<NodeId> {
+    fn register_node(&mut self, name: &str, memory: u64, keeps_points: bool) -> Result<NodeId> {
         let description = NodeDescription {
             hostname: name.to_owned(),
             address: format!("192.0.2.{}", self.machines.len() + 1),
@@ -130,6 +130,7 @@ impl Cluster {
             limits_sources: true,
             has_directories: true,
             keeps_standbys: true,
+            keeps_points,
             ..NodeDescription::default()
         };
         anyhow::ensure!(!self.machines.contains_key(name), "node {name} exists already");
@@ -203,6 +204,7 @@ impl Cluster {
             }
             machine.tidy_image_directories(&self.control.state());
         }
+        events.extend(crate::points::take_steps(self)?);
         events.extend(self.list_news());
         self.find_problems();
         let commands = self.control.view().index;

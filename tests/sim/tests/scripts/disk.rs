@@ -35,6 +35,12 @@ pub struct Location {
     pub path: PathBuf,
 }
 
+impl Location {
+    fn is_within(&self, outer: &Location) -> bool {
+        self.storage == outer.storage && self.path.starts_with(&outer.path)
+    }
+}
+
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
@@ -122,9 +128,7 @@ impl Disk {
 
     /// Returns whether something was written at or below a location.
     pub fn has_data(&self, outer: &Location) -> bool {
-        self.0
-            .keys()
-            .any(|location| location.storage == outer.storage && location.path.starts_with(&outer.path))
+        self.0.keys().any(|location| location.is_within(outer))
     }
 
     /// Takes the files of a storage away, and returns them.
@@ -133,6 +137,19 @@ impl Disk {
             mem::take(&mut self.0).into_iter().partition(|(location, _)| location.storage == *storage);
         self.0 = kept;
         Disk(taken)
+    }
+
+    /// Returns a copy of the files at or below a location.
+    pub fn copy(&self, outer: &Location) -> Disk {
+        let mut files = self.0.clone();
+        files.retain(|location, _| location.is_within(outer));
+        Disk(files)
+    }
+
+    /// Replaces the files at or below a location.
+    pub fn replace(&mut self, outer: &Location, files: &Disk) {
+        self.0.retain(|location, _| !location.is_within(outer));
+        self.0.extend(files.0.clone());
     }
 
     /// Puts files back, which hide those at the same locations.

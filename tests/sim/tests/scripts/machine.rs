@@ -2,7 +2,7 @@
 //! commands that the dispatcher would propose for its reports.
 
 use crate::{
-    disk::{Disk, MountPoint, Storage, list_mounts, locate},
+    disk::{Disk, Location, MountPoint, Storage, list_mounts, locate},
     findings::KnownPaths,
     ledger::{Start, Write},
     registry::{Image, Registry},
@@ -92,6 +92,8 @@ pub struct Machine {
     node: NodeId,
     pub containers: BTreeMap<TaskId, Container>,
     pub disk: Disk,
+    /// Files of restore points, by their names and places.
+    pub points: BTreeMap<(String, Location), Disk>,
     /// Starts of programs that write, until the cluster collects them.
     pub starts: Vec<Start>,
     /// Time at which it has lost its power, while it is off.
@@ -112,6 +114,7 @@ impl Machine {
             node,
             containers,
             disk,
+            points: BTreeMap::new(),
             starts,
             off_since: None,
             volumes,

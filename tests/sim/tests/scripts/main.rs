@@ -19,6 +19,7 @@ mod guards;
 mod image_updates;
 mod ledger;
 mod machine;
+mod points;
 mod registry;
 mod remedies;
 mod script;

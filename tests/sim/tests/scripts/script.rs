@@ -40,6 +40,8 @@ pub enum Action {
         labels: Vec<(String, String)>,
         #[arg(long, value_parser = wharf_units::parse_bytes, default_value = "8g")]
         memory: u64,
+        #[arg(long)]
+        keeps_points: bool,
     },
     Label {
         node: String,
@@ -66,6 +68,11 @@ pub enum Action {
     Apply(Deployment),
     Undo {
         name: String,
+        #[arg(long)]
+        to: Option<u64>,
+    },
+    ReturnData {
+        stack: String,
         #[arg(long)]
         to: Option<u64>,
     },

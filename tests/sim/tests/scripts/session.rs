@@ -121,8 +121,8 @@ impl Session {
     async fn act(&mut self, action: &Action) -> Result<()> {
         let Session { cluster, client, directory, output, .. } = self;
         match action {
-            Action::Node { name, labels, memory } => {
-                cluster.add_node(name, *memory)?;
+            Action::Node { name, labels, memory, keeps_points } => {
+                cluster.add_node(name, *memory, *keeps_points)?;
                 label_node(client, name, labels, &[]).await?;
             }
             Action::Label { node, set, remove } => label_node(client, node, set, remove).await?,
@@ -137,6 +137,7 @@ impl Session {
                 client.apply_stack_with(spec, plan.version, options.accept_loss).await?;
             }
             Action::Undo { name, to } => self.notes = deploy::undo(client, name, *to, output).await?,
+            Action::ReturnData { stack, to } => *output += &crate::points::return_data(cluster, stack, *to)?,
             Action::Scale { replicas } => {
                 let replicas = replicas.iter().cloned().collect();
                 let response =

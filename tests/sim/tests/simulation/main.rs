@@ -14,6 +14,7 @@ use wharf_sim::{
         automation::{Automation, run_automation_scenario},
         distance::DistantCluster,
         planned::run_planned_changes,
+        points::run_point_scenario,
         sources::run_source_scenario,
     },
     stats::Stats,
@@ -109,6 +110,27 @@ fn planned_changes_keep_their_budgets_and_drains_end() {
         Some(format!("seed {seed}: {}: {}", violation.check, violation.detail))
     }));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn returns_lose_no_confirmed_write_and_mix_no_versions() {
+    let mut failures = Vec::new();
+    let (mut automatic, mut requested, mut failed) = (0, 0, 0);
+    for seed in list_seeds(24, Share::All) {
+        match run_point_scenario(seed) {
+            Ok(results) => {
+                automatic += results.automatic_returns;
+                requested += results.requested_returns;
+                failed += results.failed_steps;
+            }
+            Err(violation) => {
+                failures.push(format!("seed {seed}: {}: {}", violation.check, violation.detail))
+            }
+        }
+    }
+    println!("{automatic} automatic returns, {requested} requested ones, {failed} failed steps");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(automatic > 0 && requested > 0 && failed > 0);
 }
 
 #[test]

@@ -2,7 +2,10 @@
 //! through others. Also finds who else can.
 
 use crate::{
-    model::{DataId, Mode, NetworkMode, NodeState, RestorePoint, Service, ServiceName, ServiceSpec, Stack},
+    model::{
+        DataId, Mode, NetworkDriver, NetworkMode, NodeState, RestorePoint, Service, ServiceName, ServiceSpec,
+        Stack,
+    },
     state::{
         State,
         dependency::{has_finished, is_one_shot},
@@ -89,8 +92,11 @@ impl<'a> Graph<'a> {
         let networks = list_networks(&self.list(&running));
         let is_exposed = |service: &Service| {
             let name = &*service.name.service;
-            // Nothing can close the ports of a task in its node's network.
-            let is_on_host = service.spec.template.container.network_mode == NetworkMode::Host;
+            // Nothing can close the ports of a task in its node's network, or in that of a plugin.
+            let container = &service.spec.template.container;
+            let mut own = container.networks.keys().filter_map(|name| self.state.network(name));
+            let is_on_host = container.network_mode == NetworkMode::Host
+                || own.any(|network| network.spec.driver == NetworkDriver::Cni);
             if running.contains(name) {
                 is_on_host || (is_entry(&service.spec) && !point.interrupts(name))
             } else {

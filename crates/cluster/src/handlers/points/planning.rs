@@ -122,7 +122,6 @@ impl<'a> Plan<'a> {
         Some(RestorePoint {
             data: earlier.data.iter().map(|entry| PointData { size_limit: None, ..entry.clone() }).collect(),
             gaps: earlier.gaps.clone(),
-            listeners: earlier.listeners.clone(),
             is_quiet: true,
             restores: Some(restores),
             ..self.assign_roles(&graph, &members)

@@ -56,9 +56,7 @@ fn apply_news(
     let mut point = earlier.clone();
     let is_return = point.restores.is_some();
     match (news, earlier.step) {
-        (PointNews::Prepared { too_large }, Preparing) => {
-            end_preparation(state, stack, &mut point, too_large)
-        }
+        (PointNews::Prepared { too_large }, Preparing) => end_preparation(&mut point, too_large),
         (PointNews::Stopped, Stopping) => {
             let lost = find_lost_task(state, stack, &point).map(|name| ReturnObstacle::LostTask(name.into()));
             point.obstacle = point.obstacle.take().or(lost);
@@ -98,7 +96,7 @@ fn apply_news(
     Some(point)
 }
 
-fn end_preparation(state: &State, stack: &Stack, point: &mut RestorePoint, too_large: &[DataId]) {
+fn end_preparation(point: &mut RestorePoint, too_large: &[DataId]) {
     for data in too_large {
         let limit = point.data.iter().find(|entry| entry.data == *data).and_then(|entry| entry.size_limit);
         if let Some(limit) = limit {
@@ -113,12 +111,4 @@ fn end_preparation(state: &State, stack: &Stack, point: &mut RestorePoint, too_l
         (false, true) => PointStep::Stopping,
         (false, false) => PointStep::Taking,
     };
-    if point.is_quiet {
-        let listeners = state.services_of(&stack.name).filter(|service| {
-            point.interrupts(&service.name.service)
-                && state.tasks_of(service.id).any(|task| task.is_wanted() && task.is_listening())
-        });
-        let listeners = Vec::from_iter(listeners.map(|service| service.name.service.to_string()));
-        point.listeners.extend(listeners);
-    }
 }

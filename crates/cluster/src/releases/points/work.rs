@@ -7,8 +7,8 @@ use crate::{
     handlers::find_lost_task,
     ids::Timestamp,
     model::{
-        DataId, DesiredState, Mode, NodeState, PointStep, Release, ReleaseOutcome, RestorePoint,
-        ReturnObstacle, Service, ServiceName, Stack, Task, TaskState,
+        DataId, DesiredState, Mode, NodeState, PointStep, Release, ReleaseOutcome, RestartCondition,
+        RestorePoint, ReturnObstacle, Service, ServiceName, Stack, Task, TaskState,
     },
     planted_bugs::{self, Bug},
     state::{State, dependency::is_one_shot},
@@ -225,22 +225,19 @@ impl<'a> Steps<'a> {
 
     /// Returns whether a service has done its migration, or can serve clients.
     fn is_ready(&self, service: &Service) -> bool {
-        let name = &*service.name.service;
         if service.spec.has_runs() || service.skips_run() {
             return true;
         }
         if is_one_shot(self.state, service) {
             return !self.state.awaits_verdict(service);
         }
-        let must_listen = self.point.listeners.contains(name);
         let mut tasks = self.state.tasks_of(service.id).filter(|task| !self.state.precedes_stop(task));
         service.spec.mode == Mode::Replicated { replicas: 0 }
             || tasks.any(|task| match task.status.state {
-                TaskState::Running => {
-                    task.desired == DesiredState::Running && (task.is_listening() || !must_listen)
-                }
+                TaskState::Running => task.desired == DesiredState::Running && task.is_listening(),
                 // A service may run once, although nothing waits for that.
-                state => state == TaskState::Complete && !must_listen,
+                TaskState::Complete => service.spec.template.restart.condition != RestartCondition::Any,
+                _ => false,
             })
     }
 }

@@ -3,6 +3,7 @@
 
 mod agent;
 mod invariants;
+mod points;
 mod single_writer;
 pub mod spec;
 
@@ -278,7 +279,8 @@ impl World {
         let has_proposed = self.run_leader();
         let has_changed = self.run_agents();
         let has_delivered = self.deliver_reports();
-        has_proposed || has_changed || has_delivered
+        let has_advanced = self.advance_points();
+        has_proposed || has_changed || has_delivered || has_advanced
     }
 
     /// Runs rounds until nothing happens, and advances the time to each wake-up up to `until`.
@@ -287,7 +289,8 @@ impl World {
             if self.run_round() {
                 continue;
             }
-            match self.queue.next_wake().filter(|wake| *wake <= until) {
+            let wakes = self.queue.next_wake().into_iter().chain(self.find_point_deadline());
+            match wakes.min().filter(|wake| *wake <= until) {
                 Some(wake) => self.now = self.now.max(wake),
                 None => return,
             }

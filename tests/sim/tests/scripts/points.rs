@@ -1,0 +1,80 @@
+//! Stand-in for the leader's job that takes the steps of restore points. The nodes copy at once.
+
+use crate::{
+    cluster::Cluster,
+    disk::{Location, Storage},
+};
+use anyhow::{Context, Result};
+use wharf_cluster::{
+    command::{Command, PointNews},
+    model::{DataId, PointStep, RestorePoint, Stack},
+    releases::points::{Work, find_work, plan_return, report},
+    state::State,
+};
+
+/// Takes one step in each stack. Returns the events.
+pub fn take_steps(cluster: &mut Cluster) -> Result<Vec<String>> {
+    let (state, now) = (cluster.control.state(), cluster.control.now());
+    let mut events = Vec::new();
+    for stack in state.stacks() {
+        let command = match find_work(&state, stack, now).zip(stack.find_last_point()) {
+            Some((Work::Propose(command), _)) => *command,
+            Some((Work::Copy(_), (_, point))) => report(&stack.name, point, copy(cluster, &state, point)?),
+            _ => continue,
+        };
+        events.extend(describe(stack, &command));
+        cluster.control.execute(command).context("a step of a point was rejected")?;
+    }
+    Ok(events)
+}
+
+fn copy(cluster: &mut Cluster, state: &State, point: &RestorePoint) -> Result<PointNews> {
+    for entry in &point.data {
+        let machine = cluster.find_machine(&state.node_name(entry.node))?;
+        let place = match &entry.data {
+            DataId::Volume(name) => Location { storage: Storage::Volume(name.to_string()), path: "".into() },
+            DataId::Path(path) => Location { storage: Storage::Host, path: (&**path).into() },
+        };
+        match (point.step, &point.restores) {
+            (PointStep::Taking, _) => {
+                let files = machine.disk.copy(&place);
+                machine.points.insert((point.name.clone(), place), files);
+            }
+            (PointStep::Replacing, Some(restored)) => {
+                let files = machine.points.get(&(restored.name.clone(), place.clone()));
+                machine.disk.replace(&place, files.context("the node lacks the point")?);
+            }
+            _ => {}
+        }
+    }
+    Ok(match point.step {
+        PointStep::Taking => PointNews::Taken,
+        PointStep::Replacing => PointNews::Replaced,
+        _ => PointNews::Prepared { too_large: Vec::new() },
+    })
+}
+
+fn describe(stack: &Stack, command: &Command) -> Option<String> {
+    let (Command::AdvancePoint { news, .. }, Some((release, _))) = (command, stack.find_last_point()) else {
+        return None;
+    };
+    let action = match news {
+        PointNews::Taken => "takes its point",
+        PointNews::Replaced => "replaces the data",
+        PointNews::Admitted => "admits clients",
+        _ => return None,
+    };
+    Some(format!("release {} of {} {action}", release.number, stack.name))
+}
+
+/// Begins the return of a stack, as `wharf rollout undo --with-data` does. Returns its output.
+pub fn return_data(cluster: &Cluster, stack: &str, to: Option<u64>) -> Result<String> {
+    Ok(match plan_return(&cluster.control.state(), stack, to) {
+        Ok(plan) => {
+            cluster.control.execute(Command::RollBack { rollback: Box::new(plan.rollback) })?;
+            let data = Vec::from_iter(plan.data.iter().map(ToString::to_string)).join(", ");
+            format!("returns to release {} with {data}\n", plan.to)
+        }
+        Err(rejection) => format!("error: {rejection}\n"),
+    })
+}
