@@ -270,6 +270,7 @@ pub fn describe_origin(releases: &[Release], release: &Release) -> String {
         (None, None) if undone.is_empty() => (release.origin.clone(), &release.author),
         (None, None) => (format!("{} of {}", release.origin, undone.join(", ")), &release.author),
     };
+    let what = if release.data_return.is_some() { format!("{what} with data") } else { what };
     if author.is_empty() { what } else { format!("{what} by {author}") }
 }
 

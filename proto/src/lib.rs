@@ -38,6 +38,7 @@ pub mod neighbours;
 pub mod network_packing;
 pub mod plan_text;
 pub mod plans;
+pub mod point_text;
 pub mod project;
 pub mod remarks;
 pub mod remedies;

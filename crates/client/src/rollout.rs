@@ -387,6 +387,8 @@ impl RolloutWatcher<'_> {
                 subject = "tasks have failed, and their successors are not known to work";
             }
         }
+        let step = self.list_verdicts(self.stacks.values()).find_point_step();
+        let subject = step.map_or_else(|| subject.to_owned(), |step| format!("the cluster is still {step}"));
         let message = format!("{subject} after {}", humantime::format_duration(wait_timeout));
         self.failed_services = blamed.into_iter().collect();
         self.create_error(self.add_task_reasons(&message), /* is_timeout */ true)
@@ -503,6 +505,9 @@ impl RolloutWatcher<'_> {
             if status == ServiceStatus::Done && change.is_none() {
                 status = self.monitor.judge(self.before, &service, &tasks);
             }
+            if let Some(step) = verdicts.find_point_step().filter(|_| change.is_some()) {
+                status = ServiceStatus::Pending(step.to_owned());
+            }
             report(Progress::Status(&service, &status));
             // A task of an earlier version says nothing about this change.
             let is_unhealthy = |task: &&Task| {
@@ -531,6 +536,7 @@ impl RolloutWatcher<'_> {
             self.services.values().filter_map(|service| self.before.find_automatic_rollback(service));
         let is_rolling_back = rollbacks.any(|state| state == RolloutState::RollingBack);
         let has_failed_release = verdicts.find_failure().is_some();
+        is_done &= verdicts.find_point_step().is_none();
         if failures.is_empty() || is_rolling_back || has_failed_release {
             self.failed_services.clear();
             return Ok(is_done && failures.is_empty() && !has_failed_release);

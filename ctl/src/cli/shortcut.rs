@@ -172,7 +172,14 @@ impl Shortcut {
                 ServiceCommand::Update(args) => Command::Update(args),
                 ServiceCommand::Rollback { service, detach } => {
                     let (name, show_values) = (service, false);
-                    Command::Rollout(RolloutCommand::Undo { name, to: None, yes: false, detach, show_values })
+                    Command::Rollout(RolloutCommand::Undo {
+                        name,
+                        to: None,
+                        with_data: false,
+                        yes: false,
+                        detach,
+                        show_values,
+                    })
                 }
                 ServiceCommand::Rm(args) => remove("service", args),
             },

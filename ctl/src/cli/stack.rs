@@ -283,6 +283,7 @@ Example:
 Examples:
   wharf rollout undo shop
   wharf rollout undo shop --to 12
+  wharf rollout undo shop --with-data
   wharf rollout undo shop/web")]
     Undo {
         /// Stack or service; STACK/ always means a stack
@@ -291,6 +292,9 @@ Examples:
         /// Release or version to return to [default: the last good release, or the previous version]
         #[arg(long, value_name = "NUMBER")]
         to: Option<u64>,
+        /// Also return the stack's data to its restore point; later writes are set aside, not deleted
+        #[arg(long)]
+        with_data: bool,
         /// Do not prompt for confirmation, even if the undo is a risk for the service's data
         #[arg(short, long)]
         yes: bool,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use wharf_cluster::model::{Progress, ReleaseOrigin, ReleaseOutcome, TaskState};
 use wharf_proto::{
     display::describe_kept,
+    point_text::name_data,
     v1::{Release, ReleaseService, Stack, Task},
 };
 
@@ -122,6 +123,13 @@ impl<'a> Verdicts<'a> {
         self.changes.get(service).copied()
     }
 
+    /// Says what the releases do for a restore point, while their new tasks wait for that.
+    pub(super) fn find_point_step(&self) -> Option<&'static str> {
+        let stacks = self.releases.iter().flat_map(|(stack, _)| &stack.releases);
+        let mut open = stacks.filter(|release| release.outcome() == Some(ReleaseOutcome::Open));
+        open.find_map(|release| release.point.as_ref()?.describe_step(release.data_return.is_some()))
+    }
+
     /// Returns the number of the release in which a service has failed before the command, if it has not
     /// worked since. A current release may remove the cause, also by changing another service.
     pub(super) fn find_earlier_failure(&self, service: &str) -> Option<u64> {
@@ -180,7 +188,11 @@ impl FailedRelease<'_> {
                 change.name
             );
         }
+        if self.release.point.as_ref().is_some_and(|point| point.has_failed) {
+            text += "\n  the new version has not started, and the data is unchanged";
+        }
         if let Some(rollback) = self.rollback {
+            text.extend(describe_returned_data(rollback));
             text.extend(rollback.kept.iter().map(|kept| format!("\n  {}", describe_kept(kept))));
             if rollback.outcome() == Some(ReleaseOutcome::Failed) {
                 text += &format!("\n  the rollback has failed, too: {}", rollback.reason);
@@ -188,6 +200,20 @@ impl FailedRelease<'_> {
         }
         text
     }
+}
+
+/// Returns the line about the data that a rollback has restored. The cluster does that only if clients were
+/// held since the point.
+fn describe_returned_data(rollback: &Release) -> Option<String> {
+    let (returned, point) = rollback.data_return.as_ref().zip(rollback.point.as_ref())?;
+    let is_restored = !point.has_failed && point.describe_step(/* is_return */ true).is_none();
+    (is_restored && rollback.origin() == Some(ReleaseOrigin::Rollback)).then(|| {
+        format!(
+            "\n  the data from before the update is back ({}); no client has reached the new version, so no \
+             confirmed write is lost",
+            name_data(&returned.data)
+        )
+    })
 }
 
 /// Returns the reason for the outcome of a release. A rollback stores the reason of the release that has

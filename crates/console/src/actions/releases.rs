@@ -15,7 +15,8 @@ use crate::{
 pub(super) async fn plan_undo(visitor: &Visitor, form: &Fields) -> Result<Reply> {
     let stack = form.get("name");
     let to = Some(parse_number(form, "release")?);
-    let request = PlanUndoRequest { stack: stack.to_owned(), to, ..PlanUndoRequest::default() };
+    let with_data = !form.get("with-data").is_empty();
+    let request = PlanUndoRequest { stack: stack.to_owned(), to, with_data, ..PlanUndoRequest::default() };
     let undo = visitor.api().plan_undo(request).await?.into_inner();
     Ok(Reply::Show(render_undo_plan(stack, &undo)))
 }
@@ -28,6 +29,7 @@ pub(super) async fn undo(visitor: &Visitor, form: &Fields) -> Result<Reply> {
         stack: stack.to_owned(),
         to: Some(release),
         expected_version: Some(parse_number(form, "version")?),
+        with_data: !form.get("with-data").is_empty(),
         ..UndoRolloutRequest::default()
     };
     visitor.api().undo_rollout(request).await?;

@@ -109,6 +109,7 @@ fn render_release(
     let number = release.number;
     let is_current = releases.last().is_some_and(|last| last.number == number);
     let has_worked = find_verdict(release) == "good";
+    let is_return = release.data_return.is_some();
     let reason = describe_reason(release);
     let may_deploy = rights.allows(Action::Deploy, stack);
     let logged = release.services.iter().filter(|change| !change.task.is_empty()).take(MAX_SERVICES);
@@ -122,6 +123,12 @@ fn render_release(
             }
             @if !reason.is_empty() { code .excerpt { (reason) } }
             @for kept in &release.kept { p { (describe_kept(kept)) } }
+            @if let Some(step) = release.point.as_ref().and_then(|point| point.describe_step(is_return)) {
+                p .muted { "The cluster is " (step) "." }
+            }
+            @if release.restorable_at > 0 {
+                p .muted { "A restore point has its data as it was " (render_age(release.restorable_at)) "." }
+            }
             @if !release.services.is_empty() || !release.objects.is_empty() || !release.volumes.is_empty() {
                 details {
                     summary { "Changes of " (count(release.services.len(), "service")) }
@@ -146,6 +153,14 @@ fn render_release(
                         input type="hidden" name="name" value=(stack);
                         input type="hidden" name="release" value=(number);
                         button { "Return to release " (number) "…" }
+                    }
+                }
+                @if may_deploy && release.restorable_at > 0 {
+                    form method="post" action="plan-undo" {
+                        input type="hidden" name="name" value=(stack);
+                        input type="hidden" name="release" value=(number);
+                        input type="hidden" name="with-data" value="on";
+                        button { "Return with its data…" }
                     }
                 }
             }
@@ -202,6 +217,10 @@ pub(super) fn render_outcome(release: &Release) -> Markup {
 /// plan.
 pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
     let release = undo.to.to_string();
+    let (with_data, question) = match &undo.data_return {
+        Some(returned) => ("on", returned.ask(stack, undo.to)),
+        None => ("", format!("Return {stack} to release {release}? Its data stays as it is.")),
+    };
     html! {
         div id={ "undo-" (release) } {
             @if let Some(plan) = &undo.plan {
@@ -210,9 +229,14 @@ pub(crate) fn render_undo_plan(stack: &str, undo: &UndoPlan) -> Markup {
                 div .actions {
                     (buttons::render_button(
                         "undo",
-                        &[("name", stack), ("release", &release), ("version", &plan.version.to_string())],
+                        &[
+                            ("name", stack),
+                            ("release", &release),
+                            ("version", &plan.version.to_string()),
+                            ("with-data", with_data),
+                        ],
                         "Apply this plan",
-                        &format!("Return {stack} to release {release}? Its data stays as it is."),
+                        &question,
                     ))
                 }
             }

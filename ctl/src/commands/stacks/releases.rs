@@ -1,6 +1,8 @@
-//! `wharf rollout history` for a stack: lists its releases. `undo` takes them back.
+//! `wharf rollout history` for a stack: lists its releases. `undo` takes them back, and `returns` does so
+//! with the data.
 
 mod legacy;
+pub(crate) mod returns;
 pub(crate) mod undo;
 
 use crate::{
@@ -43,16 +45,25 @@ pub(crate) async fn print_history(
         Format::Table | Format::Wide => usize::MAX,
     };
     let builds = fetch_builds(client, &list_moved_digests(&releases)).await;
+    let has_points = releases.iter().any(|release| release.restorable_at > 0);
     let rows = releases.iter().map(|release| {
-        vec![
+        let mut row = vec![
             release.number.to_string(),
             format_age(release.created),
             describe_outcome(release),
             describe_origin(&releases, release),
-            describe_release(release, &builds, limit),
-        ]
+        ];
+        row.extend(has_points.then(|| match release.restorable_at {
+            0 => String::new(),
+            taken => format!("{} old", format_age(taken)),
+        }));
+        row.push(describe_release(release, &builds, limit));
+        row
     });
-    let table = output::fit_table(vec!["RELEASE", "AGE", "OUTCOME", "ORIGIN", "CHANGES"], rows.collect());
+    let mut headings = vec!["RELEASE", "AGE", "OUTCOME", "ORIGIN"];
+    headings.extend(has_points.then_some("RESTORE POINT"));
+    headings.push("CHANGES");
+    let table = output::fit_table(headings, rows.collect());
     print_line(table.render().trim_end())
 }
 

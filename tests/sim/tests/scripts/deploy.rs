@@ -92,6 +92,7 @@ pub async fn undo(
         to,
         expected_version: None,
         accepts_converted_data,
+        with_data: false,
     };
     client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await?;
     Ok(undo.plan.map(|plan| plan.notes).unwrap_or_default())

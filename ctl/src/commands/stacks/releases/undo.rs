@@ -39,7 +39,7 @@ pub(crate) struct UndoOptions {
 }
 
 /// Returns a warning if the release to which a stack returns is not known to work.
-fn warn_of_target(target: &Release) -> Option<String> {
+pub(super) fn warn_of_target(target: &Release) -> Option<String> {
     let finding = match find_verdict(target) {
         "good" => return None,
         "failed" | "rolled back" => "has failed, and may fail again",
@@ -189,7 +189,7 @@ fn refuse_risk(service: &str, to: Option<u64>) -> Failure {
     ))
 }
 
-fn print_plan(stack: &str, undo: &UndoPlan) -> Result<()> {
+pub(super) fn print_plan(stack: &str, undo: &UndoPlan) -> Result<()> {
     if let Some(planned) = &undo.plan {
         plan::print_plan(stack, planned)?;
     }
@@ -219,7 +219,11 @@ fn print_others(stack: &str, undo: &UndoPlan) {
     }
 }
 
-async fn plan_undo(client: &Client, request: PlanUndoRequest, disclosure: Disclosure) -> Result<UndoPlan> {
+pub(super) async fn plan_undo(
+    client: &Client,
+    request: PlanUndoRequest,
+    disclosure: Disclosure,
+) -> Result<UndoPlan> {
     let request = &PlanUndoRequest { show_values: disclosure == Disclosure::All, ..request };
     let mut undo: UndoPlan =
         client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await?;
@@ -231,7 +235,11 @@ async fn plan_undo(client: &Client, request: PlanUndoRequest, disclosure: Disclo
 }
 
 /// Sends an undo, and returns the release that it has made. Controllers below feature level 8 make none.
-async fn request_undo(client: &Client, stack: &str, request: UndoRolloutRequest) -> Result<Option<Release>> {
+pub(super) async fn request_undo(
+    client: &Client,
+    stack: &str,
+    request: UndoRolloutRequest,
+) -> Result<Option<Release>> {
     let request = UndoRolloutRequest { request_id: request_id(), ..request };
     let response = client.write(request, async |mut api, request| api.undo_rollout(request).await).await?;
     let releases = follow::list_releases(client, stack).await?;

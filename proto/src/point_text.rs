@@ -1,0 +1,49 @@
+//! Words for restore points and for the return of data, which the terminal, the console and problems share.
+
+use crate::v1::{DataReturn, ReleasePoint};
+use std::time::Duration;
+use wharf_units::format_span;
+
+/// Largest number of volumes and paths that a sentence names.
+const MAX_NAMED: usize = 6;
+
+/// Names volumes and paths in a sentence.
+#[must_use]
+pub fn name_data(data: &[String]) -> String {
+    let (named, others) = data.split_at(data.len().min(MAX_NAMED));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    named.join(", ") + &more
+}
+
+impl ReleasePoint {
+    /// Says what the release is doing, until its new tasks may start. `is_return` is true if it restores
+    /// data.
+    #[must_use]
+    pub fn describe_step(&self, is_return: bool) -> Option<&'static str> {
+        Some(match (self.step.as_str(), is_return) {
+            ("preparing", false) => "preparing a restore point",
+            ("preparing", true) => "preparing the earlier data",
+            ("stopping", false) => "stopping for the restore point",
+            ("stopping" | "taken", true) => "setting the present data aside",
+            ("replacing", _) => "restoring the earlier data",
+            _ => return None,
+        })
+    }
+}
+
+impl DataReturn {
+    /// Says which writes the stack no longer has after the return: `19 h of writes`.
+    #[must_use]
+    pub fn describe_writes(&self) -> String {
+        match self.set_aside {
+            0 => "what the failed version has written".to_owned(),
+            millis => format!("{} of writes", format_span(Duration::from_millis(millis.max(1000)))),
+        }
+    }
+
+    /// Returns the question before the return of a stack to the release `to`.
+    #[must_use]
+    pub fn ask(&self, stack: &str, to: u64) -> String {
+        format!("Return {stack} to release {to} with its data, and set aside {}?", self.describe_writes())
+    }
+}
