@@ -12,6 +12,7 @@ pub fn has_changes(plan: &PlanStackResponse) -> bool {
     // Version 0 means that the stack does not exist yet.
     plan.version == 0
         || !plan.objects.is_empty()
+        || plan.point.as_ref().is_some_and(|point| point.is_return)
         || plan.changes.iter().any(|change| change.action != "unchanged")
 }
 

@@ -23,8 +23,8 @@ impl ReleasePoint {
         Some(match (self.step.as_str(), is_return) {
             ("preparing", false) => "preparing a restore point",
             ("preparing", true) => "preparing the earlier data",
-            ("stopping", false) => "stopping for the restore point",
-            ("stopping" | "taken", true) => "setting the present data aside",
+            ("stopping" | "taking", false) => "taking a restore point",
+            ("stopping" | "taking", true) => "setting the present data aside",
             ("replacing", _) => "restoring the earlier data",
             _ => return None,
         })
@@ -35,10 +35,7 @@ impl DataReturn {
     /// Says which writes the stack no longer has after the return: `19 h of writes`.
     #[must_use]
     pub fn describe_writes(&self) -> String {
-        match self.set_aside {
-            0 => "what the failed version has written".to_owned(),
-            millis => format!("{} of writes", format_span(Duration::from_millis(millis.max(1000)))),
-        }
+        format!("{} of writes", format_span(Duration::from_millis(self.set_aside.max(1000))))
     }
 
     /// Returns the question before the return of a stack to the release `to`.

@@ -43,6 +43,7 @@ mod registries;
 mod registry_refill;
 mod removals;
 mod restart;
+mod returns;
 mod run_owner;
 mod selection;
 mod service_or_task;

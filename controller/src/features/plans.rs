@@ -10,6 +10,7 @@
 //! * `requests`: turns a request into the spec that is proposed; `legacy_clients`: the part for old clients
 //! * `change`: the kinds of changes
 //! * `effects`: what a change does to data, and the refusal of a loss that its files do not show
+//! * `points`: the restore point of a release, and what a return with the data does
 //! * `unmentioned`: services of inactive profiles, files that are left out, and other projects of one name
 //! * `notes`: notes that need more than the simulation; `image_volumes`, `image_versions`,
 //!   `major_versions`: those that need the image
@@ -23,6 +24,7 @@ mod image_volumes;
 pub(crate) mod legacy_clients;
 mod major_versions;
 mod notes;
+pub(crate) mod points;
 mod requests;
 mod unmentioned;
 
@@ -185,6 +187,7 @@ async fn create_plan(
         if !matches!(change, Change::Rollback(_)) {
             plan.notes.extend(notes::describe_rolled_back_builds(state, &spec));
         }
+        points::add_to_plan(state, &spec.name, &command, &mut plan);
         let placements = preview.placements.iter().map(|task| (&task.service, task.slot, task.node));
         add_node_effects(state, &spec, placements, &mut data_effects);
         Ok((plan, data_effects, image_volumes::list_new_images(state, &spec, &preview.new_images)))

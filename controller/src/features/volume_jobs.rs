@@ -13,6 +13,7 @@
 //! * `repositories`: lists, deletes and checks backups; `state_backups`: backs up the cluster's own state
 //! * `reading`: finds the backup for `wharf cp`, and tests whether a node can read the cluster's repository
 //! * `registry_backups`: adds the images of the cluster's registry to each backup of the state
+//! * `points`: takes the steps of the restore points of releases, and of the returns to them
 //! * `moves`: moves a volume to another node; `legacy_copy`: for older agents; `handover`: to a standby
 //! * `task_moves`: moves a running task with its memory and its volumes
 //! * `upload`: stores the existing data that a client has for a path of its project
@@ -41,6 +42,7 @@ mod kept_files;
 mod legacy_copy;
 mod locks;
 mod moves;
+mod points;
 mod probes;
 mod reading;
 mod registry_backups;
@@ -96,6 +98,7 @@ impl Feature for Hooks {
         spawn_outward(loops, core, schedule::run(core.clone(), sessions.clone()));
         spawn_outward(loops, core, probes::run(core.clone(), sessions.clone()));
         loops.spawn(unfinished::run(core.clone(), sessions.clone()));
+        loops.spawn(points::run(core.clone(), sessions.clone()));
     }
 }
 

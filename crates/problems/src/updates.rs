@@ -22,6 +22,7 @@ use wharf_proto::{
 
 use crate::{
     Kind, Severity, TypedProblem,
+    points::offer_return,
     problem::{advise, create_problem, offer, offer_all_logs, offer_apply, offer_rollback},
     services::ROLLBACK_RETENTION,
 };
@@ -65,6 +66,9 @@ fn suspect_release(problem: &mut Problem, state: &State, stack: &Stack, service:
         if changed.is_empty() { String::new() } else { format!(", for {}{more}", changed.join(", ")) };
     append_sentence(problem, &format!("The last change of {name} was {subject}{changes}."));
     problem.remedies.extend(offer_undo(&text, state, service, earlier.number));
+    if release.point.as_ref().is_some_and(|point| point.is_kept()) {
+        problem.remedies.extend(offer_return("If the update has damaged the data, return", state, name));
+    }
 }
 
 /// Offers the return of a service's stack to the release `to`, unless the cluster would refuse that, or would
@@ -227,7 +231,7 @@ pub fn find_removed_service(stack: &Stack, now: Timestamp) -> Option<Problem> {
     Some(Problem { stack: stack.name.clone(), service, since: rollback.created.0, ..problem })
 }
 
-fn append_sentence(problem: &mut Problem, sentence: &str) {
+pub(crate) fn append_sentence(problem: &mut Problem, sentence: &str) {
     problem.reason = match problem.reason.trim_end_matches('.') {
         "" => sentence.to_owned(),
         reason => format!("{reason}. {sentence}"),

@@ -118,6 +118,9 @@ pub enum StackCommand {
         /// Accept a loss of data, backups or services that the files do not show; --yes does not
         #[arg(long)]
         accept_loss: bool,
+        /// Take no restore point before a service gets another image
+        #[arg(long)]
+        no_restore_point: bool,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -176,6 +179,7 @@ impl Shortcut {
                         name,
                         to: None,
                         with_data: false,
+                        no_restore_point: false,
                         yes: false,
                         detach,
                         show_values,
@@ -189,7 +193,15 @@ impl Shortcut {
                 StackCommand::Services { stack } => {
                     Command::Get(Get { stack: Some(stack), ..Get::all(&SERVICES, Format::Table) })
                 }
-                StackCommand::Deploy { compose_files, show_values, accept_loss, yes, detach, stack } => {
+                StackCommand::Deploy {
+                    compose_files,
+                    show_values,
+                    accept_loss,
+                    no_restore_point,
+                    yes,
+                    detach,
+                    stack,
+                } => {
                     let files = ComposeFileArgs {
                         compose_files,
                         project_name: Some(stack),
@@ -198,6 +210,7 @@ impl Shortcut {
                     let resolve_image = None;
                     Command::Apply(Apply {
                         accept_loss,
+                        no_restore_point,
                         files,
                         plan: false,
                         build: false,

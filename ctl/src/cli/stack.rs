@@ -43,6 +43,9 @@ pub struct Apply {
     /// Accept a loss of data, backups or services that the files do not show; --yes does not
     #[arg(long)]
     pub accept_loss: bool,
+    /// Take no restore point before a service gets another image
+    #[arg(long)]
+    pub no_restore_point: bool,
     /// Exit immediately instead of waiting until all tasks run
     #[arg(short, long)]
     pub detach: bool,
@@ -216,6 +219,9 @@ pub struct Update {
     /// Accept a loss of data that the change does not show, such as a moved VOLUME; --yes does not
     #[arg(long)]
     pub accept_loss: bool,
+    /// Take no restore point before a service gets another image
+    #[arg(long)]
+    pub no_restore_point: bool,
     /// Exit immediately instead of waiting until the tasks are replaced
     #[arg(short, long)]
     pub detach: bool,
@@ -295,6 +301,9 @@ Examples:
         /// Also return the stack's data to its restore point; later writes are set aside, not deleted
         #[arg(long)]
         with_data: bool,
+        /// Take no restore point before a service gets another image
+        #[arg(long, conflicts_with = "with_data")]
+        no_restore_point: bool,
         /// Do not prompt for confirmation, even if the undo is a risk for the service's data
         #[arg(short, long)]
         yes: bool,

@@ -156,6 +156,7 @@ impl From<&StackSpec> for v1::StackSpec {
             configs: to_messages(&stack.configs),
             // The model has only the version of the Compose project, not its files.
             project: None,
+            skips_point: false,
             networks: stack.networks.iter().map(|(name, network)| (name.clone(), network.into())).collect(),
         }
     }

@@ -98,6 +98,7 @@ mod registries;
 mod releases;
 mod removed_nodes;
 mod restic_confinement;
+mod restore_points;
 mod rootless;
 mod route_limits;
 mod route_sources;

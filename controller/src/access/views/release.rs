@@ -1,9 +1,14 @@
 //! Releases, as clients read them with their stack.
 
+use std::collections::BTreeSet;
+
 use wharf_cluster::{
     diff::{Disclosure, copy_authorship, diff_specs, diff_volumes},
-    model::{self, ReleaseOutcome, ServiceChange},
-    releases::{Kept, find_left_failure, list_kept_by_release, list_not_undone},
+    model::{self, PointStep, ReleaseOutcome, RestorePoint, ServiceChange},
+    releases::{
+        Kept, find_left_failure, list_kept_by_release, list_not_undone,
+        points::{find_restorable_time, find_return_offer},
+    },
     state::State,
 };
 use wharf_proto::{differences::disclose, v1};
@@ -37,6 +42,7 @@ pub(crate) fn convert_releases(
             task: change.task.map(|task| task.to_string()).unwrap_or_default(),
         }
     };
+    let offer = find_return_offer(state, stack);
     let releases = stack.releases.iter().map(|release| {
         let number = release.number;
         let successor = stack.releases.iter().find(|later| later.undoes.contains(&number));
@@ -69,9 +75,48 @@ pub(crate) fn convert_releases(
             undoes: release.undoes.iter().copied().collect(),
             kept: convert_kept(&stack.name, &list_kept_by_release(state, stack, release)),
             undone_by: successor.map_or(0, |later| later.number),
+            point: release.point.as_deref().map(convert_point),
+            data_return: release.point.as_deref().and_then(|point| {
+                let taken = point.restores.as_ref()?.taken.0;
+                Some(v1::DataReturn { taken, data: list_data(point), ..Default::default() })
+            }),
+            restorable_at: find_restorable_time(state, stack, number).unwrap_or_default().0,
+            offered_return: offer.as_ref().filter(|offer| offer.release == number).map(|offer| {
+                v1::DataReturn {
+                    taken: offer.taken.0,
+                    obstacle: offer.obstacle.as_ref().map(ToString::to_string).unwrap_or_default(),
+                    ..Default::default()
+                }
+            }),
         }
     });
     releases.collect()
+}
+
+fn convert_point(point: &RestorePoint) -> v1::ReleasePoint {
+    let step = match point.step {
+        PointStep::Preparing => "preparing",
+        PointStep::Stopping => "stopping",
+        PointStep::Taking => "taking",
+        PointStep::Replacing => "replacing",
+        PointStep::Starting => "starting",
+        PointStep::Open
+        | PointStep::Failed
+        | PointStep::Cancelled
+        | PointStep::Skipped
+        | PointStep::Expired => "",
+    };
+    v1::ReleasePoint {
+        step: step.to_owned(),
+        taken: point.taken.unwrap_or_default().0,
+        data: list_data(point),
+        has_failed: !point.failure.is_empty(),
+    }
+}
+
+/// Returns the volumes and paths of a point, each once.
+fn list_data(point: &RestorePoint) -> Vec<String> {
+    Vec::from_iter(BTreeSet::from_iter(point.data.iter().map(|entry| entry.data.as_str().to_owned())))
 }
 
 /// Returns the differences of the volumes that a release has changed.

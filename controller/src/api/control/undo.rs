@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::{plan::plan_change, stacks::parse_service_name};
+use super::{plan::plan_change, returns, stacks::parse_service_name};
 use crate::{
     access::{
         Call, audit, refuse,
@@ -90,7 +90,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-fn reject(rejection: Rejection) -> Status {
+pub(super) fn reject(rejection: Rejection) -> Status {
     WriteError::Rejected(rejection).into()
 }
 
@@ -125,6 +125,10 @@ fn create_command(
             "stack {stack} has changed since the plan was made: plan again"
         )));
     }
+    if request.with_data {
+        let planned = returns::plan(call, state, &request.stack, request.to, request.skips_point)?;
+        return Ok(Command::RollBack { rollback: Box::new(planned.rollback) });
+    }
     if let Some((_, rollback)) = subject.plan_acceptance(state, request.to) {
         return Ok(Command::RollBack { rollback: Box::new(rollback) });
     }
@@ -142,6 +146,7 @@ fn create_command(
             return Err(refuse_risk(&risk, request.to));
         }
         record_undo_author(state, call.rights(), rollback);
+        returns::skip_point_if(request.skips_point, state, rollback);
     }
     Ok(command)
 }
@@ -173,15 +178,20 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
     let subject = Subject::parse(&request.stack, &request.service)?;
     let state = call.read_latest().await?.state;
     subject.authorize(call, &state)?;
+    if request.with_data {
+        return returns::create_plan(call, &state, &request).await;
+    }
     let acceptance = subject.plan_acceptance(&state, request.to);
     let is_rolled_back = acceptance.is_some();
     let (to, mut rollback) = match (&subject, acceptance) {
         (_, Some(acceptance)) => acceptance,
-        (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to).map_err(reject)?,
+        (Subject::Stack(name), None) => plan_stack_undo(&state, name, request.to)
+            .map_err(|rejection| returns::refuse_undo(&state, name, request.to, rejection))?,
         (Subject::Service(name), None) => (0, plan_service_undo(&state, name, request.to).map_err(reject)?),
     };
     check_service_undo(&state, &rollback).map_err(reject)?;
     record_undo_author(&state, call.rights(), &mut rollback);
+    returns::skip_point_if(request.skips_point, &state, &mut rollback);
     let change = Change::Rollback(Box::new(rollback.clone()));
     let mut plan = plan_change(call, &state, change, request.show_values).await?;
     if let Some((service, number)) = find_failed_target(&state, &rollback) {
@@ -197,6 +207,11 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         }
         plan.notes.insert(0, PlannedNote::danger(NoteKind::Data, &risk.service, risk.describe()));
     }
+    if risk.is_some() || !rollback.kept.is_empty() {
+        let to = if matches!(subject, Subject::Stack(_)) { Some(to) } else { None };
+        let advice = returns::advise_return(&state, subject.get_stack(), to);
+        plan.notes.extend(advice.map(|text| PlannedNote::note(NoteKind::Data, subject.get_stack(), text)));
+    }
     let (release, others) = list_others(&state, &rollback).filter(|_| !is_rolled_back).unwrap_or_default();
     Ok(UndoPlan {
         plan: Some(plan),
@@ -207,6 +222,7 @@ pub(super) async fn plan_undo(call: &Call, request: PlanUndoRequest) -> Result<U
         others,
         risks_converted_data: risk.is_some_and(|risk| needs_consent(&state, &risk)),
         is_rolled_back,
+        data_return: None,
     })
 }
 

@@ -21,6 +21,7 @@ use wharf_cluster::{
     access::{SocketUpdate, record_backup_authors},
     command::Command,
     image_updates::keep_followed_images,
+    level::Level,
     model::{RUN_STACK, ServiceName, StackSpec},
     releases::keep_base_images,
     state::State,
@@ -129,6 +130,7 @@ impl SpecRequest {
         project: &StagedProject,
     ) -> Result<RequestedStack, Status> {
         let has_full_spec = self.spec.is_some();
+        let skips_point = self.spec.iter().chain(&self.changes).any(|spec| spec.skips_point);
         let inactive_services = std::mem::take(&mut self.inactive_services);
         let mut spec = convert_request(requester, state, self)?;
         if has_full_spec {
@@ -148,6 +150,9 @@ impl SpecRequest {
         record_backup_authors(state, requester.rights, &mut spec);
         requester.vault.encode_stack_contents(state, &mut spec)?;
         project.set_version(&mut spec);
+        if skips_point && state.level() >= Level::RESTORE_POINTS {
+            spec.skip_point();
+        }
         Ok(RequestedStack { spec, followed_images, inactive_notes })
     }
 }

@@ -126,8 +126,10 @@ pub(super) fn examine_service(
     }
     if let Some(problem) = &mut problem {
         wharf_problems::drop_failed_versions(problem, state, service);
+        wharf_problems::explain_point(problem, state, service);
         offer_start(problem, state, service);
     }
+    problem.take_if(|problem| wharf_problems::is_excused_by_point(problem, state, service));
     // `None` unless the service is updated automatically when its image changes.
     let image_update = assess(state, service, now);
     let deadlines = [

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::{directories::list_volume_homes, examiner::Examination};
 use wharf_cluster::{ids::Timestamp, model::Service, state::State};
-use wharf_problems::{describe_split_network, describe_split_ports, find_removed_service};
+use wharf_problems::{
+    describe_split_network, describe_split_ports, find_removed_service, find_stranded_return,
+};
 
 /// Time between two examinations of such a problem. It is polled, because it also ends when a service loses
 /// the settings that [`concerns_stack`] looks for.
@@ -27,6 +29,7 @@ pub(super) fn examine_stack(state: &State, stack: &str, now: Timestamp) -> Exami
         problems.push(describe_split_ports(&split, &state.node_name(split.node), &volumes));
     }
     problems.extend(state.stack(stack).and_then(|found| find_removed_service(found, now)));
+    problems.extend(state.stack(stack).and_then(|found| find_stranded_return(state, found)));
     let deadline = (!problems.is_empty()).then(|| now.plus(INTERVAL));
     Examination { problems, deadline, tasks: state.services_of(stack).count() }
 }

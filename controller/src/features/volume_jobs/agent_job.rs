@@ -59,6 +59,18 @@ struct StepError {
     error: Error,
 }
 
+/// End of a stream for which the agent has given no reason, as when it restarts.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Disconnection(String);
+
+/// Returns whether an error only says that the agent was out of reach, so that another attempt may succeed.
+pub(super) fn is_disconnection(error: &Error) -> bool {
+    error.is::<Disconnection>()
+        || matches!(error.downcast_ref(), Some(OpenError::Unreachable(_)))
+        || error.downcast_ref::<StepError>().is_some_and(|step| is_disconnection(&step.error))
+}
+
 /// Returns the cause of an error of [`AgentJob::run`].
 pub(super) fn find_step_failure(error: &Error) -> StepFailure {
     error.downcast_ref::<StepError>().map_or(StepFailure::Other, |error| error.failure)
@@ -167,7 +179,7 @@ impl AgentJob {
             biased;
             // No reply is outstanding, so a message of the agent means that an earlier step has failed.
             message = next_message(&mut self.stream.inbound) => {
-                Err(anyhow!("node {}: {:#}", self.node, message.err().unwrap_or_else(|| anyhow!("unexpected reply"))))
+                Err(message.err().unwrap_or_else(|| anyhow!("unexpected reply")).context(format!("node {}", self.node)))
             }
             // If the agent has disconnected, the next read returns the reason.
             sent = timeout(MAX_SILENCE, self.stream.outbound.send(Ok(message))) => sent.map(drop).map_err(|_| describe_silence(&self.node)),
@@ -193,7 +205,7 @@ impl AgentJob {
             {
                 Ok(Data::VolumeReply(reply)) => return Ok(reply),
                 Ok(_) => {}
-                Err(reason) => bail!("node {}: {reason:#}", self.node),
+                Err(reason) => return Err(reason.context(format!("node {}", self.node))),
             }
         }
     }
@@ -223,8 +235,8 @@ pub(super) async fn next_message(inbound: &mut Replies) -> Result<Data> {
             Ok(Some(StreamData { data: Some(data) })) => return Ok(data),
             // A newer agent may send messages that this version does not know.
             Ok(Some(_)) => {}
-            Ok(None) => bail!("its agent ended the copy"),
-            Err(status) => bail!(agent_errors::describe_interruption(&status)),
+            Ok(None) => bail!(Disconnection("its agent ended the copy".to_owned())),
+            Err(status) => bail!(Disconnection(agent_errors::describe_interruption(&status))),
         }
     }
 }

@@ -33,7 +33,7 @@ use wharf_cluster::{
     command::Command,
     ids::{NodeId, ServiceId},
     level::Level,
-    model::{NodeState, TaskState, UnfinishedWork},
+    model::{DataId, NodeState, PointData, TaskState, UnfinishedWork},
     scaling::Purpose,
     sleep::is_about_to_run,
     state::State,
@@ -105,6 +105,22 @@ impl Job {
             volumes,
             /* stack */ None,
         );
+        Job::new(core, sessions, running, /* user */ None)
+    }
+
+    /// Returns the job for a restore point of `stack`. It holds no volume and runs no command, so it needs no
+    /// [`Job::run`].
+    pub(super) fn for_point(
+        core: Arc<Core>,
+        sessions: Arc<Sessions>,
+        kind: &'static str,
+        stack: &str,
+        data: &[PointData],
+    ) -> Self {
+        let volumes = data.iter().filter(|entry| matches!(entry.data, DataId::Volume(_)));
+        let volumes = BTreeSet::from_iter(volumes.map(|entry| entry.data.as_str().to_owned()));
+        let state = core.published.state();
+        let running = core.extension::<RunningJobs>().add(&state, kind, Vec::from_iter(volumes), Some(stack));
         Job::new(core, sessions, running, /* user */ None)
     }
 

@@ -167,7 +167,9 @@ impl<'a> Verdicts<'a> {
 
 impl FailedRelease<'_> {
     pub(super) fn is_rolling_back(&self) -> bool {
-        self.rollback.is_some_and(|rollback| rollback.outcome() == Some(ReleaseOutcome::Open))
+        // Until clients are admitted, it is open whether the data returns.
+        self.release.point.as_ref().is_some_and(|point| point.step == "starting")
+            || self.rollback.is_some_and(|rollback| rollback.outcome() == Some(ReleaseOutcome::Open))
     }
 
     /// Returns the outcome with its reason, and a line for each service that the rollback leaves as it is.
@@ -188,8 +190,8 @@ impl FailedRelease<'_> {
                 change.name
             );
         }
-        if self.release.point.as_ref().is_some_and(|point| point.has_failed) {
-            text += "\n  the new version has not started, and the data is unchanged";
+        if self.release.point.as_ref().is_some_and(|point| point.has_failed && point.taken == 0) {
+            text += "\n  nothing of this release has started, and the data is unchanged";
         }
         if let Some(rollback) = self.rollback {
             text.extend(describe_returned_data(rollback));

@@ -10,14 +10,15 @@ mod work;
 
 pub use crate::handlers::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
 pub use expiry::{Chore, ChoreKind, KEPT_POINTS, POINT_LIFETIME, find_next_expiry, list_chores};
-pub use returns::{ReturnOffer, ReturnPlan, find_return_offer, plan_return};
+pub use returns::{ReturnOffer, ReturnPlan, find_restorable_time, find_return_offer, plan_return};
 pub use work::{Work, find_work};
 
 use crate::{
+    backup::find_backup_policy,
     command::{Command, PointNews},
     event::Event,
     handlers::derive_events,
-    model::RestorePoint,
+    model::{DataId, RestorePoint},
     state::State,
 };
 use std::sync::Arc;
@@ -40,4 +41,11 @@ pub fn preview_point(state: &State, command: &Command) -> Option<Arc<RestorePoin
 #[must_use]
 pub fn report(stack: &str, point: &RestorePoint, news: PointNews) -> Command {
     Command::AdvancePoint { stack: stack.to_owned(), point: point.name.clone(), news }
+}
+
+/// Returns whether the cluster may make a backup of data before its point, and read it for a return.
+#[must_use]
+pub fn can_back_up(state: &State, data: &DataId) -> bool {
+    let DataId::Volume(name) = data else { return false };
+    !state.is_silent() && state.volume(name).is_some_and(|volume| find_backup_policy(state, volume).is_some())
 }

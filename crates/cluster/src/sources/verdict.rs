@@ -20,6 +20,7 @@ use crate::{
         ServiceSpec, Source, Stack, Task, TaskState, Trial, TrialPhase,
     },
     planted_bugs::{self, Bug},
+    releases::points::{Work, find_work},
     releases::{
         plan_failure,
         points::{Work, find_work},
@@ -161,9 +162,13 @@ fn find_service_progress(state: &State, service: &Service, now: Timestamp) -> Ti
     // of its own may take longer than the source allows.
     let has_own_deadline = service.spec.update.start_deadline.is_some()
         && tasks().any(|task| task.is_wanted() && task.status.state == TaskState::Starting);
-    if has_own_deadline || canary::is_ready(state, service) {
+    // The restore point of a large volume takes as long as its copy or its backup.
+    let stack = state.stack(&service.name.stack);
+    let is_copying = stack.is_some_and(|stack| matches!(find_work(state, stack, now), Some(Work::Copy(_))));
+    if has_own_deadline || is_copying || canary::is_ready(state, service) {
         return now;
     }
+    let point_step = stack.and_then(|stack| stack.find_last_point()).map(|(_, point)| point.since);
     // A canary may have waited for long, so the time counts from its promotion.
     let promotion = service
         .rollout
@@ -173,6 +178,7 @@ fn find_service_progress(state: &State, service: &Service, now: Timestamp) -> Ti
     tasks()
         .map(|task| find_progress(state, &service.spec, task, now))
         .chain(promotion)
+        .chain(point_step)
         .max()
         .unwrap_or_default()
 }

@@ -67,8 +67,13 @@ pub(crate) async fn run(client: &Client, command: RolloutCommand, wait_timeout: 
             }
             follow::wait_until_running(client, &Scope::Services(vec![service]), &before, wait_timeout).await
         }
-        RolloutCommand::Undo { name, to, with_data, yes, detach, show_values } => {
-            let options = UndoOptions { to, yes, disclosure: Disclosure::from_request(show_values) };
+        RolloutCommand::Undo { name, to, with_data, no_restore_point, yes, detach, show_values } => {
+            let options = UndoOptions {
+                to,
+                yes,
+                skips_point: no_restore_point,
+                disclosure: Disclosure::from_request(show_values),
+            };
             let (scope, before) = if with_data {
                 releases::returns::return_with_data(client, &name, options).await?
             } else if let Some(stack) = names::find_stack(client, &name).await? {

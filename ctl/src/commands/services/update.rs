@@ -83,12 +83,13 @@ async fn update_stack(client: &Client, args: &Update, wait_timeout: Duration) ->
 /// Plans and applies new specs of some services, if their stack still has `version`, and waits for them.
 async fn apply_changes(
     client: &Client,
-    changed: StackSpec,
+    mut changed: StackSpec,
     version: u64,
     notes: Vec<PlannedNote>,
     args: &Update,
     wait_timeout: Duration,
 ) -> Result<()> {
+    changed.skips_point = args.no_restore_point;
     let stack = &changed.name.clone();
     let names = Vec::from_iter(changed.services.keys().map(|name| format!("{stack}/{name}")));
     let mut planned = client.plan_changes(&changed, args.show_values).await?;

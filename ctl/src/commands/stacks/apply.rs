@@ -64,6 +64,7 @@ pub(crate) async fn apply<'a>(
     let pin::UnpinnedImages { missing, notes } =
         pin::pin_stack(client, &registries, &mut spec, args.resolve_image).await?;
     pin::reject_missing(&missing, &project)?;
+    spec.skips_point = args.no_restore_point;
     let intent = plan::add_choices(intent, args.resolve_image, args.build);
     let PlannedStack { mut spec, plan: mut planned } =
         directories::plan_in_place(client, &spec, &intent, args.show_values).await?;

@@ -58,15 +58,19 @@ pub(crate) async fn wait_until_running(
         Err(other) => return Err(Failure::failed(other.to_string())),
     };
     error.message += &task_logs::read_last_lines(client, &error.failed_tasks).await;
-    if let Some(service) = error.failed_services.first() {
+    // A release whose restore point has failed may have no failed service.
+    if let Some(service) = error.failed_services.first().or_else(|| error.services.keys().next()) {
         // Nodes and releases are only needed for suggestions, so errors are ignored.
         let nodes = timeout(ADVICE_TIMEOUT, client.list(&list_request(Kind::Node))).await;
         let nodes = nodes.ok().and_then(std::result::Result::ok).unwrap_or_default();
         let stack = service.split_once('/').unwrap_or_default().0;
         let releases = timeout(ADVICE_TIMEOUT, rollout::list_releases(client, stack)).await;
         let releases = releases.ok().and_then(std::result::Result::ok).unwrap_or_default();
-        error.message +=
-            &next_steps::describe_next_steps(&error.services, &error.failed_services, &nodes, &releases);
+        if !error.failed_services.is_empty() {
+            error.message +=
+                &next_steps::describe_next_steps(&error.services, &error.failed_services, &nodes, &releases);
+        }
+        error.message += next_steps::describe_failed_point(&releases);
         error.message += &next_steps::describe_retries(&error.services, &error.failed_tasks);
     }
     Err(Failure::failed(error.message))

@@ -90,9 +90,8 @@ pub async fn undo(
         stack,
         service,
         to,
-        expected_version: None,
         accepts_converted_data,
-        with_data: false,
+        ..Default::default()
     };
     client.write(request, |mut api, request| async move { api.undo_rollout(request).await }).await?;
     Ok(undo.plan.map(|plan| plan.notes).unwrap_or_default())

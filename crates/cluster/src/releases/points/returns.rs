@@ -218,6 +218,13 @@ pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnP
     Ok(ReturnPlan { rollback, to, taken, data, gaps: point.gaps.clone(), changed_secrets })
 }
 
+/// Returns the time of the data with which a stack can return to the release `to`.
+#[must_use]
+pub fn find_restorable_time(state: &State, stack: &Stack, to: u64) -> Option<Timestamp> {
+    let (_, point) = choose_point(stack, Some(to)).ok()?;
+    if point.data.iter().all(|entry| state.is_in_place(entry)) { point.taken } else { None }
+}
+
 fn lack_point(name: &str) -> Rejection {
     Rejection::Precondition(format!(
         "stack {name} has no restore point for that release; to list its releases: wharf rollout history {name}"

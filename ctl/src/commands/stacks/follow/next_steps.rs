@@ -1,6 +1,6 @@
 //! Describes after a failure what still runs, and the commands that help.
 
-use crate::output::{advise, advise_apply, advise_wharf};
+use crate::output::{advise, advise_apply, advise_wharf, time::format_age};
 use std::collections::BTreeMap;
 use wharf_client::rollout::count_reached;
 use wharf_cluster::{
@@ -10,7 +10,7 @@ use wharf_cluster::{
 use wharf_problems::lacks_earlier_version;
 use wharf_proto::{
     display::find_release_of,
-    v1::{Node, Release, Rollout, Service, Task},
+    v1::{DataReturn, Node, Release, Rollout, Service, Task},
 };
 use wharf_units::{CommandLine, text::clean_output_line};
 
@@ -36,6 +36,7 @@ pub fn describe_next_steps(
         };
         lines.push(format!("still running: {}{more}", running[..running.len().min(MAX_RUNNING)].join(", ")));
     }
+    let offer = releases.iter().find_map(|release| Some((release, release.offered_return.as_ref()?)));
     for service in failed.iter().filter_map(|name| services.get(name)) {
         let name = service.name.as_str();
         lines.extend(suggest_labels(service, nodes));
@@ -52,7 +53,9 @@ pub fn describe_next_steps(
             lines.push(clean_output_line(&rollout.message));
             lines.push(format!("to continue the update: {}", advise_wharf(["rollout", "promote", name])));
         }
-        if service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired {
+        let is_stuck =
+            service.rollout.as_ref().is_some_and(is_incomplete) && count_reached(service) < service.desired;
+        if is_stuck && offer.is_none() {
             lines.push(if may_have_converted_data(service) {
                 let command = advise_wharf(["rollout", "undo", name, "--yes"]);
                 format!("to return to the previous version, if its image can read the data: {command}")
@@ -68,7 +71,45 @@ pub fn describe_next_steps(
             ));
         }
     }
+    if let Some(((release, returned), (stack, _))) =
+        offer.zip(failed.first().and_then(|name| name.split_once('/')))
+    {
+        lines.extend(describe_return(stack, release, returned));
+    }
     lines.iter().map(|line| format!("\n  {line}")).collect()
+}
+
+/// Returns the lines that lead back to the restore point of a release that has failed.
+fn describe_return(stack: &str, release: &Release, offer: &DataReturn) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !offer.obstacle.is_empty() {
+        lines.push(format!(
+            "the data has not returned by itself, because {}",
+            clean_output_line(&offer.obstacle)
+        ));
+    }
+    let command = advise_wharf(["rollout", "undo", stack, "--with-data"]);
+    let age = format_age(offer.taken);
+    let purpose = if release.undone_by == 0 {
+        "to return to the previous version with its data"
+    } else {
+        "if the previous version cannot use the data, return to the restore point"
+    };
+    lines.push(format!("{purpose}, which sets aside the writes of the last {age}: {command}"));
+    lines
+}
+
+/// Returns the line for a change whose restore point could not be taken. `releases` are those of its stack.
+pub fn describe_failed_point(releases: &[Release]) -> &'static str {
+    let last = releases.iter().rfind(|release| release.origin != "rollback");
+    let has_failed = |release: &Release| {
+        release.data_return.is_none() && release.point.as_ref().is_some_and(|point| point.has_failed)
+    };
+    if last.is_some_and(has_failed) {
+        "\n  correct the cause, and repeat the command; to go without a restore point, add --no-restore-point"
+    } else {
+        ""
+    }
 }
 
 /// Returns whether the last update has given an outside image to a service with a writable mount. Its undo

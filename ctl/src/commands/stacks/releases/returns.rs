@@ -24,7 +24,7 @@ use wharf_proto::v1::{PlanUndoRequest, UndoRolloutRequest};
 pub(crate) async fn return_with_data(
     client: &Client,
     name: &str,
-    UndoOptions { to, yes, disclosure }: UndoOptions,
+    UndoOptions { to, yes, disclosure, .. }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     // The option is only for stacks, so a service with the name of its stack is never meant.
     let (stack, service) = name.split_once('/').unwrap_or((name, ""));
@@ -50,7 +50,7 @@ pub(crate) async fn return_with_data(
     let before = follow::record_state(client, &[stack]).await?;
     let request = UndoRolloutRequest {
         stack: stack.to_owned(),
-        to: Some(undo.to),
+        to,
         expected_version: undo.plan.as_ref().map(|plan| plan.version),
         with_data: true,
         ..Default::default()
@@ -64,14 +64,4 @@ pub(crate) async fn return_with_data(
     let remaining = release.services.into_iter().filter(|change| change.action != "remove");
     let services = remaining.map(|change| change.name).collect();
     Ok((Scope::Stack { name: stack.to_owned(), services }, before))
-}
-
-/// Returns the line with the command that takes back the last release of a stack with its data, if the
-/// cluster would accept that.
-pub(crate) async fn advise_return(client: &Client, stack: &str) -> Option<String> {
-    let request = PlanUndoRequest { stack: stack.to_owned(), with_data: true, ..Default::default() };
-    let undo = plan_undo(client, request, Disclosure::Harmless).await.ok()?;
-    let (writes, to) = (undo.data_return?.describe_writes(), undo.to.to_string());
-    let command = advise_wharf(["rollout", "undo", stack, "--with-data", "--to", &to]);
-    Some(format!("to return to release {to} with its data, which sets aside {writes}: {command}"))
 }

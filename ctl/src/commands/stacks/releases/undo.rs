@@ -35,6 +35,8 @@ pub(crate) struct UndoOptions {
     /// Release of the stack, or version of the service.
     pub(crate) to: Option<u64>,
     pub(crate) yes: bool,
+    /// True if an undo that changes an image takes no restore point.
+    pub(crate) skips_point: bool,
     pub(crate) disclosure: Disclosure,
 }
 
@@ -77,6 +79,8 @@ pub(crate) async fn add_way_back(
     if let Ok(Ok(releases)) =
         timeout(ADVICE_TIMEOUT, require_releases(client, stack, Disclosure::Harmless)).await
         && needs_way_back(&releases)
+        // The error names the return with the data already.
+        && releases.iter().all(|release| release.offered_return.is_none())
         && let Ok(Ok(UndoPlan { to, .. })) =
             timeout(ADVICE_TIMEOUT, plan_undo(client, request, Disclosure::Harmless)).await
     {
@@ -94,10 +98,10 @@ pub(crate) async fn add_way_back(
 pub(crate) async fn undo_stack(
     client: &Client,
     stack: String,
-    UndoOptions { to, yes, disclosure }: UndoOptions,
+    UndoOptions { to, yes, skips_point, disclosure }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     let releases = require_releases(client, &stack, Disclosure::Harmless).await?;
-    let request = PlanUndoRequest { stack: stack.clone(), to, ..Default::default() };
+    let request = PlanUndoRequest { stack: stack.clone(), to, skips_point, ..Default::default() };
     let undo = plan_undo(client, request, disclosure).await?;
     let undone = Vec::from_iter(undo.undoes.iter().map(u64::to_string)).join(", ");
     if undo.is_rolled_back {
@@ -116,6 +120,7 @@ pub(crate) async fn undo_stack(
     let request = UndoRolloutRequest {
         stack: stack.clone(),
         to: Some(undo.to),
+        skips_point,
         expected_version: undo.plan.as_ref().map(|plan| plan.version),
         ..Default::default()
     };
@@ -134,10 +139,10 @@ pub(crate) async fn undo_service(
     client: &Client,
     name: &str,
     service: String,
-    UndoOptions { to, mut yes, disclosure }: UndoOptions,
+    UndoOptions { to, mut yes, skips_point, disclosure }: UndoOptions,
 ) -> Result<(Scope, StateBeforeChange)> {
     let stack = service.split_once('/').unwrap_or_default().0;
-    let request = PlanUndoRequest { service: service.clone(), to, ..Default::default() };
+    let request = PlanUndoRequest { service: service.clone(), to, skips_point, ..Default::default() };
     let undo = match plan_undo(client, request, disclosure).await {
         Ok(undo) => undo,
         Err(_) if follow::list_releases(client, stack).await?.is_empty() => UndoPlan::default(),
@@ -167,6 +172,7 @@ pub(crate) async fn undo_service(
         service: service.clone(),
         to,
         expected_version: undo.plan.as_ref().filter(|_| is_bound_to_plan).map(|plan| plan.version),
+        skips_point,
         accepts_converted_data: undo.risks_converted_data,
         ..Default::default()
     };

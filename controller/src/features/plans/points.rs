@@ -1,0 +1,137 @@
+//! Says in a plan which data gets a restore point, which gets none and why, and what a return with the data
+//! does.
+
+use std::collections::BTreeSet;
+
+use wharf_cluster::{
+    backup::SET_REPOSITORY_COMMAND,
+    command::Command,
+    model::{DataId, Gap, PointStep, RestorePoint},
+    releases::points::{ReturnPlan, can_back_up, preview_point},
+    state::State,
+};
+use wharf_proto::{
+    point_text::name_data,
+    remarks::NoteKind,
+    v1::{DataReturn, PlanStackResponse, PlannedNote, PlannedPoint},
+};
+use wharf_units::format_bytes;
+
+fn to_names<'a>(data: impl Iterator<Item = &'a DataId>) -> Vec<String> {
+    Vec::from_iter(BTreeSet::from_iter(data.map(|data| data.as_str().to_owned())))
+}
+
+/// Adds the point of the release that `command` would make.
+pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &mut PlanStackResponse) {
+    let Some(point) = preview_point(state, command) else { return };
+    let entries = point.data.iter().map(|entry| &entry.data);
+    let gaps = point.gaps.iter().map(|(data, gap)| (data.as_str().to_owned(), name_gap(*gap).to_owned()));
+    let planned = PlannedPoint {
+        data: to_names(entries.clone()),
+        gaps: gaps.collect(),
+        without_backup: to_names(entries.filter(|data| !can_back_up(state, data))),
+        holds_clients: point.is_quiet,
+        is_return: point.restores.is_some(),
+    };
+    if !planned.is_return {
+        for (data, gap) in &point.gaps {
+            let text = format!("{data} gets no restore point, because {}", explain_gap(state, *gap));
+            plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
+        }
+        if point.step != PointStep::Skipped {
+            let texts = describe_update(state, stack, &point, &planned);
+            plan.notes
+                .extend(texts.into_iter().map(|text| PlannedNote::note(NoteKind::Rollout, stack, text)));
+        }
+    }
+    plan.point = Some(planned);
+}
+
+fn describe_update(state: &State, stack: &str, point: &RestorePoint, planned: &PlannedPoint) -> Vec<String> {
+    let mut text = format!("a restore point keeps {} first. ", name_data(&planned.data));
+    if let Some(obstacle) = &point.obstacle {
+        text += &format!(
+            "The data does not return by itself, because {obstacle}; to return with it: wharf rollout undo {stack} \
+             --with-data"
+        );
+    } else {
+        let writers = Vec::from_iter(point.writers.iter().cloned());
+        let stops = match writers.len() {
+            0 => String::new(),
+            1 => format!(", and {} is stopped", writers[0]),
+            _ => format!(", and {} are stopped", name_data(&writers)),
+        };
+        text += &format!(
+            "Until the new version is ready, requests to routes wait, published ports admit nobody{stops}. If it \
+             fails before that, the data returns by itself"
+        );
+    }
+    let mut texts = vec![text];
+    let limits = point.data.iter().filter_map(|entry| Some((&entry.data, entry.size_limit?)));
+    texts.extend(BTreeSet::from_iter(limits).into_iter().map(|(data, limit)| {
+        format!(
+            "the point leaves out {data} if that has more than {}, unless its service has x-wharf-restore-point: true",
+            format_bytes(limit)
+        )
+    }));
+    if !planned.without_backup.is_empty() {
+        let remedy = if state.cluster_repository().is_none() {
+            format!("the cluster has no repository; to set one: {SET_REPOSITORY_COMMAND}")
+        } else {
+            format!("the cluster makes none of {}", name_data(&planned.without_backup))
+        };
+        texts.push(format!(
+            "a point does not copy gigabytes of files that never change. If the new version rewrites one of these \
+             in place, the return needs a backup, and {remedy}"
+        ));
+    }
+    texts
+}
+
+fn name_gap(gap: Gap) -> &'static str {
+    match gap {
+        Gap::Declined => "declined",
+        Gap::ForeignStorage => "foreign-storage",
+        Gap::OldAgent(_) => "old-agent",
+        Gap::NodeDown(_) => "node-down",
+        Gap::Missing => "missing",
+        Gap::TooLarge(_) => "too-large",
+    }
+}
+
+/// Returns words that follow "because".
+fn explain_gap(state: &State, gap: Gap) -> String {
+    match gap {
+        Gap::Declined => "the update is to go without one".to_owned(),
+        Gap::ForeignStorage => "a plugin or another file system has it".to_owned(),
+        Gap::OldAgent(node) => format!("the agent of node {} is too old", state.node_name(node)),
+        Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
+        Gap::Missing => "no node has it".to_owned(),
+        Gap::TooLarge(limit) => format!("it has more than {}", format_bytes(limit)),
+    }
+}
+
+/// Lets the plan of a return begin with what it means for the data.
+pub(crate) fn describe_return(planned: &ReturnPlan, returned: &DataReturn, plan: &mut PlanStackResponse) {
+    let stack = &planned.rollback.spec.name;
+    let warn = |text: String| PlannedNote::warning(NoteKind::Data, stack, text);
+    let mut notes = vec![warn(format!(
+        "the restore point replaces the data of {}, while the application is stopped. This sets aside {}: a new \
+         point keeps them, so the return can be taken back",
+        name_data(&returned.data),
+        returned.describe_writes()
+    ))];
+    let gaps = planned.gaps.iter();
+    notes.extend(
+        gaps.map(|(data, _)| warn(format!("{data} is not in the restore point, so it stays as it is"))),
+    );
+    notes.extend(planned.changed_secrets.iter().map(|name| {
+        warn(format!(
+            "secret {name} has changed since the restore point. If it is a password, the earlier data has the \
+             earlier one"
+        ))
+    }));
+    plan.notes.splice(..0, notes);
+    let text = "what has left the stack does not roll back: mail, payments, and files in object storage";
+    plan.notes.push(PlannedNote::note(NoteKind::Data, stack, text));
+}

@@ -1,0 +1,146 @@
+//! Connects problems with restore points: names the way back after a failed migration, and says what has
+//! happened to the data.
+
+use wharf_cluster::{
+    ids::Timestamp,
+    model::{PointStep, Release, ReleaseOrigin, RestorePoint, Service, Stack},
+    releases::points::{ReturnOffer, find_return_offer, plan_return},
+    state::State,
+};
+use wharf_proto::{
+    remedies::RemedyKind,
+    v1::{Problem, Remedy},
+};
+
+use crate::{
+    Kind, Severity, TypedProblem,
+    problem::{advise, create_problem, offer},
+    updates::append_sentence,
+};
+
+/// Returns whether a problem only says that a service waits, while a restore point makes it wait.
+#[must_use]
+pub fn is_excused_by_point(problem: &Problem, state: &State, service: &Service) -> bool {
+    problem.kind() == Some(Kind::ServiceWaiting) && state.awaits_point(service)
+}
+
+/// Adds to the problem of a service what the restore point of its last update means for it.
+pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
+    let Some(stack) = state.stack(&service.name.stack) else { return };
+    let is_about_update = matches!(problem.kind(), Some(Kind::UpdateStopped | Kind::UpdateRolledBack));
+    if !is_about_update && problem.kind() != Some(Kind::ServiceFailing) {
+        return;
+    }
+    let name = &*service.name.service;
+    let is_member = |point: &RestorePoint| point.list_members().any(|member| member == name);
+    if let Some(found) = find_return_offer(state, stack)
+        && stack.release(found.release).and_then(|release| release.point.as_deref()).is_some_and(is_member)
+    {
+        add_offer(problem, state, stack, &found);
+        return;
+    }
+    if !is_about_update {
+        return;
+    }
+    let mut changes = stack.list_changes(name).map(|(release, _)| release);
+    let Some(last) = changes.find(|release| release.origin != ReleaseOrigin::Restart) else { return };
+    let point = last.point.as_deref();
+    if point.is_some_and(|point| point.is_automatic() && point.taken.is_some() && !point.holds_versions()) {
+        append_sentence(problem, "The data from before the update is back, and no confirmed write is lost.");
+    }
+    let mut undone = last.undoes.iter().filter_map(|number| stack.release(*number));
+    let has_failed_point = |release: &&Release| {
+        release.point.as_ref().is_some_and(|point| point.restores.is_none() && !point.failure.is_empty())
+    };
+    let failed = match last.origin {
+        ReleaseOrigin::Rollback => undone.find(has_failed_point),
+        _ => Some(last).filter(has_failed_point),
+    };
+    if let Some(failed) = failed {
+        problem.remedies = offer_without_point(state, stack, failed, service);
+    }
+}
+
+fn add_offer(problem: &mut Problem, state: &State, stack: &Stack, found: &ReturnOffer) {
+    let runs_earlier_version = problem.kind() == Some(Kind::UpdateRolledBack);
+    let purpose = if runs_earlier_version {
+        "If the previous version cannot use the data, return"
+    } else {
+        "Return to the previous version, and"
+    };
+    let Some(remedy) = offer_return(purpose, state, &stack.name) else { return };
+    if let Some(obstacle) = &found.obstacle {
+        append_sentence(problem, &format!("The data has not returned by itself, because {obstacle}."));
+    }
+    // These would start one of the two versions on half-migrated data, or restore older data under the new one.
+    problem.remedies.retain(|other| {
+        !matches!(other.kind(), RemedyKind::RollBack | RemedyKind::UndoRelease | RemedyKind::Restart)
+            && other.words.get(1).is_none_or(|verb| verb != "volume")
+    });
+    let position = if runs_earlier_version { problem.remedies.len() } else { 0 };
+    problem.remedies.insert(position, remedy);
+}
+
+/// Offers the return of a stack with its data, unless the cluster would refuse that. `purpose` begins the
+/// sentence, and "to the data of" follows it.
+pub(crate) fn offer_return(purpose: &str, state: &State, stack: &str) -> Option<Remedy> {
+    let planned = plan_return(state, stack, /* to */ None).ok()?;
+    let text = format!(
+        "{purpose} to the data of {}. This sets aside all later writes:",
+        format_time(planned.taken)?
+    );
+    let remedy = offer(RemedyKind::UndoRelease, &text, &["rollout", "undo", stack, "--with-data"]);
+    Some(Remedy { version: planned.to, ..remedy })
+}
+
+fn format_time(time: Timestamp) -> Option<String> {
+    let time = jiff::Timestamp::from_millisecond(time.0.try_into().ok()?).ok()?;
+    Some(time.strftime("%F %H:%M UTC").to_string())
+}
+
+/// Returns the ways on after the point of an update has failed. Only some ways in have an option for that.
+fn offer_without_point(state: &State, stack: &Stack, failed: &Release, service: &Service) -> Vec<Remedy> {
+    let spec = state.find_released_spec(stack, failed.number, &service.name.service);
+    match (failed.origin, spec) {
+        (ReleaseOrigin::Commit, _) => {
+            let text =
+                "To go without a point, commit x-wharf-restore-point: false. Or correct the cause, and run:";
+            vec![advise(text, &["source", "deploy", &stack.name])]
+        }
+        (ReleaseOrigin::Image | ReleaseOrigin::Service, Some(spec)) => {
+            let name = service.name.to_string();
+            let update = ["update", name.as_str(), "--image", spec.template.container.image.as_str()];
+            vec![
+                advise("Correct the cause, and run:", &update),
+                advise("To go without a point:", &[&update[..], &["--no-restore-point"]].concat()),
+            ]
+        }
+        _ => vec![
+            offer(RemedyKind::Apply, "Correct the cause, and repeat the change, as in:", &["apply"]),
+            offer(
+                RemedyKind::Apply,
+                "To go without a point, add its option:",
+                &["apply", "--no-restore-point"],
+            ),
+        ],
+    }
+}
+
+/// Finds a return that could be neither finished nor undone. It has stopped the services, so that none of them
+/// reports it.
+#[must_use]
+pub fn find_stranded_return(state: &State, stack: &Stack) -> Option<Problem> {
+    let (_, point) = stack.find_last_point()?;
+    if point.step != PointStep::Open || point.failure.is_empty() {
+        return None;
+    }
+    let name = stack.name.as_str();
+    state.services_of(name).find(|service| service.stop.is_some())?;
+    let purpose = "Correct the cause, and return";
+    let mut remedies = Vec::from_iter(offer_return(purpose, state, name));
+    remedies.push(advise("If you have restored its volumes from a backup:", &["start", &format!("{name}/")]));
+    let title = format!("The data of {name} has returned only in part");
+    let problem =
+        create_problem(Kind::UpdateStopped, name, Severity::Critical, title, &point.failure, remedies);
+    Some(Problem { stack: stack.name.clone(), since: point.since.0, ..problem })
+}

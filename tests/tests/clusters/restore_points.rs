@@ -1,0 +1,173 @@
+//! An update takes a restore point, and a stack returns to it with its data: by itself after a failed
+//! migration, and on request after a later fault.
+
+use wharf_tests::{
+    Cluster, Options, import_busybox,
+    ledger::{Writer, read_file},
+};
+
+/// `app` passes each number to `db`. Its version 2 fails in the middle of its migration, 3 finishes it, and 4
+/// fails once somebody has made the file `/uploads/crash`. Version 1 cannot read migrated data.
+const STACK: &str = r#"name: wiki
+x-base: &base {init: true, restart: always, stop_grace_period: 1s}
+services:
+  db:
+    <<: *base
+    image: DB_IMAGE
+    command: [sh, -c, 'echo started >>/data/rows; exec httpd -f -p 8000 -h /']
+    volumes: ['rows:/data']
+    configs: [{source: store, target: /cgi-bin/add, mode: 0755}]
+    healthcheck: {test: 'wget -qO- 127.0.0.1:8000/data/rows', start_interval: 200ms, start_period: 20s}
+  app:
+    <<: *base
+    image: APP_IMAGE
+    command: [sh, /app.sh]
+    depends_on: {db: {condition: service_healthy}}
+    ports: ['8000:8000']
+    volumes: ['uploads:/uploads']
+    configs: [{source: app, target: /app.sh}, {source: forward, target: /cgi-bin/add, mode: 0755}]
+    deploy: {update_config: {monitor: MONITOR}, rollback_config: {monitor: 1s}}
+volumes: {rows: , uploads: }
+configs:
+  store:
+    content: |
+      #!/bin/sh
+      echo "$$QUERY_STRING" >>/data/rows && printf 'Content-Type: text/plain\r\n\r\nadded'
+  forward:
+    content: |
+      #!/bin/sh
+      printf 'Content-Type: text/plain\r\n\r\n'; wget -qO- "db:8000/cgi-bin/add?$$QUERY_STRING"
+  app:
+    content: |
+      version=$$(cat /etc/version)
+      [ -e /uploads/photo ] || { echo original >/uploads/photo; echo kept >/uploads/letter; }
+      if [ $$version = 1 ]; then
+        grep -qx original /uploads/photo || { echo unknown schema; exit 1; }
+      else
+        until wget -qO- db:8000/cgi-bin/add?migrated; do sleep 1; done
+        echo converted >/uploads/photo; rm -f /uploads/letter
+      fi
+      [ $$version != 2 ] || { echo the migration has failed; exit 1; }
+      [ $$version != 4 ] || [ ! -e /uploads/crash ] || exit 1
+      httpd -p 8000 -h /
+      until [ $$version = 4 ] && [ -e /uploads/crash ]; do sleep 0.2; done
+      exit 1
+"#;
+
+struct Wiki {
+    cluster: Cluster,
+    /// Images of the versions 1 to 4.
+    images: [String; 4],
+}
+
+impl Wiki {
+    /// Returns the command line that applies a version, and judges it for `monitor`.
+    fn format_apply(&self, version: usize, monitor: &str) -> String {
+        let stack =
+            STACK.replace("DB_IMAGE", &self.images[0]).replace("APP_IMAGE", &self.images[version - 1]);
+        format!(
+            "apply --yes -f {}",
+            self.cluster.write_file("stack.yaml", &stack.replace("MONITOR", monitor))
+        )
+    }
+
+    fn format_address(&self) -> String {
+        format!("{}:8000", self.cluster.agent_host(0).address)
+    }
+
+    fn read(&self, path: &str) -> String {
+        read_file(self.cluster.client_host(), &self.format_address(), path)
+    }
+
+    fn read_rows(&self) -> String {
+        self.cluster.run_line("exec wiki/db cat /data/rows")
+    }
+
+    fn start_writer(&self) -> Writer {
+        Writer::start_for_ledger(self.cluster.client_host(), &self.format_address())
+    }
+
+    fn add_row(&self, row: &str) {
+        assert_eq!(self.read(&format!("/cgi-bin/add?{row}")), "added");
+    }
+
+    #[track_caller]
+    fn expect_first_version(&self) {
+        let files = ["/etc/version", "/uploads/photo", "/uploads/letter"].map(|path| self.read(path));
+        assert_eq!(files, ["1\n", "original\n", "kept\n"]);
+        assert!(!self.read_rows().contains("migrated"));
+    }
+}
+
+#[track_caller]
+fn expect_parts(text: &str, parts: &[&str]) {
+    // Plans are wrapped.
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
+}
+
+#[test]
+fn a_stack_returns_with_its_data() {
+    let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
+    let images = ["1", "2", "3", "4"].map(|tag| import_busybox(&cluster, tag));
+    let wiki = Wiki { cluster, images };
+    let cluster = &wiki.cluster;
+    cluster.run_line(&wiki.format_apply(1, "5s"));
+    cluster.expect_refusal("rollout undo wiki --with-data --yes", "has no restore point");
+
+    // A failed migration returns by itself, and loses nothing.
+    let writer = wiki.start_writer();
+    let (_, output) = cluster.run_err(&Vec::from_iter(wiki.format_apply(2, "5s").split(' ')));
+    expect_parts(
+        &output,
+        &[
+            "a restore point keeps wiki_rows, wiki_uploads",
+            "the cluster has no repository",
+            "is rolled back",
+            "the migration has failed",
+            "no confirmed write is lost",
+        ],
+    );
+    writer.check(|| wiki.read_rows());
+    drop(writer);
+    wiki.expect_first_version();
+    let status = cluster.read_status("wiki");
+    expect_parts(&status, &["was rolled back", "The data from before the update is back"]);
+    assert!(!status.contains("rollout undo"), "{status}");
+
+    // A good update is taken back later, and so is that return.
+    cluster.run_line(&wiki.format_apply(3, "5s"));
+    wiki.add_row("later");
+    expect_parts(&cluster.run_line("rollout history wiki"), &["RESTORE POINT", "with data"]);
+    cluster.expect_refusal("rollout undo wiki", "wharf rollout undo wiki --with-data --to");
+    cluster.expect_refusal("rollout undo wiki/app --with-data", "wharf rollout undo wiki --with-data");
+    cluster.expect_refusal("rollout undo wiki --with-data", "of writes? Confirm with --yes");
+    expect_parts(&cluster.run_line("rollout undo wiki --with-data --yes"), &["sets aside", "payments"]);
+    wiki.expect_first_version();
+    assert!(!wiki.read_rows().contains("later"));
+    cluster.run_line("rollout undo wiki --with-data --yes");
+    assert_eq!([wiki.read("/etc/version"), wiki.read("/uploads/photo")], ["3\n", "converted\n"]);
+    assert!(wiki.read_rows().contains("later"));
+    cluster.wait_for_exit("status wiki", 0, &[]);
+
+    // A client has written before this version fails, so only a person may set that aside.
+    cluster.run_line(&format!("{} --detach", wiki.format_apply(4, "10m")));
+    cluster.wait_for_output("exec wiki/app cat /etc/version", &["4\n"]);
+    wiki.add_row("confirmed");
+    cluster.run(&["exec", "wiki/app", "touch", "/uploads/crash"]);
+    let status = cluster.wait_for_exit("status wiki", 1, &["wharf rollout undo wiki --with-data"]);
+    expect_parts(&status, &["clients may have written", "sets aside all later writes"]);
+    assert_eq!(status.matches("rollout undo").count(), 1, "{status}");
+    assert!(wiki.read_rows().contains("confirmed"));
+    cluster.run_line("rollout undo wiki --with-data --yes");
+    assert_eq!(wiki.read("/etc/version"), "3\n");
+    let rows = wiki.read_rows();
+    assert!(rows.contains("later") && !rows.contains("confirmed"), "{rows}");
+    cluster.wait_for_exit("status wiki", 0, &[]);
+
+    let update = format!("update wiki/app --image {} --yes --no-restore-point", wiki.images[3]);
+    expect_parts(&cluster.run_line(&update), &["volume wiki_rows gets no restore point"]);
+    assert_eq!(wiki.read("/etc/version"), "4\n");
+}
