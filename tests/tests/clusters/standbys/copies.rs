@@ -130,7 +130,7 @@ fn a_copy_stays_until_its_volume_is_removed() {
 
 #[test]
 fn a_deleted_volume_leaves_its_store_and_comes_back_with_a_standby() {
-    let mut trial = Trial::start(2, &[]);
+    let trial = Trial::start(2, &[]);
     let image = import_busybox(&trial.cluster, "1");
     trial.apply(STACK, &image, "");
     let (writer, standby) = trial.wait_for_copy();

@@ -20,6 +20,21 @@ use std::{
 };
 
 impl State {
+    /// Returns the deleted volumes that a caller may see, bring back and erase: those that it could use
+    /// before their deletion, if it still has the role. `account` is the id of its account.
+    pub fn list_reachable_deleted_volumes<'a>(
+        &'a self,
+        rights: &'a Rights,
+        account: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a Arc<DeletedVolume>> {
+        self.deleted_volumes().filter(move |record| {
+            let was_user = account.is_some_and(|id| record.accounts.contains(id));
+            let may_reach =
+                rights.is_admin() || (was_user && rights.allows(Action::Deploy, record.find_owner()));
+            may_reach && record.order == DeletionOrder::Keep
+        })
+    }
+
     /// Returns whether a node's report of its deleted volumes would change the state.
     #[must_use]
     pub fn is_deletion_report_new(&self, node: NodeId, volumes: Option<&[DeletedVolumeReport]>) -> bool {

@@ -2,7 +2,6 @@
 //! sees them.
 
 use crate::{
-    access::{Action, Rights},
     event::Event,
     ids::NodeId,
     level::Level,
@@ -52,21 +51,6 @@ impl State {
     #[must_use]
     pub fn deleted_volume(&self, id: u64) -> Option<&Arc<DeletedVolume>> {
         self.deleted_volumes.get(&id)
-    }
-
-    /// Returns the deleted volumes that a caller may see, bring back and erase: those that it could use
-    /// before their deletion, if it still has the role. `account` is the id of its account.
-    pub fn list_reachable_deleted_volumes<'a>(
-        &'a self,
-        rights: &'a Rights,
-        account: Option<&'a str>,
-    ) -> impl Iterator<Item = &'a Arc<DeletedVolume>> {
-        self.deleted_volumes().filter(move |record| {
-            let was_user = account.is_some_and(|id| record.accounts.contains(id));
-            let may_reach =
-                rights.is_admin() || (was_user && rights.allows(Action::Deploy, record.find_owner()));
-            may_reach && record.order == DeletionOrder::Keep
-        })
     }
 
     /// Returns why some or all data of a volume would not be kept after its deletion.
