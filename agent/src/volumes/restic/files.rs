@@ -12,22 +12,32 @@ const MAX_PATTERNS_LENGTH: usize = 96 << 10;
 impl Restic {
     /// Restores at least the files with these relative paths to `directory`, as far as the backup has them.
     pub(crate) async fn download_files(&self, id: &str, paths: &[Vec<u8>], directory: &Path) -> Result<()> {
-        let mut options = paths.iter().map(|path| format!("--include=/{}", create_pattern(path))).peekable();
-        while options.peek().is_some() {
-            let mut args = Vec::from(["restore", "--no-lock", "--quiet", "--target", "."].map(str::to_owned));
-            let mut length = 0;
-            while length < MAX_PATTERNS_LENGTH
-                && let Some(option) = options.next()
-            {
-                length += option.len();
-                args.push(option);
-            }
-            args.extend(["--".to_owned(), id.to_owned()]);
-            let args = Vec::from_iter(args.iter().map(String::as_str));
+        for options in create_options(paths) {
+            let mut args = vec!["restore", "--no-lock", "--quiet", "--target", "."];
+            args.extend(options.iter().map(String::as_str));
+            args.extend(["--", id]);
             self.launcher.run(&args, Some(directory)).await?;
         }
         Ok(())
     }
+}
+
+/// Returns the options that select the paths, for as many commands as they need.
+fn create_options(paths: &[Vec<u8>]) -> Vec<Vec<String>> {
+    let mut commands: Vec<Vec<String>> = Vec::new();
+    let mut length = 0;
+    for path in paths {
+        let option = format!("--include=/{}", create_pattern(path));
+        length += option.len();
+        match commands.last_mut() {
+            Some(options) if length <= MAX_PATTERNS_LENGTH => options.push(option),
+            _ => {
+                length = option.len();
+                commands.push(vec![option]);
+            }
+        }
+    }
+    commands
 }
 
 /// Returns a pattern that matches a path. Names need not be UTF-8, so unusual characters match any character.

@@ -93,8 +93,7 @@ impl Job {
                 Ok((IncomingVolume::create(&volumes, "point")?, files.locate_in_backup()))
             };
             let (copy, prefix) = self.use_files(create).await?;
-            let locate = |path: &[u8]| [prefix.as_os_str().as_bytes(), path].join(&b'/');
-            let paths = Vec::from_iter(lack.paths.iter().map(|path| locate(path)));
+            let paths = join_paths(&prefix, &lack);
             self.progress.expect_bytes(bytes);
             let downloaded = restic.download_files(&lack.backup, &paths, copy.directory()).await;
             let (name, lacking) = (point.to_owned(), lack.paths.clone());
@@ -128,6 +127,11 @@ impl Job {
         })
         .await
     }
+}
+
+/// Returns the paths that the lacking files have in a backup.
+fn join_paths(prefix: &Path, lack: &Lack) -> Vec<Vec<u8>> {
+    lack.paths.iter().map(|path| [prefix.as_os_str().as_bytes(), &path[..]].join(&b'/')).collect()
 }
 
 fn undo(files: &JobFiles, request: &PointReturn) -> io::Result<()> {
