@@ -72,7 +72,7 @@ fn add_offer(problem: &mut Problem, state: &State, stack: &Stack, found: &Return
     if let Some(obstacle) = &found.obstacle {
         append_sentence(problem, &format!("The data has not returned by itself, because {obstacle}."));
     }
-    // These would start one of the two versions on half-migrated data, or restore older data under the new one.
+    // These would start one of the two versions on half-migrated data, or the new one on older data.
     problem.remedies.retain(|other| {
         !matches!(other.kind(), RemedyKind::RollBack | RemedyKind::UndoRelease | RemedyKind::Restart)
             && other.words.get(1).is_none_or(|verb| verb != "volume")
@@ -126,8 +126,8 @@ fn offer_without_point(state: &State, stack: &Stack, failed: &Release, service: 
     }
 }
 
-/// Finds a return that could be neither finished nor undone. It has stopped the services, so that none of them
-/// reports it.
+/// Finds a return that could be neither finished nor undone. It has stopped the services, so that none of
+/// them reports it.
 #[must_use]
 pub fn find_stranded_return(state: &State, stack: &Stack) -> Option<Problem> {
     let (_, point) = stack.find_last_point()?;

@@ -102,8 +102,8 @@ pub(super) fn skip_point_if(is_asked: bool, state: &State, rollback: &mut Rollba
     }
 }
 
-/// Returns the advice to take back the last update with its data, or to return so to the release `to`, if that
-/// is possible.
+/// Returns the advice to take back the last update with its data, or to return so to the release `to`, if
+/// that is possible.
 pub(super) fn advise_return(state: &State, name: &str, to: Option<u64>) -> Option<String> {
     let stack = state.stack(name)?;
     let last = stack.releases.iter().rfind(|release| release.origin != ReleaseOrigin::Restart)?;

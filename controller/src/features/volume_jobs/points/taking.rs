@@ -101,8 +101,8 @@ impl Copies {
         run_each(&mut self.opened, steps).await.map(drop)
     }
 
-    /// Copies the last changes, and has the nodes store the point. No program continues before all are paused,
-    /// so all copies have the data of one moment.
+    /// Copies the last changes, and has the nodes store the point. No program continues before all are
+    /// paused, so all copies have the data of one moment.
     pub(super) async fn keep(mut self, job: &Job, name: &str) -> Result<()> {
         job.send_note("copying the last changes".to_owned());
         let pauses = vec![Step::Pause(NoArguments {}); self.opened.len()];
