@@ -20,7 +20,6 @@ use crate::{
         ServiceSpec, Source, Stack, Task, TaskState, Trial, TrialPhase,
     },
     planted_bugs::{self, Bug},
-    releases::points::{Work, find_work},
     releases::{
         plan_failure,
         points::{Work, find_work},
@@ -137,22 +136,13 @@ fn read_releases(state: &State, stack: &Stack, trial: &Trial, limit: TimeLimit) 
     if pending.is_empty() {
         return CommitVerdict::Works;
     }
-    let progress = pending.iter().map(|service| find_service_progress(state, service, limit.now));
-    let progress = progress.chain(find_point_progress(state, stack, limit.now)).max();
+    let progress = pending.iter().map(|service| find_service_progress(state, service, limit.now)).max();
     match explain_timeout(state, &pending, progress.unwrap_or_default(), limit) {
         Some((service, reason)) => {
             CommitVerdict::Overdue(Box::new(plan_failure(state, service, &format!("it {reason}"))))
         }
         None => CommitVerdict::Pending,
     }
-}
-
-/// Returns the last time at which the restore point of a stack has made progress. A copy takes as long as its
-/// data needs, which says nothing about the commit.
-fn find_point_progress(state: &State, stack: &Stack, now: Timestamp) -> Option<Timestamp> {
-    let (_, point) = stack.find_last_point()?;
-    let is_copying = matches!(find_work(state, stack, now), Some(Work::Copy(_)));
-    Some(if is_copying { now } else { point.since })
 }
 
 /// Returns the last time at which a service of an open release has made progress.

@@ -295,7 +295,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Does the leader's work. A command may be lost with its leader, or arrive late. The step is then repeated.
+    /// Does the leader's work. A command may be lost with its leader, or arrive late. The step is then
+    /// repeated.
     fn lead(&mut self) -> Checked {
         let (state, now) = (self.read_state(), self.cluster.read_clock());
         let mut commands = self.do_chores(&state, now);

@@ -54,6 +54,10 @@ pub(super) fn find_coverage<'a>(
     let mut coverage = Coverage::default();
     for (data, usage) in usages {
         let is_written = state.may_be_written(&data);
+        // What is there belongs to the host.
+        if !is_written && is_host_path(state, &data) {
+            continue;
+        }
         let mut gap = None;
         match list_nodes(state, &data) {
             Ok(nodes) => {

@@ -208,7 +208,7 @@ impl<'a> Plan<'a> {
         };
         let host_path = || {
             let mut all = point.data.iter().map(|entry| &entry.data);
-            all.find(|data| is_host_path(state, data) && state.may_be_written(data)).cloned()
+            all.find(|data| is_host_path(state, data)).cloned()
         };
         (uncovered.or_else(of_others).map(ReturnObstacle::Uncovered))
             .or_else(|| host_path().map(ReturnObstacle::HostPath))

@@ -6,8 +6,8 @@ use crate::{
     handlers::{derive_events, find_lost_task, find_outsider},
     ids::Timestamp,
     model::{
-        DataId, FileKind, Gap, NodeState, PointStep, Progress, Release, ReleaseOrigin, ReleaseOutcome,
-        RestorePoint, ReturnObstacle, Service, ServiceName, Stack,
+        Acceptance, DataId, FileKind, Gap, NodeState, PointStep, Progress, Release, ReleaseOrigin,
+        ReleaseOutcome, RestorePoint, ReturnObstacle, Service, ServiceName, Stack,
     },
     planted_bugs::{self, Bug},
     releases::{failures::check_automatic_rights, plan::plan_rollback, targets::Scope},
@@ -178,7 +178,9 @@ pub fn find_return_offer(state: &State, stack: &Stack) -> Option<ReturnOffer> {
     let mut later = stack.releases.iter().filter(|later| later.number > release.number);
     let is_over = later.any(|later| {
         let is_returning = later.point.as_ref().is_some_and(|point| point.is_in_progress());
-        is_returning || (later.outcome == ReleaseOutcome::Good && !later.origin.is_return())
+        // A source accepts each of its rollbacks at once, which is no answer of a person.
+        let is_accepted = later.acceptance == Some(Acceptance::Given) && release.commit.is_none();
+        is_returning || is_accepted || (later.outcome == ReleaseOutcome::Good && !later.origin.is_return())
     });
     if !has_failed || !has_started || is_over || last.restores.is_some() || last.is_in_progress() {
         return None;
@@ -246,13 +248,14 @@ fn choose_point(stack: &Stack, to: Option<u64>) -> Result<(&Release, &RestorePoi
     };
     // Data that a later update has had does not fit the release, even if only that one has a point.
     let has_had_data = |point: &RestorePoint| point.taken.is_some() || point.step == PointStep::Skipped;
-    let later = stack.list_points().take_while(|(_, point)| point.first > to);
+    let later = stack.list_points().take_while(|(release, _)| release.number > to);
     let next = later.filter(|(_, point)| has_had_data(point)).last();
     let is_between = |own: &Release, point: &RestorePoint| own.number > to && own.number < point.first;
     let found = next.filter(|(_, point)| {
         let is_rollback = |own: &Release| own.origin == ReleaseOrigin::Rollback && own.undoes.contains(&to);
         stack.release(to).is_some()
             && point.is_kept()
+            && point.first > to
             && !stack.releases.iter().any(|own| is_between(own, point) && is_rollback(own))
     });
     found.ok_or_else(|| lack_point(name))
