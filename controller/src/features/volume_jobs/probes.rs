@@ -81,6 +81,7 @@ fn concerns_directories(event: &Event) -> bool {
             | Event::VolumeDeletedOnNode { .. }
             | Event::VolumeRemoving { .. }
             | Event::VolumeRemoved { .. }
+            | Event::VolumeUndeleted { .. }
             | Event::StandbyPromoted { .. }
             | Event::BackupRecorded { .. }
             | Event::RepositoryUsed { .. }
