@@ -71,12 +71,11 @@ volumes: {{db: {{}}, unused: {{}}, cache: {{x-wharf-backup: false}}}}
         Vec::from_iter(events.map(|event| format!("{} {}", event.name, event.message)))
     };
     let events = wait_until("old backups are deleted", 240, read_events, |events| {
-        is_deletion("wiki_db", events) && is_deletion("wiki_dir.uploads", events)
+        is_deletion("wiki_db", events)
+            && is_deletion("wiki_unused", events)
+            && is_deletion("wiki_dir.uploads", events)
     });
-    assert!(
-        !events.iter().any(|event| event.contains("wiki_cache") || event.contains("wiki_unused")),
-        "{events:?}"
-    );
+    assert!(!events.iter().any(|event| event.contains("wiki_cache")), "{events:?}");
     cluster.run_ok(&["backup", "--volumes", "@yearly"]);
     let read_jobs = || cluster.run_line("volume jobs");
     wait_until("the last round has ended", 120, read_jobs, |jobs| !jobs.contains("scheduled"));

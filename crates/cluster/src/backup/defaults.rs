@@ -158,20 +158,25 @@ pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
     } else {
         return Coverage::Covered;
     };
-    Coverage::Omitted(omission)
+    if may_be_written(state, volume) { Coverage::Omitted(omission) } else { Coverage::Unconcerned }
 }
 
-/// Returns whether a volume has data that is meant to last. One that has a backup counts even if it is
-/// unwritten, or the last common moment of its stack would stay at that backup.
+/// Returns whether a volume is meant to last, and a restore of the cluster needs it. That includes a mounted
+/// one that is still unwritten, because its services would wait for it. A directory of the node can be large
+/// without a write, so it counts only after one, or after a backup.
 fn is_worth_saving(state: &State, volume: &Volume) -> bool {
-    let has_data =
-        volume.backups.last_good.is_some() || state.may_be_written(&DataId::Volume(volume.name.clone()));
+    let is_mounted = volume.data.is_used() && volume.spec.is_directory();
+    let is_needed = is_mounted || volume.backups.last_good.is_some() || may_be_written(state, volume);
     let is_temporary = volume.spec.is_anonymous() || find_volume_owner(volume).contains(PREVIEW_MARK);
-    has_data && !is_temporary && !volume.removing
+    is_needed && !is_temporary && !volume.removing
 }
 
-/// Returns the existing services that have written a volume. Writers are only recorded since feature level
-/// 9, so without any, those that mount it count.
+fn may_be_written(state: &State, volume: &Volume) -> bool {
+    state.may_be_written(&DataId::Volume(volume.name.clone()))
+}
+
+/// Returns the existing services that have written a volume. If none is recorded, as for an unwritten
+/// volume or one from below feature level 9, those that mount it count.
 fn list_writing_services<'a>(state: &'a State, volume: &Volume) -> Vec<&'a Arc<Service>> {
     let recorded = volume.data.list_writers();
     if recorded.is_empty() {
