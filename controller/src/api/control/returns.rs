@@ -81,7 +81,7 @@ pub(super) async fn create_plan(
     let returned = DataReturn {
         taken: planned.taken.0,
         data: planned.data.iter().map(|data| data.as_str().to_owned()).collect(),
-        set_aside: call.core.proposer.now().millis_since(planned.taken),
+        set_aside: call.to_requester().now.millis_since(planned.taken),
         obstacle: String::new(),
     };
     describe_return(&planned, &returned, &mut changes);

@@ -51,7 +51,7 @@ fn create_wiki(image: &str) -> StackSpec {
 
 fn join_network(spec: ServiceSpec) -> ServiceSpec {
     modify(spec, |spec| {
-        spec.template.container.networks = [("shop_default".to_owned(), NetworkUse::default())].into()
+        spec.template.container.networks = [("shop_default".to_owned(), NetworkUse::default())].into();
     })
 }
 

@@ -10,6 +10,7 @@ pub mod control {
     mod drain_plan;
     mod nodes;
     mod restart;
+    mod returns;
     mod service_or_task;
     mod stack_spec;
     mod stacks;

@@ -67,12 +67,18 @@ pub async fn undo(
     client: &Client,
     name: &str,
     to: Option<u64>,
+    with_data: bool,
     output: &mut String,
 ) -> Result<Vec<PlannedNote>> {
     let (stack, service) = if name.contains('/') { ("", name) } else { (name, "") };
     let (stack, service) = (stack.to_owned(), service.to_owned());
-    let request =
-        &PlanUndoRequest { stack: stack.clone(), service: service.clone(), to, ..Default::default() };
+    let request = &PlanUndoRequest {
+        stack: stack.clone(),
+        service: service.clone(),
+        to,
+        with_data,
+        ..Default::default()
+    };
     let planned = client.call(|mut api| async move { api.plan_undo(request.clone()).await }).await;
     // A cluster without releases has no plan for a service.
     let undo = if service.is_empty() { planned? } else { planned.unwrap_or_default() };
@@ -90,6 +96,7 @@ pub async fn undo(
         stack,
         service,
         to,
+        with_data,
         accepts_converted_data,
         ..Default::default()
     };

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use wharf_cluster::{
     command::{Command, PointNews},
     model::{DataId, PointStep, RestorePoint, Stack},
-    releases::points::{Work, find_work, plan_return, report},
+    releases::points::{Work, find_work, report},
     state::State,
 };
 
@@ -65,16 +65,4 @@ fn describe(stack: &Stack, command: &Command) -> Option<String> {
         _ => return None,
     };
     Some(format!("release {} of {} {action}", release.number, stack.name))
-}
-
-/// Begins the return of a stack, as `wharf rollout undo --with-data` does. Returns its output.
-pub fn return_data(cluster: &Cluster, stack: &str, to: Option<u64>) -> Result<String> {
-    Ok(match plan_return(&cluster.control.state(), stack, to) {
-        Ok(plan) => {
-            cluster.control.execute(Command::RollBack { rollback: Box::new(plan.rollback) })?;
-            let data = Vec::from_iter(plan.data.iter().map(ToString::to_string)).join(", ");
-            format!("returns to release {} with {data}\n", plan.to)
-        }
-        Err(rejection) => format!("error: {rejection}\n"),
-    })
 }

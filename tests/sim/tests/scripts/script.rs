@@ -70,11 +70,8 @@ pub enum Action {
         name: String,
         #[arg(long)]
         to: Option<u64>,
-    },
-    ReturnData {
-        stack: String,
         #[arg(long)]
-        to: Option<u64>,
+        with_data: bool,
     },
     Scale {
         #[arg(required = true, value_parser = parse_pair::<u32>)]

@@ -136,8 +136,9 @@ impl Session {
                 self.notes.clone_from(&plan.notes);
                 client.apply_stack_with(spec, plan.version, options.accept_loss).await?;
             }
-            Action::Undo { name, to } => self.notes = deploy::undo(client, name, *to, output).await?,
-            Action::ReturnData { stack, to } => *output += &crate::points::return_data(cluster, stack, *to)?,
+            Action::Undo { name, to, with_data } => {
+                self.notes = deploy::undo(client, name, *to, *with_data, output).await?;
+            }
             Action::Scale { replicas } => {
                 let replicas = replicas.iter().cloned().collect();
                 let response =

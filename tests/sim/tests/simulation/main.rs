@@ -124,7 +124,7 @@ fn returns_lose_no_confirmed_write_and_mix_no_versions() {
                 failed += results.failed_steps;
             }
             Err(violation) => {
-                failures.push(format!("seed {seed}: {}: {}", violation.check, violation.detail))
+                failures.push(format!("seed {seed}: {}: {}", violation.check, violation.detail));
             }
         }
     }
