@@ -1,5 +1,6 @@
 //! Takes the steps that the leader requests for one volume, in moves, snapshots, backups and restores.
-//! `volumes.proto` describes the steps, and `files` has the work on the disk.
+//! `volumes.proto` describes the steps, and `files` has the work on the disk. `points` has the steps of
+//! restore points.
 //!
 //! A *job* lasts as long as one stream from the leader. The agent replies once when the job is open, and then
 //! after each step, except for `Updates`, which only carry data. When the stream ends, the running step is

@@ -1,5 +1,10 @@
 //! Takes the steps of restore points, which `points.proto` describes, and lets old points expire.
 
+#![allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the methods of `Return` fit only one lifetime"
+)]
+
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
