@@ -93,7 +93,7 @@ async fn insist(job: &Job, point: &RestorePoint, step: point_step::Step) -> Resu
         };
         match result {
             Err(error) if is_disconnection(&error) => {
-                job.send_note(format!("waiting to try again: {error:#}"))
+                job.send_note(format!("waiting to try again: {error:#}"));
             }
             result => return result,
         }
