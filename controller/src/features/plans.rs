@@ -24,7 +24,7 @@ mod image_volumes;
 pub(crate) mod legacy_clients;
 mod major_versions;
 mod notes;
-pub(crate) mod points;
+pub mod points;
 mod requests;
 mod unmentioned;
 

@@ -112,7 +112,7 @@ fn explain_gap(state: &State, gap: Gap) -> String {
 }
 
 /// Lets the plan of a return begin with what it means for the data.
-pub(crate) fn describe_return(planned: &ReturnPlan, returned: &DataReturn, plan: &mut PlanStackResponse) {
+pub fn describe_return(planned: &ReturnPlan, returned: &DataReturn, plan: &mut PlanStackResponse) {
     let stack = &planned.rollback.spec.name;
     let warn = |text: String| PlannedNote::warning(NoteKind::Data, stack, text);
     let mut notes = vec![warn(format!(
