@@ -85,6 +85,7 @@ mod package;
 mod partition;
 mod patroni;
 mod plans;
+mod point_files;
 mod port_forward;
 mod priorities;
 mod problems;

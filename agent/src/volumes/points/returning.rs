@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use parking_lot::Mutex;
 use tonic::codegen::Bytes;
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::rootfs::file_copy::FileHandle;
@@ -34,6 +35,9 @@ use crate::volumes::room::{make_room, measure_disk};
 const MAX_NAMED_FILES: usize = 5;
 /// Space that a return leaves free. It may use the rest of the reserve, because it ends an outage.
 const MARGIN: u64 = 16 << 20;
+
+/// Held while files are written, because the directory of one volume can lie within that of another.
+static REWRITING: Mutex<()> = Mutex::new(());
 
 /// Shared files of a point that have changed or are gone.
 #[derive(Default)]
@@ -262,6 +266,7 @@ impl Return<'_> {
     pub(crate) fn replace(&self, previous: &str) -> io::Result<()> {
         let directory = &self.store.directory;
         let _returning = self.store.locks.returning.lock();
+        let _rewriting = REWRITING.lock();
         if self.store.has_mark(REPLACED_FILE, previous)? && !self.store.has_mark(REWRITING_FILE, previous)? {
             return Ok(());
         }
@@ -280,6 +285,7 @@ impl Return<'_> {
     pub(crate) fn undo(&self, previous: &str) -> io::Result<()> {
         let directory = &self.store.directory;
         let _returning = self.store.locks.returning.lock();
+        let _rewriting = REWRITING.lock();
         if self.store.has_begun_return(previous)? {
             let point = self.store.read(previous)?;
             // The point goes, so its links can simply become live again, which needs no space.
