@@ -47,7 +47,7 @@ mod volumes;
 pub(crate) use admission::check_as_authors;
 pub use admission::{check_command, check_quotas};
 pub use points::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
-pub(crate) use points::{find_lost_task, find_outsider};
+pub(crate) use points::{find_lost_task, find_outsider, is_entry};
 pub(crate) use releases::rollbacks::derive_rollback;
 pub(crate) use services::kept_numbers::keep_number;
 pub use services::kept_numbers::keep_scaled_numbers;

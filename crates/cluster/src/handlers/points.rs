@@ -9,7 +9,7 @@ mod coverage;
 mod planning;
 pub(super) mod steps;
 
-pub(crate) use application::{find_lost_task, find_outsider};
+pub(crate) use application::{find_lost_task, find_outsider, is_entry};
 pub use coverage::{MAX_HOST_PATH_BYTES, MAX_PROJECT_PATH_BYTES};
 
 use super::rules::EventsResult;

@@ -4,6 +4,7 @@ use super::{
     data_risks::{DataRisk, RiskKind},
     targets::{Limit, Limits, Scope, Targets},
 };
+use crate::model::ReleaseOrigin;
 
 /// Limits the return of the services that `risks` name. Returns false if no plan can avoid these risks, or
 /// the subject takes them. `is_automatic` is false if a user has asked for the rollback.
@@ -82,6 +83,15 @@ fn raise(limits: &mut Limits, name: &str, release: u64, reason: String) -> bool 
     is_higher
 }
 
+/// Returns whether a restore point has the data of a risk as it was before the service's last update.
+fn has_point(scope: Scope<'_>, risk: &DataRisk) -> bool {
+    let mut changes = scope.stack.list_changes(&risk.service.service);
+    let update =
+        changes.find(|(release, change)| change.replaces_tasks && release.origin != ReleaseOrigin::Restart);
+    let point = update.and_then(|(release, _)| release.point.as_deref());
+    point.is_some_and(|point| point.is_kept() && point.covers(&risk.data))
+}
+
 /// Returns why the service of a risk stays, and why its counterpart does.
 fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
     let (service, data) = (&risk.service, &risk.data);
@@ -95,6 +105,10 @@ fn explain(scope: Scope<'_>, risk: &DataRisk) -> (String, String) {
                  data, apply the earlier file"
             );
             return (reason, format!("it may have converted the data that {name} had before"));
+        }
+        // Problems and refusals add the command that returns with the data.
+        (RiskKind::EarlierImage { converter, .. }, None) if has_point(scope, risk) => {
+            format!("{converter} has started on its data, and may have converted it")
         }
         (RiskKind::EarlierImage { converter, .. }, None) if exists && !risk.displaces_other => format!(
             "{converter} has started on its data, and may have converted it; if the earlier image can read the data: \

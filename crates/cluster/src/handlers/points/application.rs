@@ -113,7 +113,7 @@ fn runs_while_closed(point: &RestorePoint, service: &Service) -> bool {
 }
 
 /// Returns whether clients outside of the stack's networks can reach a service.
-pub(super) fn is_entry(spec: &ServiceSpec) -> bool {
+pub(crate) fn is_entry(spec: &ServiceSpec) -> bool {
     let container = &spec.template.container;
     !container.ports.is_empty()
         || container.network_mode == NetworkMode::Host

@@ -4,7 +4,7 @@
 use super::{report, returns::plan_take_back};
 use crate::{
     command::{Command, PointNews},
-    handlers::find_lost_task,
+    handlers::{find_lost_task, is_entry},
     ids::Timestamp,
     model::{
         DataId, DesiredState, Mode, NodeState, PointStep, Release, ReleaseOutcome, RestartCondition,
@@ -217,10 +217,30 @@ impl<'a> Steps<'a> {
                 .iter()
                 .any(|service| service.stop.is_some() && !point.writers.contains(&*service.name.service));
         members.retain(|service| point.interrupts(&service.name.service) && service.stop.is_none());
-        if is_pointless || deadline <= self.now || members.iter().all(|service| self.is_ready(service)) {
+        let is_ready = members.iter().all(|service| self.is_ready(service));
+        let admission = if is_ready { self.find_trial_end(&members).min(deadline) } else { deadline };
+        if is_pointless || admission <= self.now {
             return self.propose(PointNews::Admitted);
         }
-        Work::Wait(Some(deadline))
+        Work::Wait(Some(admission))
+    }
+
+    /// Returns the time until which services that are ready still go without clients. A service without a
+    /// port is ready at its start, before its migration. If no client and no writer waits for the admission,
+    /// it costs nothing to keep the way back open while the new tasks are monitored.
+    fn find_trial_end(&self, members: &[&Service]) -> Timestamp {
+        let Steps { state, point, now, .. } = *self;
+        if point.restores.is_some()
+            || !point.writers.is_empty()
+            || members.iter().any(|own| is_entry(&own.spec))
+        {
+            return now;
+        }
+        let ends = members.iter().filter_map(|service| {
+            let tasks = state.tasks_of(service.id).filter(|task| task.is_wanted() && task.is_listening());
+            Some(tasks.filter_map(|task| task.status.running).min()?.plus(service.spec.update.monitor))
+        });
+        ends.max().unwrap_or(now)
     }
 
     /// Returns whether a service has done its migration, or can serve clients.
