@@ -24,6 +24,7 @@ fn shared_files_and_paths_of_the_node_return() {
     let cluster = Cluster::start_with(Options { controllers: 1, agents: 1, ..Options::default() });
     let root = cluster.path("node");
     fs::create_dir_all(format!("{root}/path")).unwrap();
+    fs::create_dir(format!("{root}/repository")).unwrap();
     fs::write(format!("{root}/title"), "").unwrap();
     cluster.write_file("word", "word");
     let apply = |tag: &str| {
