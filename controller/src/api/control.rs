@@ -83,7 +83,7 @@ use wharf_proto::v1::{
     GetRightsRequest, GetRightsResponse, ListAccessRequest, ListAccessResponse, LogEntry, MoveTaskRequest,
     MoveVolumeProgress, NodeImagesReply, NodeImagesRequest, PlanDrainRequest, PlanDrainResponse,
     PlanStackResponse, RestoreRequest, RestoreResponse, RotateTokenRequest, ServerFrame, ShowTokenRequest,
-    SwitchServicesRequest, TokenResponse, VolumeJobProgress, WatchResponse, WriteResponse,
+    TokenResponse, VolumeJobProgress, WatchResponse, WriteResponse,
     control_api_server::{ControlApi, ControlApiServer},
 };
 
