@@ -13,6 +13,8 @@ services:
     volumes: ['data:/data', './files:/files', /slot]
 volumes:
   data: {labels: {team: blue}}
+  # With settings, the directory is a copy even on the machine of its node.
+  dir.files: {labels: {team: blue}}
 ";
 const PATHS: [&str; 3] = ["/data", "/files", "/slot"];
 
