@@ -183,6 +183,8 @@ pub fn schedule(state: &State) -> Decisions {
     let mut view = ClusterView::new(state, &empty_load);
     let mut groups: Vec<Group<'_>> =
         group_keys.into_iter().filter_map(|(id, version)| Group::new(state, id, version)).collect();
+    // The orchestrator is about to end these tasks.
+    groups.retain(|group| !state.is_stopped(group.service));
     groups.sort_by_key(GroupOrder::of);
     claims::renew_claims(&mut view, &groups);
     sleepers::reserve_all_capacity(&mut view);

@@ -71,7 +71,8 @@ pub(super) fn restore_slot(
 ) -> bool {
     let version =
         find_version_during_pause(context, slot).or_else(|| find_version_before_untried(context, slot));
-    let Some(version) = version else { return false };
+    let fitting = version.filter(|version| !context.state.is_outdated(context.service, *version));
+    let Some(version) = fitting else { return false };
     if !changes.can_create_task() {
         return false;
     }

@@ -188,6 +188,10 @@ pub(super) fn run_waiting_tasks(
             changes.reconcile_at(context.service.id, until);
             continue;
         }
+        // Its successor gets a version that fits the data.
+        if context.state.is_outdated(context.service, task.template_version) {
+            changes.set_desired(task, DesiredState::Shutdown);
+        }
         if context.state.is_held_back(context.service, task.template_version)
             || first_writes::delay_start(context, task, changes)
         {

@@ -55,6 +55,7 @@ pub(super) fn plan_rollback(
         let mut rollback = create_rollback(scope, targets.clone(), failure.cloned())?;
         let events = derive_rollback(state, &rollback)?;
         let mut risks = list_risks(state, &rollback, &events);
+        risks.retain(|risk| !scope.has_not_started(&risk.service.service));
         risks.retain(|risk| {
             matches!(risk.kind, RiskKind::SecondWriter(_)) || !scope.gets_data_back(&risk.service.service)
         });

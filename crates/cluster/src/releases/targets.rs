@@ -70,6 +70,16 @@ impl<'a> Scope<'a> {
         point.is_some_and(|point| point.list_members().any(|member| member == name))
     }
 
+    /// Returns whether the changes of a service that are taken back are all still waiting for their point.
+    pub(super) fn has_not_started(self, name: &str) -> bool {
+        self.stack.find_last_point().is_some_and(|(_, point)| {
+            point.holds_versions()
+                && point.services.contains_key(name)
+                && self.releases.first() == Some(&point.first)
+                && self.restores.is_none()
+        })
+    }
+
     /// Returns the targets of all services that the releases have changed.
     pub(super) fn find_targets(self, limits: &Limits) -> Targets {
         let releases = self.releases.iter().filter_map(|number| self.stack.release(*number));

@@ -104,7 +104,9 @@ fn find_wait_for(
     let awaits_first_run =
         service.spec.has_runs() && other.rollout.is_some() && state.find_baseline(other) == Baseline::Absent;
     if is_restored(state, service) && is_one_shot(state, other) && !awaits_first_run {
-        return None;
+        // A return has also stopped the database, which a file often names only for the migration.
+        let mut indirect = other.spec.depends_on.iter().filter(|_| state.awaits_admission(service));
+        return indirect.find_map(|(name, needed)| find_wait_for(state, service, version, name, *needed));
     }
     // As in an update, dependencies go first in a rollback.
     if service.is_rolling_back() && other.is_rolling_back() && !state.awaits_admission(other) {

@@ -9,8 +9,8 @@ use super::{
 use crate::{
     event::Event,
     model::{
-        DataId, HeldService, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service, Task,
-        TaskState, Volume,
+        DataId, HeldService, Mode, PointData, PointStep, Release, RestorePoint, ReturnObstacle, Service,
+        Task, TaskState, Volume,
     },
     planted_bugs::{self, Bug},
 };
@@ -91,10 +91,48 @@ impl State {
     /// data any more.
     #[must_use]
     pub fn is_held_back(&self, service: &Service, version: u64) -> bool {
-        match self.find_held_service(service) {
-            Some(held) => held.versions.contains(&version),
-            None => version != service.template_version && self.has_only_current_version(service),
+        self.find_held_service(service).is_some_and(|held| held.versions.contains(&version))
+            || self.is_outdated(service, version)
+    }
+
+    /// Returns whether an earlier template version does not fit the data any more.
+    pub(crate) fn is_outdated(&self, service: &Service, version: u64) -> bool {
+        if version == service.template_version {
+            return false;
         }
+        let is_older = |held: &HeldService| held.earlier.is_some_and(|earlier| earlier != version);
+        if let Some(held) = self.find_held_service(service) {
+            return self.is_single_writer(service) && is_older(held) && !held.versions.contains(&version);
+        }
+        let has_started = |task: &Arc<Task>| {
+            task.template_version == service.template_version
+                && task.node.is_some()
+                && task.status.state >= TaskState::Starting
+                && !task.status.never_started
+        };
+        self.has_only_current_version(service)
+            || self.find_released_service(service).is_some_and(|held| {
+                self.is_single_writer(service)
+                    && (is_older(held) || self.tasks_of(service.id).any(has_started))
+            })
+    }
+
+    /// Returns whether each version of a service gets the data of the one before it. Several replicas are
+    /// updated one by one, and so have to bear each other's data.
+    fn is_single_writer(&self, service: &Service) -> bool {
+        matches!(service.spec.mode, Mode::Replicated { replicas: 1 })
+            && service.writes_data(service.template_version)
+            && !service.runs_canary()
+            && self.follows_compose(service)
+    }
+
+    /// Returns the entry of a service in the point for which its last change has waited.
+    fn find_released_service(&self, service: &Service) -> Option<&HeldService> {
+        let stack = self.stack(&service.name.stack).filter(|_| !service.is_run())?;
+        let name = &*service.name.service;
+        let (last, _) = stack.list_changes(name).find(|(_, change)| change.replaces_tasks)?;
+        let mut later = stack.list_points().take_while(|(release, _)| release.number >= last.number);
+        later.find_map(|(_, point)| point.services.get(name).filter(|_| point.taken.is_some()))
     }
 
     /// Returns the version that a slot gets in place of one that is held back.
@@ -102,12 +140,8 @@ impl State {
         if !self.is_held_back(service, version) {
             return version;
         }
-        match self.find_held_service(service) {
-            Some(held) => {
-                held.earlier.filter(|earlier| service.templates.contains_key(earlier)).unwrap_or(version)
-            }
-            None => service.template_version,
-        }
+        let earlier = self.find_held_service(service).and_then(|held| held.earlier);
+        earlier.filter(|own| service.templates.contains_key(own)).unwrap_or(service.template_version)
     }
 
     /// Returns whether the other versions of a service must not start again. That is so while a quiet point

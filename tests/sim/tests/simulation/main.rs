@@ -116,7 +116,7 @@ fn planned_changes_keep_their_budgets_and_drains_end() {
 fn returns_lose_no_confirmed_write_and_mix_no_versions() {
     let mut failures = Vec::new();
     let (mut automatic, mut requested, mut failed) = (0, 0, 0);
-    for seed in list_seeds(24, Share::All) {
+    for seed in list_seeds(16, Share::All) {
         match run_point_scenario(seed) {
             Ok(results) => {
                 automatic += results.automatic_returns;

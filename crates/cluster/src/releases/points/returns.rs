@@ -101,6 +101,8 @@ pub(super) fn plan_take_back(state: &State, stack: &Stack, point: &RestorePoint)
     let scope = create_scope(state, stack, &releases, /* restores */ None);
     let rollback =
         plan_rollback(scope, /* chosen */ None, Some(&failure)).ok().and_then(|(mut rollback, _)| {
+            // A service that stays would need another point.
+            check_members_return(point, &rollback).ok()?;
             check_automatic_rights(scope, &mut rollback, &service.name).ok()?;
             Some(Command::RollBack { rollback: Box::new(rollback) })
         });
