@@ -56,8 +56,8 @@ impl ProblemApi for ProblemService {
             problem.reason = hide_foreign_names(&state, call.rights(), &problem.reason);
         }
         let notices = list_notices(&state, call.rights(), &stack);
-        // Older clients and scripts read the notice without an id from a field of its own.
-        let summary = notices.iter().find(|notice| notice.id.is_empty());
+        // Older clients and scripts read this notice from a field of its own.
+        let summary = notices.iter().find(|notice| notice.kind == "no-backup");
         let without_backup = summary.map(|notice| notice.text.clone()).unwrap_or_default();
         Ok(Response::new(Problems { problems, without_backup, notices, ..all }))
     }
