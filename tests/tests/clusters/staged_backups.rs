@@ -221,11 +221,13 @@ fn check_lack_of_space(shop: &Shop) {
 
     let repository = format!("--repository {} --secret password=word", shop.repository.display());
     let restore = format!("volume restore shop_large --backup latest --yes {repository}");
-    shop.cluster.expect_refusal(&restore, "restore again after this: wharf volume rm shop_large");
+    shop.cluster.expect_refusal(&restore, "restore again: wharf volume create shop_large --node a1");
     assert!(fs::symlink_metadata(&whiteout).is_ok());
     shop.cluster.run_line("down shop --yes");
     shop.cluster.run_line("volume rm shop_large --yes");
     wait_until("the volume is gone", 60, || shop.large.exists(), |exists| !exists);
+    let create = || shop.cluster.run(&["volume", "create", "shop_large", "--node", "a1"]);
+    wait_until("its name is free", 60, create, |output| output.status.success());
     shop.cluster.run_line(&restore);
     assert!(fs::read(shop.large.join("films/9")).expect("the file is restored") == vec![10; 11 << 20]);
 }

@@ -226,10 +226,11 @@ impl JobFiles {
             // Wharf deletes no directory of the node, and an empty volume frees nothing.
             let has_data = self.data_dir().read_dir().is_ok_and(|mut entries| entries.next().is_some());
             if purpose == Purpose::Restore && self.node_path.is_none() && has_data {
-                let name = &self.name;
+                let (name, node) = (&self.name, &self.worker.components.node_config.name);
                 io::Error::other(format!(
                     "a restore keeps the present data beside the backup, so {error}; to give up that data instead, \
-                     take its stack down, and restore again after this: wharf volume rm {name}"
+                     take its stack down, and delete it: wharf volume rm {name}; then, before you restore again: \
+                     wharf volume create {name} --node {node}"
                 ))
             } else {
                 error
