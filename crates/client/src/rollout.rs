@@ -604,6 +604,8 @@ impl RolloutWatcher<'_> {
         let mut task_by_reason: BTreeMap<&str, &Task> = BTreeMap::new();
         let has_reason = |task: &&Task| {
             !message.contains(&task.message)
+                // A successor that was only prepared would be taken for the task that still serves.
+                && !(task.must_stop() && task.state() == Some(TaskState::Ready))
                 && !self.before.ended.contains(&task.id)
                 && matches!(
                     task.state(),

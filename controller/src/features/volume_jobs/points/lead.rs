@@ -244,9 +244,12 @@ impl PointJob {
         let mut copies = Copies::open(job, &point.data, created).await?;
         if let Some(backups) = plan_backups(&copies) {
             // The backup is a job of its own, with the same volumes.
-            drop(copies);
             lock.0 = None;
-            backups.create(job, created).await?;
+            if let Err(error) = backups.create(job, created).await {
+                copies.check_streams().await?;
+                return Err(error);
+            }
+            drop(copies);
             lock.take(job, point).await;
             copies = Copies::open(job, &point.data, created).await?;
         }

@@ -13,7 +13,9 @@ use wharf_cluster::{
     releases::points::can_back_up,
     state::State,
 };
-use wharf_proto::v1::{EstimatePoint, KeepPoint, NoArguments, PointRound, point_step, volume_step::Step};
+use wharf_proto::v1::{
+    EstimatePoint, KeepPoint, ListPoints, NoArguments, PointRound, point_step, volume_step::Step,
+};
 
 /// Copies that the agents are making for a point.
 pub(super) struct Copies {
@@ -78,6 +80,13 @@ impl Copies {
             copies.opened.push(open);
         }
         Ok(copies)
+    }
+
+    /// Fails if an agent has been away since its stream was opened. That explains the failure of a backup,
+    /// which reports only a text.
+    pub(super) async fn check_streams(&mut self) -> Result<()> {
+        let steps = vec![wrap(point_step::Step::List(ListPoints {})); self.opened.len()];
+        run_each(&mut self.opened, steps).await.map(drop)
     }
 
     /// Copies until few changes are left.
