@@ -111,8 +111,8 @@ enum Benchmark {
     /// moved to another node, and while a snapshot is made. Then the pause of Redis while it is moved with
     /// its memory
     Move(volume_move::MoveArgs),
-    /// Disk space, time and pause of a nightly backup, compared with plain restic, and the space and outage of
-    /// a restore point. A database of 300 MB changes on ext4, beside uploads that do not
+    /// Disk space, time and pause of a nightly backup, compared with plain restic, and the space and outage
+    /// of a restore point. A database of 300 MB changes on ext4, beside uploads that do not
     Protect(protect::ProtectArgs),
     /// Outage of a program with a small and with a large volume, while `wharf adopt` takes it over from
     /// Docker, and gives it back
