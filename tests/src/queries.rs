@@ -56,6 +56,14 @@ impl Cluster {
         );
     }
 
+    /// Lists the releases of a stack, oldest first. Returns `None` if no controller answers soon.
+    #[must_use]
+    pub fn try_releases(&self, stack: &str) -> Option<Vec<Value>> {
+        let names = vec![stack.to_owned()];
+        let request = GetRequest { names, all: true, brief: true, ..list_request(Kind::Stack) };
+        self.read_objects::<Value>(request)?.pop()?["releases"].as_array().cloned()
+    }
+
     /// Lists recent events.
     #[must_use]
     pub fn events(&self) -> Vec<EventView> {

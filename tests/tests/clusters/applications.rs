@@ -24,6 +24,8 @@ trait Application {
     const STACK: &str;
     const SERVICES: &[Service];
     const COPY: CopyKind;
+    /// Script with the first half of a migration, for the image of the first service.
+    const MIGRATION: Option<&str> = None;
 
     /// Does what a user does once after the first start.
     fn set_up(cluster: &Cluster) -> Self;

@@ -30,6 +30,7 @@ mod console;
 mod console_host;
 mod controllers;
 mod csi_drivers;
+mod data_returns;
 mod deleted_volumes;
 mod descriptions;
 mod directories;

@@ -19,3 +19,15 @@ pub fn build_versions(cluster: &Cluster, image: &str) {
     let built = cluster.run_with_input(&["build", "-t", &second, "-"], dockerfile.as_bytes());
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
 }
+
+/// Builds a version that runs a script after its entrypoint, and then fails. Returns the image.
+pub fn build_failing_version(cluster: &Cluster, image: &str, script: &str) -> String {
+    let [second, failing] =
+        ["2", "failing"].map(|tag| format!("{}/{image}:{tag}", cluster.registry_address()));
+    let script = format!("{script}echo the migration has failed; exit 1");
+    let entrypoint = serde_json::json!(["entrypoint.sh", "sh", "-c", script]);
+    let dockerfile = format!("FROM {second}\nENTRYPOINT {entrypoint}\n");
+    let built = cluster.run_with_input(&["build", "-t", &failing, "-"], dockerfile.as_bytes());
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    failing
+}

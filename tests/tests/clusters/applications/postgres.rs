@@ -19,6 +19,7 @@ impl Application for Postgres {
         stop_message: "[1] LOG:  received fast shutdown request",
     }];
     const COPY: CopyKind = CopyKind::Backup;
+    const MIGRATION: Option<&str> = Some(include_str!("../../../applications/postgres/migration.sh"));
 
     /// The entrypoint has created the table.
     fn set_up(_: &Cluster) -> Self {

@@ -23,6 +23,10 @@ pub fn check_all_steps<A: Application>() {
     trial.check_and_write("start");
     trial.update();
     trial.check_and_write("update");
+    if let Some(migration) = A::MIGRATION {
+        trial.fail_update(migration);
+        trial.check_and_write("return");
+    }
     trial.crash();
     trial.check_and_write("crash");
     trial.drain();
@@ -112,6 +116,18 @@ impl<A: Application> Trial<'_, A> {
             self.cluster.run_ok(&["exec", &new.name, "ls", "/etc/updated"]);
             self.cluster.wait_for_output(&format!("logs {}", old.id), &[service.stop_message]);
             assert_eq!(self.find_exit_code(old), Some(0), "the exit code of {}", old.name);
+        }
+    }
+
+    /// Updates to a version that fails in the middle of its migration. The data must return by itself.
+    fn fail_update(&self, migration: &str) {
+        let service = &A::SERVICES[0];
+        let image = images::build_failing_version(self.cluster, service.image, migration);
+        let name = format!("{}/{}", A::STACK, service.name);
+        let (_, output) = self.cluster.run_err(&["update", &name, "--image", &image, "--yes"]);
+        let output = Vec::from_iter(output.split_whitespace()).join(" ");
+        for part in ["is rolled back", "the migration has failed", "no confirmed write is lost"] {
+            assert!(output.contains(part), "{part:?} is missing in: {output}");
         }
     }
 

@@ -29,6 +29,7 @@ impl Application for WordPress {
         Service { name: "db", image: "mariadb", stop_message: "Normal shutdown" },
     ];
     const COPY: CopyKind = CopyKind::Snapshot;
+    const MIGRATION: Option<&str> = Some(include_str!("../../../applications/wordpress/migration.sh"));
 
     fn set_up(cluster: &Cluster) -> Self {
         wait_for_answer("WordPress offers its installation", || {
