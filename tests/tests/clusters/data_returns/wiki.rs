@@ -6,9 +6,9 @@ use serde_json::Value;
 use std::{mem, thread};
 use wharf_tests::{Cluster, Options, import_busybox, wait_for, wait_until};
 
-/// Each later version migrates the data of version 1 for two seconds: it changes the schema, rewrites the film
-/// in place, and deletes the letter. The even versions then crash. Each start reports the first characters of
-/// these three files. A row ends with `;`, because a full disk can cut it short.
+/// Each later version migrates the data of version 1 for two seconds: it changes the schema, rewrites the
+/// film in place, and deletes the letter. The even versions then crash. Each start reports the first
+/// characters of these three files. A row ends with `;`, because a full disk can cut it short.
 const STACK: &str = r#"name: wiki
 x-base: &base {init: true, restart: always, stop_grace_period: 5s}
 services:
