@@ -213,6 +213,21 @@ fn after_an_outsider_the_data_returns_only_on_request_and_to_the_last_good_point
 }
 
 #[test]
+fn the_point_before_two_failed_attempts_outlasts_an_update_that_starts() {
+    let mut world = start_wiki(1);
+    world.request(to_command(create_wiki("failing:2"))).unwrap();
+    run_to(&mut world, PointStep::Taking);
+    // This keeps the data from returning by itself.
+    world.apply("dump", vec![("reader", create_writer("tool:1", "shop_db"))]).unwrap();
+    world.request(Command::RemoveStack { stack: "dump".to_owned() }).unwrap();
+    world.run_for(MINUTE);
+    apply(&mut world, create_wiki("failing:3"));
+    apply(&mut world, create_wiki("wiki:4"));
+    assert_eq!(world.running_images("shop/app"), ["wiki:4"]);
+    assert!(get_stack(&world).list_points().any(|(release, point)| release.number == 2 && point.is_kept()));
+}
+
+#[test]
 fn a_failed_point_takes_its_release_back_before_anything_new_has_started() {
     for step in [PointStep::Preparing, PointStep::Stopping, PointStep::Taking] {
         let mut world = start_wiki(1);

@@ -40,6 +40,8 @@ enum Group {
     Update,
     Return,
     FailedUpdate,
+    /// Its data may be half migrated, so it must not push out the point of the first attempt.
+    FailedRetry,
     FailedData,
 }
 
@@ -49,6 +51,7 @@ impl Group {
             _ if point.is_automatic() => Group::FailedData,
             _ if point.restores.is_some() => Group::Return,
             ReleaseOutcome::Good | ReleaseOutcome::Undone => Group::Update,
+            _ if point.follows_failure => Group::FailedRetry,
             _ => Group::FailedUpdate,
         }
     }
@@ -62,7 +65,9 @@ impl Group {
 fn list_expiries(stack: &Stack) -> Vec<(&RestorePoint, Timestamp)> {
     let kept = Vec::from_iter(stack.list_points().filter(|(_, point)| point.is_kept()));
     // The data before the first of the last failed attempts is the last that is known to be good.
-    let failed = kept.iter().take_while(|(release, point)| Group::of(release, point) == Group::FailedUpdate);
+    let failed = kept.iter().take_while(|(release, point)| {
+        matches!(Group::of(release, point), Group::FailedUpdate | Group::FailedRetry)
+    });
     let last_good = failed.last().map(|(release, _)| release.number);
     let is_unresolved = kept.first().is_some_and(|(release, _)| release.is_watched());
     let running = stack.find_last_point().filter(|(_, point)| point.is_in_progress());
