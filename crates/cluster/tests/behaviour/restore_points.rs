@@ -228,6 +228,18 @@ fn the_point_before_two_failed_attempts_outlasts_an_update_that_starts() {
 }
 
 #[test]
+fn after_a_failed_point_only_a_chosen_release_takes_the_good_update_back() {
+    let mut world = start_wiki(1);
+    apply(&mut world, create_wiki("wiki:2"));
+    world.request(to_command(create_wiki("wiki:3"))).unwrap();
+    let news = PointNews::Failed { reason: "the disk is full".to_owned() };
+    world.propose(report("shop", &get_point(&world), news)).unwrap();
+    world.run_for(MINUTE);
+    assert!(plan_return(&world.state, "shop", None).is_err());
+    assert_eq!(plan_return(&world.state, "shop", Some(1)).unwrap().rollback.restores, Some(2));
+}
+
+#[test]
 fn a_failed_point_takes_its_release_back_before_anything_new_has_started() {
     for step in [PointStep::Preparing, PointStep::Stopping, PointStep::Taking] {
         let mut world = start_wiki(1);

@@ -246,6 +246,18 @@ fn choose_point(stack: &Stack, to: Option<u64>) -> Result<(&Release, &RestorePoi
                  to undo. To choose another release: wharf rollout history {name}"
             )));
         }
+        // Nor does anybody mean the good update before one that has failed without its point.
+        let has_failed_early = stack.list_points().next().is_some_and(|(last, own)| {
+            matches!(last.outcome, ReleaseOutcome::Failed | ReleaseOutcome::RolledBack)
+                && matches!(own.step, PointStep::Failed | PointStep::Cancelled)
+                && own.restores.is_none()
+        });
+        if has_failed_early && release.outcome == ReleaseOutcome::Good {
+            return Err(Rejection::Precondition(format!(
+                "stack {name}: the last update failed before it had changed any data, so there is nothing to \
+                 undo. To choose another release for --to: wharf rollout history {name}"
+            )));
+        }
         return Ok((release, point));
     };
     // Data that a later update has had does not fit the release, even if only that one has a point.
