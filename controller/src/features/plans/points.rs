@@ -107,7 +107,9 @@ fn explain_gap(state: &State, gap: Gap) -> String {
         Gap::OldAgent(node) => format!("the agent of node {} is too old", state.node_name(node)),
         Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
         Gap::Missing => "no node has it".to_owned(),
-        Gap::TooLarge(limit) => format!("it has more than {}", format_bytes(limit)),
+        Gap::TooLarge(limit) => {
+            format!("it has more than {}, or overlaps the node's volumes", format_bytes(limit))
+        }
     }
 }
 

@@ -148,7 +148,7 @@ pub enum Gap {
     NodeDown(NodeId),
     /// The data is missing, or its node has left the cluster.
     Missing,
-    /// It is a directory of the host with more than this number of bytes.
+    /// It is a directory of the host with more than this number of bytes, or overlaps the node's volumes.
     TooLarge(u64),
 }
 

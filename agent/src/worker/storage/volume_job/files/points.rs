@@ -23,6 +23,16 @@ impl JobFiles {
         Some(Path::new(&self.name)).filter(|path| path.is_absolute())
     }
 
+    /// Returns the path of the node that has the data, if it overlaps the volumes. Its point would contain
+    /// itself, and a return would delete its own source.
+    fn find_overlap(&self) -> Option<&Path> {
+        let source = self.find_bind_source();
+        let path = source.or_else(|| self.node_path.as_ref().map(|node_path| Path::new(&node_path.path)))?;
+        let (resolved, volumes) = (path.canonicalize().ok()?, self.worker.volumes_dir().canonicalize().ok()?);
+        (volumes.starts_with(&resolved) || (source.is_some() && resolved.starts_with(&volumes)))
+            .then_some(path)
+    }
+
     /// Opens the data. Fails if it is not there, or is in the middle of a return.
     fn open_complete_data(&self) -> io::Result<Live> {
         if let Some(reason) = self.worker.describe_unfinished_return(&DataId::parse(&self.name)) {
@@ -38,6 +48,9 @@ impl JobFiles {
     fn open_live(&self) -> io::Result<Live> {
         let volumes = self.worker.volumes_dir();
         fs::create_dir_all(volumes)?;
+        if let Some(path) = self.find_overlap() {
+            return Err(describe_overlap(path));
+        }
         let open = |path: &Path| Live::open(path, volumes, self.cancelled.clone());
         let mut live = if let Some(path) = self.find_bind_source() {
             let resolved = resolve_bind_source(path, volumes)?;
@@ -66,6 +79,12 @@ impl JobFiles {
     }
 
     pub(in crate::worker) fn estimate_point(&self, has_repository: bool) -> io::Result<PointEstimate> {
+        fs::create_dir_all(self.worker.volumes_dir())?;
+        // Tools for backups and file managers mount such paths. The leader leaves out what exceeds its limit,
+        // whereas an error would stop each of their updates.
+        if self.find_overlap().is_some() {
+            return Ok(PointEstimate { bytes: u64::MAX, ..PointEstimate::default() });
+        }
         points::estimate(&self.points(), &self.open_complete_data()?, has_repository)
     }
 
@@ -138,13 +157,14 @@ fn resolve_bind_source(path: &Path, volumes: &Path) -> io::Result<PathBuf> {
         Some(resolved) => resolved,
         None => wharf_files::parent(path).canonicalize()?.join(path.file_name().unwrap_or_default()),
     };
-    // A point would contain itself, and a return would delete its own source.
+    // A link may have changed since `find_overlap`.
     let volumes = volumes.canonicalize()?;
     if volumes.starts_with(&resolved) || resolved.starts_with(&volumes) {
-        return Err(io::Error::other(format!(
-            "{} overlaps the volumes of the node: mount another directory",
-            path.display()
-        )));
+        return Err(describe_overlap(path));
     }
     Ok(resolved)
+}
+
+fn describe_overlap(path: &Path) -> io::Error {
+    io::Error::other(format!("{} overlaps the volumes of the node: mount another directory", path.display()))
 }
