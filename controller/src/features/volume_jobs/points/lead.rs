@@ -234,7 +234,7 @@ impl PointJob {
         if point.step == PointStep::Taking {
             let copies = match self.copies.take() {
                 Some(copies) => copies,
-                None => Copies::open(job, &point.data, created).await?.run_rounds(job).await?,
+                None => Copies::repeat(job, &point.data, created).await?,
             };
             copies.keep(job, &point.name).await?;
             job.send_note("waiting for the new version".to_owned());

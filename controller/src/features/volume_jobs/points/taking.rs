@@ -82,6 +82,14 @@ impl Copies {
         Ok(copies)
     }
 
+    /// Makes the copies of a prepared point again. Data that has outgrown its limit since then stays in,
+    /// because the state says that the point has it.
+    pub(super) async fn repeat(job: &Job, entries: &[PointData], created: Timestamp) -> Result<Self> {
+        let entries =
+            Vec::from_iter(entries.iter().map(|entry| PointData { size_limit: None, ..entry.clone() }));
+        Copies::open(job, &entries, created).await?.run_rounds(job).await
+    }
+
     /// Fails if an agent has been away since its stream was opened. That explains the failure of a backup,
     /// which reports only a text.
     pub(super) async fn check_streams(&mut self) -> Result<()> {
