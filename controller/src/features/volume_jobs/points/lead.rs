@@ -236,7 +236,15 @@ impl PointJob {
                 Some(copies) => copies,
                 None => Copies::repeat(job, &point.data, created).await?,
             };
-            copies.keep(job, &point.name).await?;
+            let copies = match copies.finish(job).await {
+                // A task that starts or ends spoils the pause, and the update may be meant to end its crashes.
+                Err(error) if !point.is_quiet && !is_disconnection(&error) => {
+                    job.send_note(format!("trying again: {error:#}"));
+                    Copies::repeat(job, &point.data, created).await?.finish(job).await?
+                }
+                finished => finished?,
+            };
+            copies.keep(&point.name).await?;
             job.send_note("waiting for the new version".to_owned());
             return Ok(PointNews::Taken);
         }

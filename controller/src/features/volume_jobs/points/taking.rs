@@ -118,13 +118,18 @@ impl Copies {
         run_each(&mut self.opened, steps).await.map(drop)
     }
 
-    /// Copies the last changes, and has the nodes store the point. No program continues before all are
-    /// paused, so all copies have the data of one moment.
-    pub(super) async fn keep(mut self, job: &Job, name: &str) -> Result<()> {
+    /// Copies the last changes. No program continues before all are paused, so all copies have the data of
+    /// one moment.
+    pub(super) async fn finish(mut self, job: &Job) -> Result<Self> {
         job.send_note("copying the last changes".to_owned());
         let pauses = vec![Step::Pause(NoArguments {}); self.opened.len()];
         run_each(&mut self.opened, pauses).await?;
         self.run_round(CopyMode::Pause.to_string()).await?;
+        Ok(self)
+    }
+
+    /// Has the nodes store the finished copies as a point.
+    pub(super) async fn keep(mut self, name: &str) -> Result<()> {
         let steps = Vec::from_iter(self.sharing.iter().map(|sharing| {
             let backup = if let Sharing::Backup { id, .. } = sharing { id.clone() } else { String::new() };
             wrap(point_step::Step::Keep(KeepPoint { name: name.to_owned(), backup }))
