@@ -237,7 +237,7 @@ impl PointJob {
                 None => Copies::repeat(job, &point.data, created).await?,
             };
             let copies = match copies.finish(job).await {
-                // A task that starts or ends spoils the pause, and the update may be meant to end its crashes.
+                // A task that restarts spoils the pause, and the update may be meant to end its crashes.
                 Err(error) if !point.is_quiet && !is_disconnection(&error) => {
                     job.send_note(format!("trying again: {error:#}"));
                     Copies::repeat(job, &point.data, created).await?.finish(job).await?
