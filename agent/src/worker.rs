@@ -96,7 +96,7 @@ pub(crate) use requests::{
     ContainerRoot, RequestError, StartFailure, StartOutcome, StopOptions, StopOutcome,
 };
 pub use slot_writer::SlotWriter;
-pub(crate) use storage::adopted_volumes::{AdoptedCopy, check_room, measure_room};
+pub(crate) use storage::adopted_volumes::{AdoptedCopy, measure_room};
 use storage::data_memory::DataMemory;
 pub(crate) use storage::data_memory::find_lasting_memory;
 pub use storage::directories::TaskDirectories;

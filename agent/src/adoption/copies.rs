@@ -21,7 +21,8 @@ use wharf_units::format_bytes;
 use super::replies::Replies;
 use super::run_blocking;
 use crate::volumes::mirror::{Replica, Scanner};
-use crate::worker::{AdoptedCopy, Worker, check_room};
+use crate::volumes::room::make_room_in;
+use crate::worker::{AdoptedCopy, Worker};
 
 /// Duration of a round that is short enough to be repeated while the sites are down.
 const SHORT_ROUND: Duration = Duration::from_secs(2);
@@ -131,7 +132,7 @@ impl Copies {
             (incoming.data_dir(), Some(incoming))
         };
         let bytes = examine(&transfer.source)?.bytes;
-        check_room(&target, bytes)?;
+        make_room_in(self.worker.volumes_dir(), &target, bytes)?;
         Ok(Mirror {
             transfer: transfer.clone(),
             scanner: Scanner::new(transfer.source.clone(), bytes, CancellationToken::new()),

@@ -21,7 +21,8 @@ use super::records::advance;
 use super::replies::Replies;
 use super::{Adoptions, barriers, run_blocking, swarm};
 use crate::error::format_error;
-use crate::worker::{check_room, list_volumes_with_data};
+use crate::volumes::room::make_room_in;
+use crate::worker::list_volumes_with_data;
 
 const MAX_PLAN_BYTES: usize = 2 << 20;
 /// Longest wait for Swarm's tasks, and for other containers that use a volume.
@@ -87,7 +88,7 @@ impl Adoptions {
                 }
                 returning.push((directory, size));
             }
-            check_room(worker.volumes_dir(), bytes)?;
+            make_room_in(worker.volumes_dir(), worker.volumes_dir(), bytes)?;
             check_room_for_return(worker.volumes_dir(), bytes, &returning)
         })
         .await
@@ -326,7 +327,8 @@ fn check_room_for_return(volumes: &Path, incoming: u64, directories: &[(PathBuf,
     }
     for (directory, _) in directories {
         let need = needs.get(&fs::metadata(directory)?.dev()).copied().unwrap_or_default();
-        check_room(directory, need).context("there is no room for the way back, which needs another copy")?;
+        make_room_in(volumes, directory, need)
+            .context("there is no room for the way back, which needs another copy")?;
     }
     Ok(())
 }

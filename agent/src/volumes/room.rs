@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -53,7 +54,7 @@ pub(crate) fn measure_directory(directory: &Path) -> u64 {
 ///
 /// With 0 bytes, it restores as much of the reserve as it can, and a full disk is no error.
 pub(crate) fn make_room(volumes: &Path, bytes: u64) -> io::Result<()> {
-    let disk = volumes.ancestors().find(|path| path.exists()).unwrap_or(volumes);
+    let disk = find_existing(volumes);
     if !is_short(disk, bytes)? {
         return Ok(());
     }
@@ -73,6 +74,27 @@ pub(crate) fn make_room(volumes: &Path, bytes: u64) -> io::Result<()> {
         }
     }
     check_free_space(disk, bytes)
+}
+
+/// Works as [`make_room`] for a copy in `directory`, which need not exist yet. Nothing gives way for a copy on
+/// another disk.
+pub(crate) fn make_room_in(volumes: &Path, directory: &Path, bytes: u64) -> io::Result<()> {
+    let directory = find_existing(directory);
+    if bytes > 0 && directory.metadata()?.dev() == find_existing(volumes).metadata()?.dev() {
+        make_room(volumes, bytes)
+    } else {
+        check_free_space(directory, bytes)
+    }
+}
+
+/// Returns the bytes that [`make_room`] could free.
+pub(crate) fn measure_expendable(volumes: &Path) -> u64 {
+    list_expendable(volumes).unwrap_or_default().iter().map(|data| (data.measure)()).sum()
+}
+
+/// Returns the nearest of a directory and its parents that exists.
+pub(crate) fn find_existing(directory: &Path) -> &Path {
+    directory.ancestors().find(|path| path.exists()).unwrap_or(directory)
 }
 
 fn is_short(disk: &Path, bytes: u64) -> io::Result<bool> {

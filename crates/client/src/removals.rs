@@ -16,6 +16,7 @@ pub async fn list_losses(client: &Client, target: Target) -> Result<Vec<Loss>> {
     let name = match &target {
         Target::Node(removal) => removal.node.clone(),
         Target::Stack(stack) => stack.clone(),
+        Target::Volumes(removal) if removal.names.is_empty() => removal.stacks.join(", "),
         Target::Volumes(removal) => removal.names.join(", "),
     };
     let request = &PlanRemovalRequest { target: Some(target.clone()) };

@@ -21,6 +21,7 @@ mod simulation;
 mod sleepers;
 mod splits;
 mod standbys;
+mod stopped;
 mod taken_ports;
 
 pub use crate::diff::{Difference, diff_specs, diff_templates};
@@ -37,6 +38,7 @@ pub use preempted::{PreemptedTask, list_preempted};
 pub use scale_down::describe_scale_down;
 pub use sleepers::Sleeper;
 pub use standbys::describe_standby_losses;
+pub use stopped::StrandedStop;
 pub use taken_ports::{check_taken_ports, describe_taken_ports};
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use crate::{
     ids::{NodeId, Timestamp},
-    model::{BackupResult, CopyRole, Node, NodeState, Volume},
+    model::{BackupResult, CopyRole, ImageVolumeScope, Node, NodeState, Service, Volume},
     preview::{Fate, plan_drain},
     state::{KnownCopy, State},
 };
@@ -109,6 +109,24 @@ pub fn list_losses(state: &State, removal: &Removal) -> Vec<Loss> {
     }
 }
 
+/// Returns what the removal of a stack with its data erases besides volumes. Only nodes know whether several
+/// replicas have written to the paths that their image declares.
+#[must_use]
+pub fn list_replica_losses(state: &State, stack: &str) -> Vec<Loss> {
+    let may_have_data = |service: &&Arc<Service>| {
+        state.find_image_volume_scope(service) == ImageVolumeScope::Node
+            && state.tasks_of(service.id).any(|task| task.status.has_image_volumes)
+    };
+    let reason =
+        "what its replicas have written to their image's VOLUME is erased at once, and cannot come back";
+    let create = |service: &Arc<Service>| Loss {
+        name: service.name.to_string(),
+        node: None,
+        kind: LossKind::Unknown(reason.to_owned()),
+    };
+    state.services_of(stack).filter(may_have_data).map(create).collect()
+}
+
 fn list_node_losses(state: &State, node: &Node, evacuation: Evacuation) -> Vec<Loss> {
     let create = |name: String, kind| Loss { name, node: Some(node.id), kind };
     let mut losses = Vec::new();
@@ -127,7 +145,9 @@ fn list_node_losses(state: &State, node: &Node, evacuation: Evacuation) -> Vec<L
                     tasks.filter_map(|task| Some((state.task_name(state.task(task.task)?), task.fate)));
                 let sleepers = plan.sleepers.into_iter();
                 let sleepers = sleepers.map(|sleeper| (format!("{}.1", sleeper.service), sleeper.fate));
-                for (name, fate) in tasks.chain(sleepers) {
+                let stopped = plan.stopped.into_iter();
+                let stopped = stopped.map(|stop| (stop.service.to_string(), Fate::Stranded(stop.reason)));
+                for (name, fate) in tasks.chain(sleepers).chain(stopped) {
                     if let Fate::Stranded(reason) = fate {
                         losses.push(create(name, LossKind::Task(reason)));
                     }

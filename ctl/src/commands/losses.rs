@@ -74,7 +74,23 @@ pub(crate) async fn report_volumes(
     node: Option<&str>,
     erase: bool,
 ) -> Result<()> {
-    let removal = VolumeRemoval { names: names.to_vec(), node: node.unwrap_or_default().to_owned(), erase };
+    let node = node.unwrap_or_default().to_owned();
+    let removal = VolumeRemoval { names: names.to_vec(), node, erase, stacks: Vec::new() };
+    report(client, Target::Volumes(removal)).await.map(drop)
+}
+
+/// Prints what is deleted with stacks and their volumes `names`, and what can come back.
+///
+/// # Errors
+/// If no controller is reachable.
+pub(crate) async fn report_stack_data(
+    client: &Client,
+    stacks: &[&str],
+    names: &[String],
+    erase: bool,
+) -> Result<()> {
+    let stacks = stacks.iter().map(ToString::to_string).collect();
+    let removal = VolumeRemoval { names: names.to_vec(), node: String::new(), erase, stacks };
     report(client, Target::Volumes(removal)).await.map(drop)
 }
 

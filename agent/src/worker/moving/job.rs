@@ -36,6 +36,7 @@ use super::parts::{FULL_CHECKPOINT, Parts, create_private_dir, sync_file_system}
 use super::warm_memory::WarmMemory;
 use super::{CLEANUP_TIMEOUT, MoveClaim, pages, run_blocking};
 use crate::error::format_error;
+use crate::volumes::room::make_room_in;
 use crate::worker::requests::{ArrivalStep, ContainerRequest};
 use crate::worker::storage::remove_dir;
 use crate::worker::{Worker, stream_data};
@@ -148,7 +149,10 @@ impl Job {
                 let is_last = !round.last.is_empty();
                 reply = self.use_parts(move |parts| parts.send_updates(&sender, is_last)).await?;
             }
-            Some(Step::StartCopy(bytes)) => self.use_parts(move |parts| parts.start_copy(bytes)).await?,
+            Some(Step::StartCopy(bytes)) => {
+                let volumes = self.worker.volumes_dir().to_owned();
+                self.use_parts(move |parts| parts.start_copy(&volumes, bytes)).await?;
+            }
             Some(Step::Updates(updates)) => self.use_parts(|parts| parts.apply_updates(updates)).await?,
             Some(Step::Sync(_)) => self.sync_part().await?,
             Some(Step::AcceptMove(accept)) => {
@@ -229,6 +233,9 @@ impl Job {
         // The checkpoint's files will need this much page cache, so that much memory is warmed. If that
         // fails, the pause only takes longer.
         let size = worker.components.runtime.stats(&task.to_string()).await?.memory;
+        // Room for both checkpoints is made before the pauses. Each save checks what it needs itself.
+        let (volumes, target) = (worker.volumes_dir().to_owned(), directory.clone());
+        let _ = run_blocking(move || make_room_in(&volumes, &target, size.saturating_mul(2))).await;
         let _ = run_blocking(move || WarmMemory::allocate(size).map(drop)).await;
         // This hold has no move number, because the container continues whatever the outcome of the move.
         worker.hold(task, /* number */ None).await?;

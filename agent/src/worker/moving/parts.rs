@@ -21,7 +21,7 @@ use wharf_proto::v1::{FileUpdates, StreamData, TaskPart, VolumeReply};
 
 use crate::spec::anonymous_volumes_dir;
 use crate::volumes::mirror::{Replica, Scanner, UpdateSink};
-use crate::volumes::room::check_free_space;
+use crate::volumes::room::{check_free_space, make_room_in};
 use crate::worker::Worker;
 use crate::worker::storage::volume_job::files::send_round;
 
@@ -88,10 +88,19 @@ impl Parts {
     }
 
     /// On the new node: begins the copy of the selected part, if the disk has room for `bytes`.
-    pub(super) fn start_copy(&mut self, bytes: u64) -> io::Result<()> {
+    pub(super) fn start_copy(&mut self, volumes: &Path, bytes: u64) -> io::Result<()> {
         let parent = self.directory.parent().ok_or_else(wrong_order_error)?;
         create_private_dir(parent)?;
-        check_free_space(parent, bytes)?;
+        // The last checkpoint arrives during the pause, which must not wait for deletions.
+        if self.selected == TaskPart::LastCheckpoint {
+            check_free_space(parent, bytes)?;
+        } else {
+            // The room that the first checkpoint leaves is for the last one, which may be as large.
+            if self.selected == TaskPart::FirstCheckpoint {
+                let _ = make_room_in(volumes, parent, bytes.saturating_mul(2));
+            }
+            make_room_in(volumes, parent, bytes)?;
+        }
         if self.selected == TaskPart::FirstCheckpoint {
             self.first_checkpoint_size = Some(bytes);
         }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::named_volumes::{IncomingVolume, is_mounted};
 use crate::network::ports::NodePort;
 use crate::spec::volume_data_dir;
-use crate::volumes::room::{check_free_space, measure_disk};
+use crate::volumes::room::{find_existing, measure_disk, measure_expendable};
 use crate::volumes::standby;
 use crate::worker::Worker;
 
@@ -36,25 +36,17 @@ impl AdoptedCopy {
     }
 }
 
-/// Fails if a copy of this size would fill the disk of `directory`, which need not exist yet.
-pub(crate) fn check_room(directory: &Path, bytes: u64) -> io::Result<()> {
-    check_free_space(find_existing(directory), bytes)
-}
-
-/// Returns the largest size for which [`check_room`] allows a copy in `volumes`, and another one in `docker`
-/// for the way back.
+/// Returns the largest size for which room can be made for a copy in `volumes`, and for another one in
+/// `docker` for the way back.
 pub(crate) fn measure_room(volumes: &Path, docker: &Path) -> io::Result<u64> {
     let measure = |directory: &Path| -> io::Result<(u64, u64)> {
         let (free, reserve) = measure_disk(directory)?;
         Ok((directory.metadata()?.dev(), free.saturating_sub(reserve)))
     };
     let (own_disk, own_room) = measure(find_existing(volumes))?;
+    let own_room = own_room.saturating_add(measure_expendable(volumes));
     let (other_disk, other_room) = measure(find_existing(docker))?;
     Ok(if own_disk == other_disk { own_room / 2 } else { own_room.min(other_room) })
-}
-
-fn find_existing(directory: &Path) -> &Path {
-    directory.ancestors().find(|path| path.exists()).unwrap_or(directory)
 }
 
 impl Worker {

@@ -43,9 +43,16 @@ pub(super) async fn plan(call: &Call, request: &PlanDrainRequest) -> Result<Plan
         plan.ok_or_else(|| Status::internal("cannot plan the drain; the leader's log has the cause"))?;
     let (plan, outages) = plan.map_err(WriteError::Rejected)?;
     let sleepers = plan.sleepers.into_iter().map(|sleeper| convert_sleeper(&state, sleeper));
+    let stopped = plan.stopped.into_iter().map(|stopped| v1::DrainedTask {
+        name: stopped.service.to_string(),
+        fate: Some(drained_task::Fate::Stranded(stopped.reason)),
+        stopped: true,
+        ..v1::DrainedTask::default()
+    });
+    let absent = sleepers.chain(stopped);
     Ok(PlanDrainResponse {
         moves: plan.moves.into_iter().map(|planned| convert_move(&state, planned)).collect(),
-        tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).chain(sleepers).collect(),
+        tasks: plan.tasks.into_iter().map(|planned| convert_task(&state, planned)).chain(absent).collect(),
         outages,
     })
 }
@@ -102,6 +109,7 @@ fn convert_task(state: &State, planned: DrainedTask) -> v1::DrainedTask {
         can_move_live: planned.can_move_live,
         fate: convert_fate(state, planned.fate),
         asleep: false,
+        stopped: false,
     }
 }
 
@@ -112,6 +120,7 @@ fn convert_sleeper(state: &State, Sleeper { service, fate, .. }: Sleeper) -> v1:
         can_move_live: false,
         fate: convert_fate(state, fate),
         asleep: true,
+        stopped: false,
     }
 }
 

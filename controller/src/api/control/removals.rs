@@ -16,7 +16,7 @@ use wharf_cluster::{
     handlers::check_command,
     ids::{NodeId, Timestamp},
     model::BackupResult,
-    removal::{Evacuation, Loss, LossKind, Removal, list_losses},
+    removal::{Evacuation, Loss, LossKind, Removal, list_losses, list_replica_losses},
     state::State,
 };
 use wharf_problems::read_backup_warnings;
@@ -33,6 +33,7 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
     // Only those who may remove an object learn where its data is.
     let authorize = |command: Command| check_command(&state, call.rights(), &command).map_err(refuse);
     let mut keeps_data = false;
+    let mut of_replicas = Vec::new();
     let removal = match request.target {
         Some(Target::Node(target)) => {
             let node = find_node_in(&state, &target.node)?;
@@ -50,6 +51,10 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
         }
         Some(Target::Volumes(target)) => {
             keeps_data = !target.erase;
+            for stack in BTreeSet::from_iter(target.stacks) {
+                authorize(Command::RemoveStack { stack: stack.clone() })?;
+                of_replicas.extend(list_replica_losses(&state, &stack));
+            }
             let names = BTreeSet::from_iter(target.names);
             for name in &names {
                 authorize(Command::RemoveVolume { name: name.clone(), force: false })?;
@@ -65,6 +70,7 @@ pub(super) async fn plan_removal(call: &Call, request: PlanRemovalRequest) -> Re
         loss.is_kept = obstacle.is_none();
         loss.reason = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
     }
+    losses.extend(of_replicas.into_iter().map(|loss| convert_loss(&state, loss)));
     Ok(RemovalPlan { losses })
 }
 

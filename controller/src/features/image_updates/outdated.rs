@@ -1,7 +1,10 @@
 //! Lists the newer images of all services, for `wharf outdated`, `wharf update STACK` and the console. It
 //! changes nothing: the caller installs them with an ordinary change of the stack, and with its own rights.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use anyhow::anyhow;
 use futures::future::join_all;
@@ -97,8 +100,10 @@ impl Survey<'_> {
             image: self.get_image().to_owned(),
             notes: Vec::from_iter(restriction.map(|found| found.describe().to_owned())),
             has_source: self.state.find_source_of(&service.name.stack).is_some(),
+            may_be_pinned: service.image_before_pins.as_deref() == Some(self.get_image()),
             ..ServiceImages::default()
         };
+        row.notes.extend(self.describe_unchecked_steps());
         let is_skipped = restriction.is_some_and(|found| !found.has_tag_to_check());
         if !is_skipped {
             let (own, higher) = tokio::join!(self.find_new_image(), self.find_higher_tags());
@@ -131,6 +136,19 @@ impl Survey<'_> {
             "unchecked"
         };
         ServiceImages { state: state.to_owned(), ..row }
+    }
+
+    /// Names the images that only steps of `pre_start` have, so that nobody takes them for up to date.
+    fn describe_unchecked_steps(&self) -> Vec<String> {
+        let service = self.inquiry.service;
+        let is_of_service = |image: &str| {
+            let mut others = self.state.services_of(&service.name.stack);
+            others.any(|other| other.spec.template.container.image == image)
+        };
+        let steps = service.spec.template.container.hooks.pre_start.iter();
+        let images = steps.filter_map(|step| step.image.as_deref()).filter(|image| !is_of_service(image));
+        let names = BTreeSet::from_iter(images.map(strip_digest));
+        names.into_iter().map(|name| format!("{name} of its pre_start is not checked")).collect()
     }
 
     async fn add_new_image(

@@ -37,6 +37,7 @@ pub fn check_quotas(state: &State, command: &Command) -> Result<(), Refusal> {
             | Command::ApplyService { .. }
             | Command::Run { .. }
             | Command::ScaleServices { .. }
+            | Command::SwitchServices { .. }
             | Command::RollBack { .. }
             | Command::UndoRollout { .. }
     );

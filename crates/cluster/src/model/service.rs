@@ -269,6 +269,10 @@ pub struct Service {
     /// Set while a person has stopped the service. See `State::is_stopped`. (Since feature level 9.)
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop: Option<super::Stop>,
+    /// Image that the service had when the cluster began to record whether a file names a digest. For this
+    /// image that is unknown. (Since feature level 9.)
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_before_pins: Option<String>,
     /// Creation time.
     pub created: Timestamp,
     /// Time of the last change of the spec, or of the start of the removal.

@@ -4,6 +4,7 @@ use super::{
     Fate,
     simulation::{SimulatedServices, execute, run_until_stable},
     sleepers::list_sleepers,
+    stopped::list_stranded_stops,
 };
 use crate::{
     command::Command,
@@ -35,7 +36,7 @@ pub struct DrainImpact {
 /// * Services with tasks on `node` that no other node can run. A global service always loses its task there,
 ///   so it counts only if it has no running task left.
 /// * Services whose tasks would be preempted by the moved tasks, and find no other node.
-/// * Services that are scaled to zero (asleep), and could no longer start.
+/// * Services that are scaled to zero (asleep), or stopped with data, and could no longer start.
 ///
 /// # Errors
 /// When the node does not exist, or another command of the simulation is rejected.
@@ -55,7 +56,11 @@ pub fn preview_drain(state: &State, node: NodeId) -> Result<Vec<DrainImpact>, Re
         let reason = format!("it is asleep, and cannot wake: {reason}");
         Some(DrainImpact { service: sleeper.service, tasks: 1, running: 0, reason })
     });
-    Ok(impacts.chain(sleepers).collect())
+    let stopped = list_stranded_stops(state, &after)?.into_iter().map(|stopped| {
+        let reason = format!("it is stopped, and cannot start: {}", stopped.reason);
+        DrainImpact { service: stopped.service, tasks: 1, running: 0, reason }
+    });
+    Ok(impacts.chain(sleepers).chain(stopped).collect())
 }
 
 /// Drains a node in a copy of the state. Returns the services that had tasks there.

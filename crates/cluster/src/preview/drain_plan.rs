@@ -9,6 +9,7 @@ use super::{
     drain::{NO_SECOND_START, simulate_drain},
     simulation::{SimulatedServices, execute, run_until_stable},
     sleepers::{Sleeper, list_sleepers, wake_all},
+    stopped::{StrandedStop, list_stranded_stops, start_all},
 };
 use crate::{
     command::Command,
@@ -33,6 +34,8 @@ pub struct DrainPlan {
     /// Services that are scaled to zero (asleep), and that could no longer start, or whose data would leave
     /// the node.
     pub sleepers: Vec<Sleeper>,
+    /// Stopped services that could no longer start on their data.
+    pub stopped: Vec<StrandedStop>,
 }
 
 /// Volumes that have to stay together, because tasks use several of them.
@@ -108,6 +111,7 @@ pub fn plan_drain(state: &State, node: NodeId, moves_volumes: bool) -> Result<Dr
         moves,
         tasks: tasks.collect(),
         sleepers: list_sleepers(state, &after, &BTreeSet::from([node]))?,
+        stopped: list_stranded_stops(state, &after)?,
     })
 }
 
@@ -267,8 +271,9 @@ fn simulate_moves(state: &State, volumes: &[String], to: NodeId) -> Result<State
 fn start_users(mut after: State, set: &VolumeSet, node: NodeId) -> Result<State, Obstacle> {
     let services = SimulatedServices { reconciled: &set.services, awaited: &set.services };
     run_until_stable(&mut after, services).map_err(|rejection| Obstacle(rejection.to_string()))?;
-    // Services that are scaled to zero must be able to start too. They are woken only in a copy.
-    let awake = wake_all(&after).map_err(|rejection| Obstacle(rejection.to_string()))?;
+    // Services that are stopped or scaled to zero must be able to start too. They do so only in a copy.
+    let awake = start_all(&after).and_then(|started| wake_all(&started));
+    let awake = awake.map_err(|rejection| Obstacle(rejection.to_string()))?;
     let is_left_out = |task: &Task| {
         task.is_wanted()
             && task.node.is_none()

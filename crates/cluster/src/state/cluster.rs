@@ -39,6 +39,10 @@ impl Domain for Cluster {
                 if previous < crate::level::Level::PATH_HOMES && *level >= crate::level::Level::PATH_HOMES {
                     state.record_existing_paths();
                 }
+                let pins = crate::level::Level::PINNED_IMAGES;
+                if previous < pins && *level >= pins {
+                    state.record_images_before_pins();
+                }
             }
             Event::TimeSetBack { from, to } => *state = time_reset::move_times(state, *from, *to),
             Event::ControllerRecorded { controller } => {

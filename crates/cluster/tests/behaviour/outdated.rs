@@ -1,7 +1,10 @@
 //! The versions that `wharf outdated` names, and the warning about a new major version of a database.
 
+use crate::world::{World, spec::replicated};
 use wharf_cluster::{
+    command::Command,
     image_updates::{describe_major_upgrade, find_named_version, select_higher_tags},
+    level::Level,
     versions::list_specific_tags,
 };
 
@@ -48,4 +51,19 @@ fn few_tags_are_named() {
     let tags = ["2", "2.3", "2.4", "2.4.0", "2.4-alpine", "3.0"];
     assert_eq!(list_specific_tags("2", tags), ["2.4.0", "2.4", "2.3"]);
     assert_eq!(list_specific_tags("2-alpine", tags), ["2.4-alpine"]);
+}
+
+#[test]
+fn an_image_from_before_the_pins_is_marked_until_its_file_names_the_digest() {
+    let image = "wiki:2@sha256:a";
+    let mut world = World::new();
+    world.propose(Command::RaiseLevel { to: Level::EIGHTH }).unwrap();
+    world.apply("wiki", vec![("app", replicated(image, 1))]).unwrap();
+    world.propose(Command::RaiseLevel { to: Level::NINTH }).unwrap();
+    assert_eq!(world.service("wiki/app").image_before_pins.as_deref(), Some(image));
+
+    let mut pinned = replicated(image, 1);
+    pinned.rollback_hints.is_pinned = true;
+    world.apply("wiki", vec![("app", pinned)]).unwrap();
+    assert_eq!(world.service("wiki/app").image_before_pins, None);
 }

@@ -16,6 +16,7 @@ use wharf_cluster::{
         ServiceSpec, Slot, Switch, Task,
     },
     orchestrator::follow_drain,
+    preview::{plan_drain, preview_drain},
     scaling::{Loads, Scaler, Traffic},
 };
 
@@ -140,4 +141,38 @@ fn no_schedule_and_no_request_starts_a_stopped_service() {
     let mut later =
         world.service("shop/nightly").executions.iter().filter(|run| !runs.contains(run)).peekable();
     assert!(later.peek().is_some() && later.all(|run| run.due > Some(started)));
+}
+
+#[test]
+fn a_service_that_an_earlier_console_has_stopped_is_shown_so_and_starts() {
+    let mut world = World::at_newest_level(1);
+    let create = |replicas: u32, former: &str| {
+        let mut spec = replicated("web:1", replicas);
+        spec.labels.insert("wharf.stopped".to_owned(), former.to_owned());
+        spec
+    };
+    let services =
+        vec![("web", create(0, "2")), ("scaled", create(1, "3")), ("odd", create(0, "4000000000"))];
+    world.apply("shop", services).unwrap();
+    world.run_for(60_000);
+    let names = ["shop/web", "shop/scaled", "shop/odd"];
+    assert_eq!(names.map(|name| world.service(name).find_stop_time().is_some()), [true, false, false]);
+
+    switch(&mut world, &[], Switch::Start);
+    assert_eq!(names.map(|name| world.running(name).len()), [2, 1, 0]);
+    assert!(world.service("shop/web").spec.labels.is_empty());
+}
+
+#[test]
+fn a_drain_names_the_stopped_services_whose_data_it_leaves_behind() {
+    let mut world = start_shop();
+    let home = world.running("shop/db")[0].node.unwrap();
+    switch(&mut world, &[], STOP);
+    world.run_for(60_000);
+
+    let left = plan_drain(&world.state, home, false).unwrap().stopped;
+    assert_eq!(Vec::from_iter(left.iter().map(|stopped| stopped.service.to_string())), ["shop/db"]);
+    assert_eq!(preview_drain(&world.state, home).unwrap().len(), 1);
+    let plan = plan_drain(&world.state, home, true).unwrap();
+    assert!(plan.moves[0].to.is_ok() && plan.stopped.is_empty(), "{plan:?}");
 }

@@ -125,6 +125,9 @@ impl Drain<'_> {
         let may_move_volumes = false;
         let tasks = self.request_plan(may_move_volumes).await?.tasks;
         let stranded = tasks.iter().filter_map(|task| match &task.fate {
+            Some(Fate::Stranded(reason)) if task.stopped => {
+                Some(format!("\n  {} (stopped now): {}", task.name, clean_output_line(reason)))
+            }
             Some(Fate::Stranded(reason)) => Some(format!("\n  {}: {}", task.name, clean_output_line(reason))),
             _ => None,
         });
@@ -207,6 +210,9 @@ impl Drain<'_> {
         let fate = match &task.fate {
             Some(Fate::RestartsOn(node)) if task.asleep => format!("is asleep, and will wake on {node}"),
             Some(Fate::Stranded(reason)) if task.asleep => format!("is asleep, and could not wake: {reason}"),
+            Some(Fate::Stranded(reason)) if task.stopped => {
+                format!("is stopped, and could not start: {reason}")
+            }
             Some(Fate::RestartsOn(node)) => format!("restarts on {node}"),
             Some(Fate::Stays(_)) => format!("stays on {}", self.node),
             Some(Fate::Stranded(reason)) if self.moves_first() => {

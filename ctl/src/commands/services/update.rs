@@ -67,7 +67,7 @@ async fn update_stack(client: &Client, args: &Update, wait_timeout: Duration) ->
     outdated::print_new_images(stack, &rows)?;
     let changed = client.prepare_new_images(stack, &rows).await?;
     if !changed.services.is_empty() {
-        apply_changes(client, changed, version, Vec::new(), args, wait_timeout).await?;
+        apply_changes(client, changed, version, outdated::warn_of_pins(&rows), args, wait_timeout).await?;
     }
     outdated::print_lines_to_change(&rows)?;
     // The update is complete without the higher tags.

@@ -51,9 +51,9 @@ pub(crate) async fn remove(client: &Client, args: Rm, wait_timeout: Duration) ->
         Vec::from_iter(volumes_by_target.iter().flat_map(|volumes| volumes.deleted.iter().cloned()));
     let emptied_stacks = if args.volumes { &stacks[..] } else { &[] };
     let earlier_volumes = list_volumes(client, emptied_stacks).await?;
-    if !volumes_to_delete.is_empty() {
-        losses::report_volumes(client, &volumes_to_delete, /* node */ None, args.erase).await?;
-    } else if !args.volumes {
+    if args.volumes {
+        losses::report_stack_data(client, &stacks, &volumes_to_delete, args.erase).await?;
+    } else {
         for stack in &stacks {
             losses::report_stack(client, stack).await?;
         }

@@ -466,7 +466,7 @@ pub fn ask_about_data(cluster: &Cluster) {
     let plan = |target: Target| ("ControlApi.PlanRemoval", encode!(PlanRemovalRequest { target: target }));
     let remove = move |names: &[&str], node: &str| {
         let names = names.iter().map(ToString::to_string).collect();
-        plan(Target::Volumes(v1::VolumeRemoval { names, node: node.to_owned(), erase: false }))
+        plan(Target::Volumes(v1::VolumeRemoval { names, node: node.to_owned(), ..Default::default() }))
     };
     let resolve = |name: &str| {
         let what = volume_job_request::What::ResolveConflicts(v1::ResolveConflicts { takes_project: true });

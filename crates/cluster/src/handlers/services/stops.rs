@@ -10,13 +10,19 @@ use crate::{
     model::{AuditEntry, ReleaseOrigin, Service, ServiceName, Stop, Switch},
     state::{Rejection, RejectionKind, State},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Stops or starts the services `names` of a stack, or all of them if there are no names.
 pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) -> Handler<'a> {
     let check = move |user: User| {
         user.rights.check(Action::Restart, stack)?;
-        if switch == Switch::Start { check_start(user, stack, names) } else { Ok(()) }
+        if switch != Switch::Start {
+            return Ok(());
+        }
+        let services = user.state.list_switched_services(stack, names, switch).into_iter();
+        let mut labelled = services.filter(|service| service.spec.undo_stop_by_label().is_some());
+        labelled.try_for_each(|service| check_late_permits(user.state, service))?;
+        check_start(user, stack, names)
     };
     let audit = move |state: &State| {
         let verb = if switch == Switch::Start { "start" } else { "stop" };
@@ -30,7 +36,7 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
     Rules::for_users(Level::STOPS, check, audit).with_effects(move |state| {
         let services = select_services(state, stack, names, switch)?;
         let mut events: Vec<Event> = services
-            .into_iter()
+            .iter()
             .filter_map(|service| {
                 let since = service.stop.map_or(state.now(), |stop| stop.since);
                 let stop = match switch {
@@ -40,12 +46,22 @@ pub(crate) fn switch<'a>(stack: &'a str, names: &'a [String], switch: Switch) ->
                 (stop != service.stop).then_some(Event::ServiceSwitched { id: service.id, stop })
             })
             .collect();
+        if switch == Switch::Start {
+            events.extend(services.into_iter().filter_map(start_labelled));
+        }
         // An `apply` starts stopped services, so a plan that was made before is no longer right.
         if !events.is_empty() {
             events.splice(0..0, update_stack_versions(state, [stack.into()]));
         }
         Ok(events)
     })
+}
+
+/// Returns the event that starts a service which an earlier console has stopped by a change of its spec.
+fn start_labelled(service: &Service) -> Option<Event> {
+    let spec = Arc::new(service.spec.undo_stop_by_label()?);
+    let template_version = service.template_version;
+    Some(Event::ServiceUpdated { id: service.id, spec, template_version, rollout: None })
 }
 
 /// Checks that a start, like more replicas, uses no permit that has been taken back.

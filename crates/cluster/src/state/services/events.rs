@@ -68,6 +68,7 @@ impl Domain for Services {
             }),
             Event::ImagePinSet { id, is_pinned } => change(&mut state.services, id, |service| {
                 Arc::make_mut(&mut service.spec).rollback_hints.is_pinned = *is_pinned;
+                service.image_before_pins = None;
             }),
             Event::TemplateCredited { id, author } => change(&mut state.services, id, |service| {
                 if let Some(template) = service.templates.get_mut(&service.template_version) {
@@ -310,6 +311,7 @@ fn new_service(id: ServiceId, name: ServiceName, spec: &Arc<ServiceSpec>, now: T
         removing: false,
         removes_volumes: false,
         stop: None,
+        image_before_pins: None,
         created: now,
         updated: now,
         executions: Vec::new(),
@@ -474,4 +476,17 @@ fn find_replaced_version(state: &State, service: &Service, to: u64, kind: Option
         return baseline;
     }
     service.template_version
+}
+
+impl State {
+    /// Records the images of which nobody has said whether their digests are from a file or from a client.
+    pub(in crate::state) fn record_images_before_pins(&mut self) {
+        let declared = self.services().filter(|service| !service.is_run());
+        let with_digest = declared.filter(|service| service.spec.template.container.image.contains('@'));
+        for id in Vec::from_iter(with_digest.map(|service| service.id)) {
+            change(&mut self.services, &id, |service| {
+                service.image_before_pins = Some(service.spec.template.container.image.clone());
+            });
+        }
+    }
 }
