@@ -76,8 +76,8 @@ pub(crate) fn make_room(volumes: &Path, bytes: u64) -> io::Result<()> {
     check_free_space(disk, bytes)
 }
 
-/// Works as [`make_room`] for a copy in `directory`, which need not exist yet. Nothing gives way for a copy on
-/// another disk.
+/// Works as [`make_room`] for a copy in `directory`, which need not exist yet. Nothing gives way for a copy
+/// on another disk.
 pub(crate) fn make_room_in(volumes: &Path, directory: &Path, bytes: u64) -> io::Result<()> {
     let directory = find_existing(directory);
     if bytes > 0 && directory.metadata()?.dev() == find_existing(volumes).metadata()?.dev() {

@@ -145,7 +145,9 @@ async fn remove(
         let location = node.map(|node| format!(" on {node}")).unwrap_or_default();
         format!("{} the data of {}{location}?", name_action(request.erase), names.join(", "))
     };
-    let erased = if request.erase { deleted::take_deleted(client, &mut names).await? } else { Vec::new() };
+    // A deleted volume is erased on all nodes, which `--node` does not ask for.
+    let takes_deleted = request.erase && node.is_none();
+    let erased = if takes_deleted { deleted::take_deleted(client, &mut names).await? } else { Vec::new() };
     if !names.iter().all(|name| is_task(name)) {
         losses::report_volumes(client, &names, node, request.erase).await?;
     }
