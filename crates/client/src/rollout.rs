@@ -605,7 +605,7 @@ impl RolloutWatcher<'_> {
         let has_reason = |task: &&Task| {
             !message.contains(&task.message)
                 // A successor that was only prepared would be taken for the task that still serves.
-                && !(task.must_stop() && task.state() == Some(TaskState::Ready))
+                && (task.state() != Some(TaskState::Ready) || !task.must_stop())
                 && !self.before.ended.contains(&task.id)
                 && matches!(
                     task.state(),
