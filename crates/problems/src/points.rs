@@ -49,15 +49,21 @@ pub fn explain_point(problem: &mut Problem, state: &State, service: &Service) {
         append_sentence(problem, "The data from before the update is back, and no confirmed write is lost.");
     }
     let mut undone = last.undoes.iter().filter_map(|number| stack.release(*number));
-    let has_failed_point = |release: &&Release| {
-        release.point.as_ref().is_some_and(|point| point.restores.is_none() && !point.failure.is_empty())
-    };
+    let has_failed_point =
+        |release: &&Release| release.point.as_ref().is_some_and(|point| !point.failure.is_empty());
     let failed = match last.origin {
         ReleaseOrigin::Rollback => undone.find(has_failed_point),
         _ => Some(last).filter(has_failed_point),
     };
-    if let Some(failed) = failed {
-        problem.remedies = offer_without_point(state, stack, failed, service);
+    let Some(failed) = failed else { return };
+    match failed.point.as_ref().and_then(|point| point.restores.as_ref()) {
+        None => problem.remedies = offer_without_point(state, stack, failed, service),
+        // No file repeats a user's return, and its point may be gone.
+        Some(restored) if !restored.is_automatic => {
+            let text = "Correct the cause, and repeat the return. To list the releases whose data is kept:";
+            problem.remedies = vec![advise(text, &["rollout", "history", &stack.name])];
+        }
+        Some(_) => {}
     }
 }
 

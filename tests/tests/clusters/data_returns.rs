@@ -21,7 +21,10 @@ fn ext4_returns_with_little_space_and_shared_files() {
         entries: ALL_ENTRIES,
         has_health_check: true,
     });
-    check_full_disk(&wiki);
+    with_full_disk(&wiki, || {
+        expect_parts(&wiki.run_failing(&wiki.format_apply(3)), &["space", "--no-restore-point"]);
+    });
+    wiki.expect(1, &[]);
 
     // The disk is too small for copies of these files.
     wiki.run_script(
@@ -38,22 +41,18 @@ fn ext4_returns_with_little_space_and_shared_files() {
     wiki.cluster.run_line(&format!("backup --repository {repository} --password-file {password}"));
     wiki.fail_update();
     assert_eq!(hash_uploads(), original);
+
+    // The points give way, or the return lacks the space. It must change nothing.
+    wiki.update();
+    with_full_disk(&wiki, || expect_parts(&wiki.run_failing(RETURN), &["the data is unchanged"]));
+    wiki.expect(3, &[]);
 }
 
-/// Neither an update nor a return changes anything while the disk is full.
-fn check_full_disk(wiki: &Wiki) {
-    let volumes = wiki.cluster.path("a1/volumes");
-    let filler = fill_disk(Path::new(&volumes));
-    expect_parts(&wiki.run_failing(&wiki.format_apply(3)), &["space", "--no-restore-point"]);
+/// Runs `act` while the disk of a1 is full.
+fn with_full_disk(wiki: &Wiki, act: impl FnOnce()) {
+    let filler = fill_disk(Path::new(&wiki.cluster.path("a1/volumes")));
+    act();
     fs::remove_file(filler).unwrap();
-    wiki.expect(1, &[]);
-
-    wiki.update();
-    let filler = fill_disk(Path::new(&volumes));
-    expect_parts(&wiki.run_failing(RETURN), &["space"]);
-    fs::remove_file(filler).unwrap();
-    wiki.expect(3, &[]);
-    wiki.return_to(1);
 }
 
 /// Without a repository, the point has the deleted letter, but not the film that was rewritten in place. A

@@ -89,7 +89,6 @@ const HEALTH_CHECK: &str = "    environment: {LISTENS_EARLY: 'yes'}
 pub const RETURN: &str = "rollout undo wiki --with-data --yes";
 pub const EXT4: &str = "mkfs.ext4";
 pub const BTRFS: &str = "mkfs.btrfs --mixed";
-const DISK_BYTES: u64 = 500 << 20;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Layout {
@@ -134,8 +133,10 @@ impl Wiki {
     pub fn start(setup: Setup) -> Self {
         let options = Options { controllers: setup.controllers, agents: 2, ..Options::default() };
         let cluster = Cluster::start_with(options);
+        // Each standby needs 256 MiB.
+        let bytes: u64 = if setup.layout == Layout::WithStandby { 2 << 30 } else { 500 << 20 };
         let disks = [("a1", setup.formats[0]), ("a2", setup.formats[1])]
-            .map(|(agent, format)| Disk::mount_with_size(&cluster, agent, format, DISK_BYTES));
+            .map(|(agent, format)| Disk::mount_with_size(&cluster, agent, format, bytes));
         let images = ["1", "2", "3", "4"].map(|tag| import_busybox(&cluster, tag));
         let ledger = Ledger::start(&cluster, setup.entries);
         let wiki = Wiki { ledger, _disks: disks, cluster, setup, password: "first", images };
