@@ -232,18 +232,24 @@ fn a_backup_by_schedule_is_restored_on_another_cluster_and_by_restic() {
 
     // The schedule has one time in a year. It comes while no controller runs. A slow `apply` is repeated.
     let mut delay = Duration::from_secs(2);
-    let due = loop {
+    let (due, earlier_id) = loop {
         delay *= 2;
+        let earlier_id = read_id(&cluster);
         let due = jiff::Timestamp::now() + delay;
         apply(&cluster, &format!("schedule: '{}'", due.strftime("%-S %-M %-H %-d %-m *")));
         if jiff::Timestamp::now() + Duration::from_secs(2) < due {
-            break due;
+            break (due, earlier_id);
         }
+        // That time may have caused a backup. It is not the missed one, which has to delete it.
+        apply(&cluster, "");
+        let list_jobs = || cluster.run_ok(&["volume", "jobs", "-o", "name"]);
+        wait_until("no backup runs", 180, list_jobs, String::is_empty);
     };
     cluster.kill_controller(0);
     wait_for("the time of the schedule", 60, || (jiff::Timestamp::now() > due).then_some(()));
     cluster.start_controller(0);
-    let id = wait_for("the missed backup", 180, || read_id(&cluster).filter(|id| *id != first_id));
+    let id =
+        wait_for("the missed backup", 180, || read_id(&cluster).filter(|id| Some(id) != earlier_id.as_ref()));
     let list = || cluster.run_ok(&["volume", "backups", "shop_first", "-o", "name"]);
     assert_eq!(list(), format!("{first_id}\n{id}\n"), "a backup by hand stays");
     cluster.run_ok(&["volume", "rm", "shop_first", "--backup", &first_id, "--yes"]);

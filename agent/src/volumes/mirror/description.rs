@@ -1,7 +1,10 @@
 //! Reads the metadata of all files in a directory tree, and computes a digest of the tree. Both sides of an
 //! incremental copy use these functions, and compare their digests to verify the copy.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -9,7 +12,7 @@ use std::path::Path;
 
 use prost::Message;
 use tonic::codegen::Bytes;
-use wharf_image::rootfs::file_copy::{FileHandle, visit_tree};
+use wharf_image::rootfs::file_copy::{FileHandle, visit_tree, visit_tree_except};
 use wharf_proto::v1::{BinaryAttribute, FileAttributes, FileType};
 
 use super::blocks::BlockHashes;
@@ -48,6 +51,36 @@ pub(super) fn describe_selected(
         }
         visit(file, describe(file, Bytes::copy_from_slice(path), &mut links)?)
     });
+    visited.map_err(io::Error::other)
+}
+
+/// Like [`describe_tree`], without the regular files that `is_known` accepts. It is asked only for the first
+/// of their hard links.
+pub(crate) fn describe_unknown(
+    root: &Path,
+    is_known: &mut dyn FnMut(&Metadata, &[u8]) -> bool,
+    visit: &mut dyn FnMut(&FileHandle, Description) -> io::Result<()>,
+) -> io::Result<()> {
+    let links: RefCell<HashMap<(u64, u64), Bytes>> = RefCell::default();
+    let visited = visit_tree_except(
+        FileHandle::open_local(root, /* follow */ false)?,
+        |metadata, path| {
+            let mut links = links.borrow_mut();
+            let Entry::Vacant(first) = links.entry((metadata.dev(), metadata.ino())) else { return false };
+            let is_omitted = is_known(metadata, path);
+            if is_omitted && metadata.nlink() > 1 {
+                first.insert(Bytes::copy_from_slice(path));
+            }
+            is_omitted
+        },
+        |file, path| {
+            if file.metadata().file_type().is_socket() {
+                return Ok(());
+            }
+            let description = describe(file, Bytes::copy_from_slice(path), &mut links.borrow_mut())?;
+            visit(file, description)
+        },
+    );
     visited.map_err(io::Error::other)
 }
 

@@ -1,14 +1,17 @@
 //! Takes a point in rounds, while programs write. Each round reads only the files that may have changed since
 //! the previous one, so the programs have to be paused only for the last.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use tonic::codegen::Bytes;
-use wharf_image::rootfs::file_copy::FileHandle;
-use wharf_proto::v1::{PointEstimate, StoredPoint};
+use wharf_image::rootfs::file_copy::{CopyError, FileHandle};
+use wharf_proto::v1::{EstimatePoint, PointEstimate, StoredPoint};
+use wharf_units::format_bytes;
 
 use super::choice::{Candidate, Databases, Urgency, choose_copies};
 use super::content::{
@@ -85,10 +88,53 @@ fn survey(store: &Store, live: &Live, known: &Known, backup_began: Option<u64>) 
 }
 
 /// Returns what a point would cost, if it gets a backup where that is possible. Reads no content.
-pub(crate) fn estimate(store: &Store, live: &Live, has_repository: bool) -> io::Result<PointEstimate> {
+pub(crate) fn estimate(store: &Store, live: &Live, request: &EstimatePoint) -> io::Result<PointEstimate> {
+    let has_limits = request.size_limit > 0;
+    if has_limits && let Some(omission) = find_excess(live, request)? {
+        return Ok(PointEstimate { omission, ..PointEstimate::default() });
+    }
     let now = to_timestamp(SystemTime::now()).0;
-    let survey = survey(store, live, &Known::load(store)?, has_repository.then_some(now))?;
-    Ok(PointEstimate { now, ..survey.estimate })
+    match survey(store, live, &Known::load(store)?, request.has_repository.then_some(now)) {
+        Ok(survey) => Ok(PointEstimate { now, ..survey.estimate }),
+        Err(error) if has_limits => {
+            Ok(PointEstimate { omission: describe_read_error(live, error)?, ..PointEstimate::default() })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns why the data is left out. Looks at no more files than the limits allow, and opens none.
+fn find_excess(live: &Live, limits: &EstimatePoint) -> io::Result<Option<String>> {
+    let (mut bytes, mut files) = (0_u64, 0_u64);
+    let mut excess = None;
+    let walked = live.walk(&mut |handle, _, has_content| {
+        files += 1;
+        if has_content {
+            bytes = bytes.saturating_add(count_bytes(handle.metadata()));
+        }
+        if bytes > limits.size_limit {
+            excess = Some(format!("it has more than {}", format_bytes(limits.size_limit)));
+        } else if limits.file_limit > 0 && files > limits.file_limit {
+            excess = Some(format!("it has more than {} files", limits.file_limit));
+        }
+        // Only an error ends the walk.
+        if excess.is_some() { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
+    });
+    match walked {
+        Err(error) if excess.is_none() => describe_read_error(live, error).map(Some),
+        _ => Ok(excess),
+    }
+}
+
+/// Fails with `error`, unless it concerns a file of the data.
+fn describe_read_error(live: &Live, error: io::Error) -> io::Result<String> {
+    let is_of_data = error.kind() == io::ErrorKind::PermissionDenied
+        || error.get_ref().and_then(|inner| inner.downcast_ref::<CopyError>()).is_some();
+    if is_of_data && !live.cancelled.is_cancelled() {
+        Ok(format!("it cannot be read: {error}"))
+    } else {
+        Err(error)
+    }
 }
 
 /// Regular file of a draft.
@@ -101,6 +147,8 @@ struct Tracked {
     is_settled: bool,
     /// Hashes of a copy that belongs to this draft alone, and is no reflink.
     blocks: Option<BlockHashes>,
+    /// Its entry, if that is certain to hold for as long as the file has this version and this path.
+    entry: Option<Arc<Entry>>,
 }
 
 /// Point that is being taken. Dropping it deletes what it has stored.
@@ -108,7 +156,7 @@ pub(crate) struct Draft {
     live: Live,
     files: Files,
     /// Result of the last round; `None` before that.
-    entries: Option<Vec<Entry>>,
+    entries: Option<Vec<Arc<Entry>>>,
 }
 
 struct Files {
@@ -154,36 +202,30 @@ impl Draft {
     /// draft must be dropped.
     pub(crate) fn run_round(&mut self, is_last: bool) -> io::Result<u64> {
         let Draft { live, files, .. } = self;
-        let mut previous = std::mem::take(&mut files.tracked);
-        let mut entries = Vec::new();
+        let live: &Live = live;
+        let count = files.tracked.len();
+        let previous = std::mem::replace(&mut files.tracked, HashMap::with_capacity(count));
         files.bytes = 0;
-        live.walk(&mut |handle, mut entry, has_content| {
-            if has_content {
-                let id = Version::of(handle.metadata()).id();
-                // A file that is renamed during the walk can be met twice.
-                let tracked = match files.tracked.remove(&id) {
-                    Some(tracked) => Tracked { blocks: None, ..tracked },
-                    None => files.update(live, handle, previous.remove(&id))?,
-                };
-                let is_reliable = tracked.is_settled && files.has_exact_times;
-                let original = is_reliable.then_some(tracked.version);
-                entry.content = Some(Content { original, ..tracked.content.clone() });
-                files.tracked.insert(id, tracked);
-            }
-            if is_last {
-                entries.push(entry);
-            }
-            Ok(())
+        let began = to_timestamp(SystemTime::now()).0;
+        let round = RefCell::new(Round { files, previous, entries: Vec::with_capacity(count), began });
+        let mut is_known = |metadata: &Metadata, path: &[u8]| round.borrow_mut().add_known(metadata, path);
+        live.walk_except(Some(&mut is_known), &mut |handle, entry, has_content| {
+            round.borrow_mut().add(live, handle, entry, has_content)
         })?;
+        let entries = round.into_inner().entries;
         self.entries = is_last.then_some(entries);
         Ok(self.files.bytes)
     }
 
     /// After the last round: stores the point as a needed one. `backup` may be empty.
-    pub(crate) fn keep(self, name: &str, backup: &str) -> io::Result<StoredPoint> {
+    pub(crate) fn keep(&mut self, name: &str, backup: &str) -> io::Result<StoredPoint> {
         let Draft { live, files, entries } = self;
-        let entries = entries.ok_or_else(|| io::Error::other("the point has not had its last round"))?;
-        let mut manifest = Manifest::new(create_header(&live, name, backup), entries);
+        let entries =
+            entries.take().ok_or_else(|| io::Error::other("the point has not had its last round"))?;
+        // No further round may write to the copies.
+        files.tracked.clear();
+        let entries = entries.into_iter().map(Arc::unwrap_or_clone).collect();
+        let mut manifest = Manifest::new(create_header(live, name, backup), entries);
         let StoredPoint { bytes, shared_bytes, .. } = manifest.header.summary;
         manifest.header.return_bytes = if live.can_clone { 0 } else { bytes - shared_bytes };
         // An earlier attempt of the same release needs no room any more.
@@ -191,6 +233,61 @@ impl Draft {
         make_room_for_return(&files.store, manifest.header.return_bytes.saturating_sub(earlier))?;
         files.store.write(&manifest)?;
         Ok(manifest.header.summary)
+    }
+}
+
+/// Walk of a draft through the live files.
+struct Round<'a> {
+    files: &'a mut Files,
+    /// Files of the previous round that this one has not met yet.
+    previous: HashMap<(u64, u64), Tracked>,
+    entries: Vec<Arc<Entry>>,
+    /// Milliseconds since the Unix epoch.
+    began: u64,
+}
+
+impl Round<'_> {
+    /// Takes over a file of the previous round. Returns false if it may have changed.
+    fn add_known(&mut self, metadata: &Metadata, path: &[u8]) -> bool {
+        let version = Version::of(metadata);
+        let Some(tracked) = self.previous.remove(&version.id()) else { return false };
+        let entry =
+            tracked.entry.clone().filter(|entry| tracked.version == version && entry.path[..] == *path);
+        let Some(entry) = entry else {
+            self.previous.insert(version.id(), tracked);
+            return false;
+        };
+        self.entries.push(entry);
+        self.files.tracked.insert(version.id(), tracked);
+        true
+    }
+
+    fn add(
+        &mut self,
+        live: &Live,
+        handle: &FileHandle,
+        mut entry: Entry,
+        has_content: bool,
+    ) -> io::Result<()> {
+        if !has_content {
+            self.entries.push(Arc::new(entry));
+            return Ok(());
+        }
+        let version = Version::of(handle.metadata());
+        // A file that is renamed during the walk can be met twice.
+        let mut tracked = match self.files.tracked.remove(&version.id()) {
+            Some(tracked) => Tracked { blocks: None, ..tracked },
+            None => self.files.update(live, handle, self.previous.remove(&version.id()))?,
+        };
+        let original = (tracked.is_settled && self.files.has_exact_times).then_some(tracked.version);
+        entry.content = Some(Content { original, ..tracked.content.clone() });
+        let entry = Arc::new(entry);
+        // A change of the attributes within one tick would not show in the version.
+        let is_old = version.changed.unsigned_abs() / 1_000_000 + TICK.as_millis() as u64 <= self.began;
+        tracked.entry = (is_old && original == Some(version)).then(|| entry.clone());
+        self.files.tracked.insert(version.id(), tracked);
+        self.entries.push(entry);
+        Ok(())
     }
 }
 
@@ -230,7 +327,10 @@ impl Files {
                 is_link: number.is_some(),
                 ..describe_content(handle.metadata())
             };
-            self.tracked.insert(version.id(), Tracked { content, version, is_settled: true, blocks: None });
+            self.tracked.insert(
+                version.id(),
+                Tracked { content, version, is_settled: true, blocks: None, entry: None },
+            );
         }
         Ok(())
     }
@@ -271,12 +371,12 @@ impl Files {
         let version = Version::of(metadata);
         let mut content = Content { is_copy: true, ..describe_content(metadata) };
         if version.size == 0 {
-            return Ok(Tracked { content, version, is_settled: false, blocks: None });
+            return Ok(Tracked { content, version, is_settled: false, blocks: None, entry: None });
         }
         if let Some(content) = self.known.find_copy(version).cloned()
             && self.pool.hold(content.file)
         {
-            return Ok(Tracked { content, version, is_settled: true, blocks: None });
+            return Ok(Tracked { content, version, is_settled: true, blocks: None, entry: None });
         }
         let file = File::open(handle.path())?;
         let is_settled = is_settled(&file, metadata);
@@ -290,7 +390,7 @@ impl Files {
             if live.can_clone && clone_file(&file, &copy)? {
                 // The file may have grown since it was examined.
                 content.size = copy.metadata()?.len();
-                return Ok(Tracked { content, version, is_settled, blocks: None });
+                return Ok(Tracked { content, version, is_settled, blocks: None, entry: None });
             }
             (copy, BlockHashes::new(), 0)
         };
@@ -299,6 +399,6 @@ impl Files {
             update_copy(&read_blocks(&file, version.size, &live.cancelled), &copy, &mut blocks)?;
         content.hash = hash;
         self.bytes += written;
-        Ok(Tracked { content, version, is_settled, blocks: Some(blocks) })
+        Ok(Tracked { content, version, is_settled, blocks: Some(blocks), entry: None })
     }
 }

@@ -2,7 +2,7 @@
 //! link in it is followed.
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -15,13 +15,16 @@ use wharf_files::if_exists;
 use wharf_image::rootfs::file_copy::FileHandle;
 
 use super::manifest::Entry;
-use crate::volumes::mirror::description::describe_tree;
+use crate::volumes::mirror::description::{Description, describe_tree, describe_unknown};
+
+/// Gets the metadata and the path of a file.
+pub(super) type IsKnown<'a> = &'a mut dyn FnMut(&Metadata, &[u8]) -> bool;
 
 pub(crate) struct Live {
     directory: File,
     /// Name in `directory`, if the data is a single file.
     only: Option<Bytes>,
-    /// For a path of the node: where it leads, and what is mounted below it. A point can return only to the
+    /// What is mounted below the data, and where a path of the node leads. A point can return only to the
     /// same location.
     pub(crate) location: String,
     /// True if the store can have reflinks of the files.
@@ -69,6 +72,15 @@ impl Live {
         &self,
         visit: &mut dyn FnMut(&FileHandle, Entry, bool) -> io::Result<()>,
     ) -> io::Result<()> {
+        self.walk_except(None, visit)
+    }
+
+    /// Like [`Live::walk`], without the regular files that `is_known` accepts.
+    pub(super) fn walk_except(
+        &self,
+        is_known: Option<IsKnown<'_>>,
+        visit: &mut dyn FnMut(&FileHandle, Entry, bool) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut start = self.root();
         if let Some(name) = &self.only {
             start.push(OsStr::from_bytes(name));
@@ -78,14 +90,18 @@ impl Live {
                 Some(_) => {}
             }
         }
-        describe_tree(&start, &mut |handle, file| {
+        let mut convert = |handle: &FileHandle, file: Description| -> io::Result<()> {
             if self.cancelled.is_cancelled() {
                 return Err(io::Error::other("the job was cancelled"));
             }
             let path = self.only.clone().unwrap_or(file.path);
             let entry = Entry { path, file_type: file.file_type, attributes: file.attributes, content: None };
             visit(handle, entry, file.size.is_some())
-        })
+        };
+        match is_known {
+            Some(is_known) => describe_unknown(&start, is_known, &mut convert),
+            None => describe_tree(&start, &mut convert),
+        }
     }
 }
 

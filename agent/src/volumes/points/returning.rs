@@ -14,6 +14,7 @@ use tonic::codegen::Bytes;
 use wharf_files::{Durability, if_exists, write_atomically};
 use wharf_image::rootfs::file_copy::FileHandle;
 use wharf_proto::v1::StoredPoint;
+use wharf_units::text::quote_word;
 
 use super::PointError;
 use super::choice::Databases;
@@ -59,15 +60,37 @@ impl Lack {
         self.bytes = self.bytes.saturating_add(content.size);
     }
 
-    /// Fails if there are such files.
-    pub(crate) fn check(&self) -> io::Result<()> {
-        if self.paths.is_empty() {
-            return Ok(());
-        }
+    fn name_files(&self) -> String {
         let named = self.paths.iter().take(MAX_NAMED_FILES);
         let mut names = Vec::from_iter(named.map(|path| format!("{:?}", String::from_utf8_lossy(path))));
         if self.paths.len() > MAX_NAMED_FILES {
             names.push(format!("{} more", self.paths.len() - MAX_NAMED_FILES));
+        }
+        names.join(", ")
+    }
+
+    /// Fails if there are such files, and names the way to copy `source`, which is `VOLUME:PATH`.
+    pub(crate) fn check_copy(&self, source: &str) -> io::Result<()> {
+        if self.paths.is_empty() {
+            return Ok(());
+        }
+        let remedy = match self.backup.as_str() {
+            "" => "it has no backup".to_owned(),
+            id => format!(
+                "its backup is from shortly before it; to copy from that: wharf cp --backup {id} {} .",
+                quote_word(source)
+            ),
+        };
+        Err(io::Error::other(format!(
+            "the restore point has no copy of files that have changed since ({}), and {remedy}",
+            self.name_files()
+        )))
+    }
+
+    /// Fails if there are such files.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        if self.paths.is_empty() {
+            return Ok(());
         }
         let backup = match self.backup.as_str() {
             "" => "it has no backup".to_owned(),
@@ -76,7 +99,7 @@ impl Lack {
         Err(io::Error::other(PointError::Incomplete(format!(
             "the restore point has no copy of files that have changed since ({}), and {backup}: put their \
              earlier versions back, and try again",
-            names.join(", ")
+            self.name_files()
         ))))
     }
 }
@@ -184,14 +207,29 @@ impl Return<'_> {
 
     /// Keeps the present data as the point `previous`. No program may use it.
     pub(crate) fn set_aside(&self, previous: &str) -> io::Result<StoredPoint> {
-        let Return { store, live, .. } = *self;
         if previous == self.point {
             return Err(io::Error::other("the present data needs another name than the point that returns"));
         }
-        let _returning = store.locks.returning.lock();
-        if let Some(summary) = self.find_previous(previous)? {
-            return Ok(summary);
+        let _returning = self.store.locks.returning.lock();
+        match self.find_previous(previous)? {
+            Some(summary) => Ok(summary),
+            None => self.keep_present_data(previous),
         }
+    }
+
+    /// Returns whether the data has a file that `point` lacks, or has in another version.
+    fn has_changed_since(&self, point: &Manifest) -> io::Result<bool> {
+        let mut has_changed = false;
+        compare(self.live, point, &mut Known::load(self.store)?, &mut |found, _| {
+            let is_same = found.wanted.is_some_and(|wanted| wanted.attributes == found.entry.attributes);
+            has_changed |= !(found.stays && is_same);
+            Ok(())
+        })?;
+        Ok(has_changed)
+    }
+
+    fn keep_present_data(&self, previous: &str) -> io::Result<StoredPoint> {
+        let Return { store, live, .. } = *self;
         let point = store.read(self.point)?;
         let databases = Databases::find(point.entries.iter().map(|entry| &entry.path[..]));
         let mut pool = Pool::open(store)?;
@@ -273,8 +311,14 @@ impl Return<'_> {
         if self.find_previous(previous)?.is_none() {
             return Err(io::Error::other("the present data has not been set aside"));
         }
-        let (point, spare) = (self.store.read(self.point)?, self.store.read(previous)?);
-        let rewrite = self.plan(&point, &spare.entries, |content| !content.is_copy)?;
+        let (point, mut spare) = (self.store.read(self.point)?, self.store.read(previous)?);
+        // Programs of the host are not stopped.
+        if !self.store.has_begun_return(previous)? && self.has_changed_since(&spare)? {
+            self.keep_present_data(previous)?;
+            spare = self.store.read(previous)?;
+        }
+        let mut rewrite = self.plan(&point, &spare.entries, |content| !content.is_copy)?;
+        rewrite.spare_unknown_files(&point.entries, &spare.entries)?;
         self.rewrite(&point, &rewrite, previous)?;
         fs::rename(directory.join(REWRITING_FILE), directory.join(REPLACED_FILE))?;
         File::open(directory)?.sync_all()
@@ -289,7 +333,11 @@ impl Return<'_> {
         if self.store.has_begun_return(previous)? {
             let point = self.store.read(previous)?;
             // The point goes, so its links can simply become live again, which needs no space.
-            let rewrite = self.plan(&point, &[], |_| true)?;
+            let mut rewrite = self.plan(&point, &[], |_| true)?;
+            // The undo must work even if the other point is damaged.
+            if let Ok(returning) = self.store.read(self.point) {
+                rewrite.spare_unknown_files(&point.entries, &returning.entries)?;
+            }
             self.rewrite(&point, &rewrite, previous)?;
             if_exists(fs::remove_file(directory.join(REPLACED_FILE)))?;
             fs::remove_file(directory.join(REWRITING_FILE))?;
@@ -351,8 +399,8 @@ impl Return<'_> {
     }
 
     /// Copies `path` of the point, with its parents, to the new directory `target` on the disk of the store.
-    /// Hard links become separate files.
-    pub(crate) fn extract(&self, path: &Path, target: &Path) -> io::Result<()> {
+    /// Hard links become separate files. The copy is useless if it lacks any.
+    pub(crate) fn extract(&self, path: &Path, target: &Path) -> io::Result<Lack> {
         let Return { store, live, .. } = *self;
         let point = store.read(self.point)?;
         let by_path: HashMap<&Bytes, &Entry> =
@@ -392,8 +440,8 @@ impl Return<'_> {
                 lack.add(entry, content);
             }
         }
-        lack.check()?;
         // Writing has changed the times, and has cleared set-id bits.
-        rewrite.apply(&entries, target, &live.cancelled)
+        rewrite.apply(&entries, target, &live.cancelled)?;
+        Ok(lack)
     }
 }

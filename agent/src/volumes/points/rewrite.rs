@@ -14,6 +14,7 @@ use wharf_proto::v1::file_update::Update;
 use wharf_proto::v1::{FileUpdate, NoArguments};
 
 use super::content::read_blocks;
+use super::live::to_path;
 use super::manifest::Entry;
 use crate::volumes::mirror::{Replica, UpdateSink};
 
@@ -37,6 +38,26 @@ pub(super) struct Rewrite {
 }
 
 impl Rewrite {
+    /// Leaves the files in place that neither the `wanted` point nor the `other` one of the return has, and
+    /// the directories around them. A program of the host has created them while the return was running.
+    pub(super) fn spare_unknown_files(&mut self, wanted: &[Entry], other: &[Entry]) -> io::Result<()> {
+        let wanted: HashSet<&Path> = wanted.iter().map(|entry| to_path(&entry.path)).collect();
+        let other: HashSet<&Path> = other.iter().map(|entry| to_path(&entry.path)).collect();
+        let going = self.going.iter().map(|path| to_path(path));
+        let unknown = going.filter(|path| !wanted.contains(path) && !other.contains(path));
+        let spared: HashSet<PathBuf> = unknown.flat_map(Path::ancestors).map(Path::to_owned).collect();
+        let mut going = self.going.iter().map(|path| to_path(path));
+        if let Some(path) = going.find(|path| spared.contains(*path) && wanted.contains(path)) {
+            return Err(io::Error::other(format!(
+                "a program has created files in {} during the return, which replaces that directory: move them \
+                 away, and try again",
+                path.display()
+            )));
+        }
+        self.going.retain(|path| !spared.contains(to_path(path)));
+        Ok(())
+    }
+
     /// After an error, the directory has a part of its files. A new comparison continues from there.
     pub(super) fn apply(
         &self,

@@ -67,10 +67,14 @@ fn describe_update(state: &State, stack: &str, point: &RestorePoint, planned: &P
         );
     }
     let mut texts = vec![text];
-    let limits = point.data.iter().filter_map(|entry| Some((&entry.data, entry.size_limit?)));
-    texts.extend(BTreeSet::from_iter(limits).into_iter().map(|(data, limit)| {
+    let limits = point
+        .data
+        .iter()
+        .filter_map(|entry| Some((&entry.data, entry.size_limit?, entry.find_file_limit()?)));
+    texts.extend(BTreeSet::from_iter(limits).into_iter().map(|(data, limit, files)| {
         format!(
-            "the point leaves out {data} if that has more than {}, unless its service has x-wharf-restore-point: true",
+            "the point leaves out {data} if that has more than {} or {files} files, or cannot be read, unless its \
+             service has x-wharf-restore-point: true",
             format_bytes(limit)
         )
     }));
@@ -108,7 +112,7 @@ fn explain_gap(state: &State, gap: Gap) -> String {
         Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
         Gap::Missing => "no node has it".to_owned(),
         Gap::TooLarge(limit) => {
-            format!("it has more than {}, or overlaps the node's volumes", format_bytes(limit))
+            format!("it has more than {} or too many files, or cannot be copied", format_bytes(limit))
         }
     }
 }

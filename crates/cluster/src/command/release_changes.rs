@@ -54,8 +54,8 @@ pub struct Rollback {
 pub enum PointNews {
     /// The nodes have copied all but the last changes, or have prepared the data of a return.
     Prepared {
-        /// Data that is above its size limit on any node.
-        too_large: Vec<DataId>,
+        /// Data that is above its limits on any node, or cannot be read there, with the reason.
+        left_out: Vec<(DataId, String)>,
     },
     /// The tasks of the application have ended.
     Stopped,

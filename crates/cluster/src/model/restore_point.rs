@@ -45,6 +45,9 @@ pub struct RestorePoint {
     /// Written data that it lacks.
     #[serde(skip_serializing_if = "is_default")]
     pub gaps: Vec<(DataId, Gap)>,
+    /// What the nodes have found about each [`Gap::TooLarge`], for users.
+    #[serde(skip_serializing_if = "is_default")]
+    pub omissions: Vec<String>,
     /// Services whose new versions wait for it, by their names within the stack.
     #[serde(skip_serializing_if = "is_default")]
     pub services: BTreeMap<String, HeldService>,
@@ -112,6 +115,14 @@ pub struct PointData {
     pub size_limit: Option<u64>,
 }
 
+impl PointData {
+    /// Returns the number of files above which the data is left out: 100,000 for each 10 GiB of its limit.
+    #[must_use]
+    pub fn find_file_limit(&self) -> Option<u64> {
+        Some(self.size_limit?.div_ceil(10 << 30) * 100_000)
+    }
+}
+
 /// Service whose new version waits for a point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -148,7 +159,8 @@ pub enum Gap {
     NodeDown(NodeId),
     /// The data is missing, or its node has left the cluster.
     Missing,
-    /// It is a directory of the host with more than this number of bytes, or overlaps the node's volumes.
+    /// It is a directory of the host with more than this number of bytes, or with too many files. Or it
+    /// cannot be read, or overlaps the node's volumes.
     TooLarge(u64),
 }
 

@@ -224,6 +224,9 @@ impl Domain for Points {
         let (action, message) = match (point.step, &point.restores) {
             (step, _) if step == earlier.step => return None,
             (PointStep::Failed, _) => ("point failed", format!("release {number}: {}", point.failure)),
+            _ if point.omissions != earlier.omissions => {
+                ("data left out", format!("of the point of release {number}: {}", point.omissions.join("; ")))
+            }
             (PointStep::Expired, _) => ("point expired", format!("release {number}")),
             (PointStep::Starting, Some(restored)) => {
                 ("data returned", format!("to the restore point of release {}", restored.release))

@@ -34,7 +34,7 @@ pub use fingerprint::fingerprint_tree;
 pub use handle::FileHandle;
 pub use id_maps::IdMaps;
 pub use measure::{TreeSize, measure_tree};
-pub use pack::{MountedContent, pack, pack_exactly, visit_tree};
+pub use pack::{MountedContent, pack, pack_exactly, visit_tree, visit_tree_except};
 #[cfg(not(target_os = "linux"))]
 pub use path_handle::FileHandle;
 pub use pipe::{ChunkReader, ChunkWriter, chunk_reader, chunk_writer};

@@ -8,6 +8,8 @@
 //! A *project directory* is a volume that holds a bind mount with a relative path, such as `./data`. Such
 //! directories can lie within each other.
 
+mod stack_moments;
+
 use super::super::{
     confirm,
     stacks::follow::{self, Scope},
@@ -174,6 +176,13 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     if is_whole_stack && let Some(What::RestoreSnapshot(snapshot)) = &request.what {
         request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
     }
+    request.node = args.node.unwrap_or_default();
+    let groups = if is_whole_stack && args.of.is_none() {
+        stack_moments::split_restore(client, &volumes, &request).await?
+    } else {
+        vec![request.names.clone()]
+    };
+    request.names = groups.concat();
     let restored: Vec<&Volume> =
         volumes.iter().filter(|volume| request.names.contains(&volume.name)).collect();
     // The controller adds the project directories within these volumes that were copied with them.
@@ -213,22 +222,21 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         .await?;
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
-    let node = args.node.unwrap_or_default();
-    let result = run_job(
-        client,
-        VolumeJobRequest { source, node, includes_inner: true, replaces_files: true, ..request },
-    )
-    .await?;
-    // A controller that adds volumes names them.
-    if result.volumes.is_none() {
-        for name in inner.iter().copied().map(clean_output_line) {
-            eprintln!(
-                "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
-            );
+    let request = VolumeJobRequest { source, includes_inner: true, replaces_files: true, ..request };
+    for names in groups {
+        let requested = names.join(", ");
+        let result = run_job(client, VolumeJobRequest { names, ..request.clone() }).await?;
+        // A controller that adds volumes names them.
+        if result.volumes.is_none() {
+            for name in inner.iter().copied().map(clean_output_line) {
+                eprintln!(
+                    "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
+                );
+            }
         }
+        let names = result.volumes.map_or(requested, |all| escape_value(&all.join(", ")));
+        print_line(&format!("restored {names} from {origin}"))?;
     }
-    let names = result.volumes.map_or(names, |all| escape_value(&all.join(", ")));
-    print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
         return Ok(());
     }
@@ -373,7 +381,8 @@ fn find_reason_to_omit(volume: &Volume, stack: &str, purpose: Purpose) -> Option
     if !wharf_cluster::model::can_copy_volume(&spec.driver, &spec.options) {
         return Some("it has a driver or driver_opts");
     }
-    if purpose == (Purpose::Backup { needs_policy: true }) && spec.backup.is_none() {
+    let has_policy = spec.backup.is_some() || volume.default_backups.is_some();
+    if purpose == (Purpose::Backup { needs_policy: true }) && !has_policy {
         return Some("it has no x-wharf-backup");
     }
     // `homes` are the nodes with the volume's data.

@@ -374,7 +374,7 @@ impl Scenario {
                 self.covered = wanted;
                 Ok(PointNews::Replaced)
             }
-            _ => Ok(PointNews::Prepared { too_large: Vec::new() }),
+            _ => Ok(PointNews::Prepared { left_out: Vec::new() }),
         }
     }
 

@@ -50,7 +50,7 @@ fn copy(cluster: &mut Cluster, state: &State, point: &RestorePoint) -> Result<Po
     Ok(match point.step {
         PointStep::Taking => PointNews::Taken,
         PointStep::Replacing => PointNews::Replaced,
-        _ => PointNews::Prepared { too_large: Vec::new() },
+        _ => PointNews::Prepared { left_out: Vec::new() },
     })
 }
 

@@ -199,7 +199,8 @@ fn files_are_extracted_only_with_the_content_of_the_point() {
     migrate(&node);
     let extract = |path: &str| {
         let target = node.volumes.join(format!(".arriving-{}", fastrand::u64(..)));
-        node.step("r1", |step| step.extract(Path::new(path), &target))?;
+        node.step("r1", |step| step.extract(Path::new(path), &target))?
+            .check_copy(&format!("wiki:/{path}"))?;
         let mut files = std::collections::BTreeMap::new();
         super::describe(&target, Path::new(""), &mut std::collections::HashMap::new(), &mut files);
         std::io::Result::Ok(files)
@@ -209,5 +210,47 @@ fn files_are_extracted_only_with_the_content_of_the_point() {
         assert_eq!(files.len(), count, "{path}");
         assert!(files.iter().all(|(path, file)| old[path] == *file), "{files:?}");
     }
-    assert!(extract("uploads/7").unwrap_err().to_string().contains("uploads/7"));
+    let error = extract("uploads/7").unwrap_err().to_string();
+    assert!(error.contains("wharf cp --backup 4f1c9a02 ") && error.contains("wiki:/uploads/7"), "{error}");
+}
+
+#[test]
+fn what_the_host_writes_during_a_return_is_not_deleted() {
+    for disk in [Disk::Ext4, Disk::WithoutLinks] {
+        let node = Node::new(disk, 200);
+        node.run("echo old > file");
+        let old = node.describe();
+        node.take("r1");
+        node.run("echo new > file");
+        node.step("r1", |step| step.set_aside("r2").unwrap());
+        node.run("echo newer >> file; mkdir late; echo a > late/file");
+        let written = node.describe();
+        node.step("r1", |step| step.replace("r2").unwrap());
+        assert_eq!(node.describe(), old);
+        node.return_to("r2", "r3");
+        assert_eq!(node.describe(), written);
+
+        // The undo removes `late`, unless it has a file that neither point has.
+        node.run("echo b > late/other");
+        node.step("r2", |step| step.undo("r3").unwrap());
+        node.run(r#"test "$(cat file late/* | xargs)" = "old b""#);
+    }
+}
+
+#[test]
+fn the_last_round_has_new_names_and_attributes_of_unchanged_files() {
+    let node = create_wiki(Disk::Ext4);
+    let mut draft = node.begin().unwrap();
+    draft.run_round(false).unwrap();
+    // This changes which link of `uploads/9` is the first, but not its version.
+    node.run("mv odd zoo; chmod 600 uploads/1");
+    draft.run_round(false).unwrap();
+    node.run("mv zoo odd");
+    xattr::set(node.data.join("uploads/2"), "user.kind", b"late").unwrap();
+    draft.run_round(true).unwrap();
+    draft.keep("r1", "").unwrap();
+    let old = node.describe();
+    migrate(&node);
+    node.return_to("r1", "r2");
+    assert_eq!(node.describe(), old);
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
 use tokio_util::sync::CancellationToken;
+use wharf_proto::v1::EstimatePoint;
 
 use super::super::choice::{Candidate, Urgency, choose_copies};
 use super::super::{estimate, expiry};
@@ -24,7 +25,13 @@ fn points_cost_only_what_changes() {
     drop(abandoned);
     assert!(grown() <= 1);
     std::thread::sleep(super::TICK * 2);
-    let expected = estimate(&node.store(), &node.open(CancellationToken::new()), true).unwrap();
+    let estimate_within = |size_limit: u64, file_limit: u64| {
+        let request = EstimatePoint { has_repository: true, size_limit, file_limit };
+        estimate(&node.store(), &node.open(CancellationToken::new()), &request).unwrap()
+    };
+    assert!(estimate_within(64 << 20, 100).omission.starts_with("it has more than 64"));
+    assert_eq!(estimate_within(1 << 30, 10).omission, "it has more than 10 files");
+    let expected = estimate_within(1 << 30, 100);
     assert_eq!([expected.bytes, expected.needed_bytes, expected.shared_bytes].map(|n| n >> 20), [78, 8, 70]);
     node.take("r1");
     assert!((8..=9).contains(&grown()));
@@ -35,6 +42,7 @@ fn points_cost_only_what_changes() {
     let mut draft = node.begin().unwrap();
     assert_eq!(draft.run_round(true).unwrap(), 0);
     draft.keep("r2", "").unwrap();
+    drop(draft);
     assert_eq!(node.list(), ["r1", "r2"]);
     node.store().remove("r1").unwrap();
     assert_eq!(upload().unwrap(), linked);

@@ -53,7 +53,7 @@ impl Job {
         let mut reply = VolumeReply::default();
         match step.context("this version of the agent does not support the request: upgrade the node")? {
             Point::Estimate(request) => {
-                let estimate = move |files: &mut JobFiles| files.estimate_point(request.has_repository);
+                let estimate = move |files: &mut JobFiles| files.estimate_point(&request);
                 reply.estimate = Some(self.use_files(estimate).await?);
             }
             Point::Round(round) => {
@@ -166,12 +166,14 @@ impl Worker {
         let mut path_in_point = root.clone();
         path_in_point.extend(path.components().filter(|part| matches!(part, Component::Normal(_))));
         let (volumes, point) = (self.volumes_dir().to_owned(), point.to_owned());
+        let source = format!("{}:/{}", volume.name, path.display());
         let extract = move || -> io::Result<TempDir> {
             let mut builder = tempfile::Builder::new();
             builder.prefix(INCOMING_PREFIX).permissions(Permissions::from_mode(0o700));
             let directory = builder.tempdir_in(volumes)?;
             let all = directory.path().join("point");
-            files.use_return(&point, |returning| returning.extract(&path_in_point, &all))?;
+            let lack = files.use_return(&point, |returning| returning.extract(&path_in_point, &all))?;
+            lack.check_copy(&source)?;
             // The content of a project's copy can be a single file, or a link.
             let content = all.join(root);
             let is_directory = content.symlink_metadata().is_ok_and(|found| found.is_dir());

@@ -261,9 +261,9 @@ impl PointJob {
             lock.take(job, point).await;
             copies = Copies::open(job, &point.data, created).await?;
         }
-        let too_large = copies.too_large.clone();
+        let left_out = copies.left_out.clone();
         self.copies = Some(copies.run_rounds(job).await?);
-        Ok(PointNews::Prepared { too_large })
+        Ok(PointNews::Prepared { left_out })
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn prepare_or_set_aside(
 ) -> Result<PointNews> {
     let (note, step, news) = if point.step == PointStep::Preparing {
         let step = point_step::Step::PrepareReturn(restored.name.clone());
-        ("checking the restore point", step, PointNews::Prepared { too_large: Vec::new() })
+        ("checking the restore point", step, PointNews::Prepared { left_out: Vec::new() })
     } else {
         let step = point_step::Step::SetAside(name_points(point, restored));
         ("setting the present data aside", step, PointNews::Taken)

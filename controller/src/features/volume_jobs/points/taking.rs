@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Instant};
 
 use anyhow::{Context, Result, anyhow};
 
+use super::lead::shorten;
 use super::nodes::{OpenData, open_all, run_each, wrap};
 use crate::features::volume_jobs::{Job, back_up_before_update, rounds::Rounds};
 use wharf_cluster::{
@@ -22,8 +23,8 @@ pub(super) struct Copies {
     opened: Vec<OpenData>,
     /// One for each of `opened`.
     sharing: Vec<Sharing>,
-    /// Data that is left out.
-    pub(super) too_large: Vec<DataId>,
+    /// Data that is left out, with the reason.
+    pub(super) left_out: Vec<(DataId, String)>,
 }
 
 /// Second source for the files that a point shares with the live data.
@@ -52,24 +53,25 @@ impl Copies {
         let steps = entries.iter().map(|entry| {
             wrap(point_step::Step::Estimate(EstimatePoint {
                 has_repository: can_back_up(&state, &entry.data),
+                size_limit: entry.size_limit.unwrap_or_default(),
+                file_limit: entry.find_file_limit().unwrap_or_default(),
             }))
         });
         let steps = Vec::from_iter(steps);
         let replies = run_each(&mut all, steps).await?;
         let estimates = Vec::from_iter(replies.into_iter().map(|reply| reply.estimate.unwrap_or_default()));
-        let mut too_large = Vec::new();
+        let mut left_out: Vec<(DataId, String)> = Vec::new();
         for (entry, estimate) in entries.iter().zip(&estimates) {
-            if entry.size_limit.is_some_and(|limit| estimate.bytes > limit)
-                && !too_large.contains(&entry.data)
-            {
-                too_large.push(entry.data.clone());
+            let is_omitted = entry.size_limit.is_some() && !estimate.omission.is_empty();
+            if is_omitted && !left_out.iter().any(|(data, _)| *data == entry.data) {
+                left_out.push((entry.data.clone(), shorten(&anyhow!("{}", estimate.omission))));
             }
         }
         let age = job.core.proposer.now().millis_since(created);
-        let mut copies = Copies { opened: Vec::new(), sharing: Vec::new(), too_large };
+        let mut copies = Copies { opened: Vec::new(), sharing: Vec::new(), left_out };
         for (open, estimate) in all.into_iter().zip(estimates) {
             let data = &open.entry.data;
-            if copies.too_large.contains(data) {
+            if copies.left_out.iter().any(|(other, _)| other == data) {
                 continue;
             }
             copies.sharing.push(match find_backup(&state, data.as_str(), created) {

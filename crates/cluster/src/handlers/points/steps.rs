@@ -56,7 +56,7 @@ fn apply_news(
     let mut point = earlier.clone();
     let is_return = point.restores.is_some();
     match (news, earlier.step) {
-        (PointNews::Prepared { too_large }, Preparing) => end_preparation(&mut point, too_large),
+        (PointNews::Prepared { left_out }, Preparing) => end_preparation(&mut point, left_out),
         (PointNews::Stopped, Stopping) => {
             let lost = find_lost_task(state, stack, &point).map(|name| ReturnObstacle::LostTask(name.into()));
             point.obstacle = point.obstacle.take().or(lost);
@@ -96,12 +96,13 @@ fn apply_news(
     Some(point)
 }
 
-fn end_preparation(point: &mut RestorePoint, too_large: &[DataId]) {
-    for data in too_large {
+fn end_preparation(point: &mut RestorePoint, left_out: &[(DataId, String)]) {
+    for (data, reason) in left_out {
         let limit = point.data.iter().find(|entry| entry.data == *data).and_then(|entry| entry.size_limit);
         if let Some(limit) = limit {
             point.data.retain(|entry| entry.data != *data);
             point.gaps.push((data.clone(), Gap::TooLarge(limit)));
+            point.omissions.push(format!("{data}: {reason}"));
             point.obstacle.get_or_insert_with(|| ReturnObstacle::Uncovered(data.clone()));
         }
     }

@@ -19,7 +19,7 @@ impl World {
                     let news = match point.step {
                         PointStep::Taking => PointNews::Taken,
                         PointStep::Replacing => PointNews::Replaced,
-                        _ => PointNews::Prepared { too_large: Vec::new() },
+                        _ => PointNews::Prepared { left_out: Vec::new() },
                     };
                     commands.push(report(&stack.name, point, news));
                 }

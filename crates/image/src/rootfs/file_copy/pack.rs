@@ -2,7 +2,8 @@
 //! walk opens each file relative to its open directory, and follows no links. Other modules use it too,
 //! through `FileSink`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,11 @@ pub(super) trait FileSink {
 
     /// Receives a regular file that is the mount point of a skipped mount.
     fn add_mount_point(&mut self, name: &Path) -> io::Result<()>;
+
+    /// Returns whether the entry `file_name` of a directory is left out, without being opened.
+    fn omits(&mut self, _directory: &FileHandle, _file_name: &OsStr, _name: &Path) -> bool {
+        false
+    }
 }
 
 impl<W: Write> FileSink for TreeWriter<W> {
@@ -108,6 +114,41 @@ pub fn visit_tree(
     walk(start, Path::new(""), MountedContent::Included, &mut Visitor(visit))
 }
 
+/// Like [`visit_tree`], without the regular files below `start` that `is_known` accepts. Each of these costs
+/// a single system call.
+///
+/// # Errors
+/// Like [`visit_tree`].
+pub fn visit_tree_except(
+    start: FileHandle,
+    is_known: impl FnMut(&Metadata, &[u8]) -> bool,
+    visit: impl FnMut(&FileHandle, &[u8]) -> io::Result<()>,
+) -> Result<(), CopyError> {
+    struct Visitor<K, V>(K, V);
+
+    impl<K, V> FileSink for Visitor<K, V>
+    where
+        K: FnMut(&Metadata, &[u8]) -> bool,
+        V: FnMut(&FileHandle, &[u8]) -> io::Result<()>,
+    {
+        fn add(&mut self, file: &FileHandle, name: &Path) -> io::Result<()> {
+            (self.1)(file, name.as_os_str().as_bytes())
+        }
+
+        /// Is never called, because no mounts are skipped.
+        fn add_mount_point(&mut self, _name: &Path) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn omits(&mut self, directory: &FileHandle, file_name: &OsStr, name: &Path) -> bool {
+            let found = directory.path().join(file_name).symlink_metadata();
+            found.is_ok_and(|found| found.is_file() && (self.0)(&found, name.as_os_str().as_bytes()))
+        }
+    }
+
+    walk(start, Path::new(""), MountedContent::Included, &mut Visitor(is_known, visit))
+}
+
 /// Passes `start` and everything below it to `sink`, sorted by name.
 pub(super) fn walk(
     start: FileHandle,
@@ -139,6 +180,9 @@ pub(super) fn walk(
         } else {
             current.name.join(&file_name)
         };
+        if sink.omits(&current.directory, &file_name, &child_name) {
+            continue;
+        }
         let child = match current.directory.open_child(&file_name) {
             Ok(child) => child,
             // The file was removed in the meantime.

@@ -1,5 +1,6 @@
 //! Applies the steps of restore points to the data of a job. All methods block.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use wharf_cluster::model::DataId;
 use wharf_files::if_exists;
-use wharf_proto::v1::{PointEstimate, PointReturn, StoredPoint, VolumeReply};
+use wharf_proto::v1::{EstimatePoint, PointEstimate, PointReturn, StoredPoint, VolumeReply};
 
 use super::{JobFiles, can_clone, no_copy_error};
 use crate::volumes::points::{self, Draft, Live, Return, Store};
@@ -67,10 +68,12 @@ impl JobFiles {
             let identify = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
             let path = self.node_path.as_ref().map(|node_path| Path::new(&node_path.path));
             let direct = path.filter(|path| list_mounts_below(path).is_ok_and(|mounts| mounts.is_empty()));
-            match direct.and_then(|path| open(path).ok()) {
+            let mut live = match direct.and_then(|path| open(path).ok()) {
                 Some(live) if identify(&live.root()) == identify(&data) && !live.is_single_file() => live,
                 _ => open(&data)?,
-            }
+            };
+            live.location = describe_volume(&data, &list_mounts_below(&data)?);
+            live
         };
         live.can_clone = can_clone(&live.root(), volumes);
         // A deleted file would count against the limit for as long as a point has a link to it.
@@ -78,14 +81,20 @@ impl JobFiles {
         Ok(live)
     }
 
-    pub(in crate::worker) fn estimate_point(&self, has_repository: bool) -> io::Result<PointEstimate> {
+    pub(in crate::worker) fn estimate_point(&self, request: &EstimatePoint) -> io::Result<PointEstimate> {
         fs::create_dir_all(self.worker.volumes_dir())?;
-        // Tools for backups and file managers mount such paths. The leader leaves out what exceeds its limit,
-        // whereas an error would stop each of their updates.
-        if self.find_overlap().is_some() {
-            return Ok(PointEstimate { bytes: u64::MAX, ..PointEstimate::default() });
+        match self.open_complete_data() {
+            Ok(live) => points::estimate(&self.points(), &live, request),
+            // Tools for backups and file managers mount paths around the volumes, and NFS may refuse root. An
+            // error would stop each of their updates.
+            Err(error)
+                if request.size_limit > 0
+                    && (error.kind() == io::ErrorKind::PermissionDenied || self.find_overlap().is_some()) =>
+            {
+                Ok(PointEstimate { omission: error.to_string(), ..PointEstimate::default() })
+            }
+            Err(error) => Err(error),
         }
-        points::estimate(&self.points(), &self.open_complete_data()?, has_repository)
     }
 
     pub(in crate::worker) fn run_point_round(
@@ -103,10 +112,10 @@ impl JobFiles {
     }
 
     pub(in crate::worker) fn keep_point(&mut self, name: &str, backup: &str) -> io::Result<StoredPoint> {
-        let draft = self.draft.take().ok_or_else(no_copy_error)?;
         // The volume may have been moved or removed meanwhile.
         self.open_live()?;
-        draft.keep(name, backup)
+        // The draft stays until the job ends, because its cleanup would add to the outage.
+        self.draft.as_mut().ok_or_else(no_copy_error)?.keep(name, backup)
     }
 
     /// Runs a step of the return to `point`.
@@ -165,6 +174,29 @@ fn resolve_bind_source(path: &Path, volumes: &Path) -> io::Result<PathBuf> {
     Ok(resolved)
 }
 
+/// Returns the location of a volume. It has only the mounts within `data`, by their relative paths, because
+/// a standby or a size limit changes where the volume itself is.
+fn describe_volume(data: &Path, mounts: &[PathBuf]) -> String {
+    let inner = mounts.iter().filter_map(|mount| mount.strip_prefix(data).ok());
+    let inner = BTreeSet::from_iter(inner.filter(|path| !path.as_os_str().is_empty()));
+    let mounts = inner.iter().map(|path| format!("a mount at {}", path.display()));
+    Vec::from_iter(["the volume".to_owned()].into_iter().chain(mounts)).join(", ")
+}
+
 fn describe_overlap(path: &Path) -> io::Error {
     io::Error::other(format!("{} overlaps the volumes of the node: mount another directory", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_location_of_a_volume_has_only_the_mounts_within_it() {
+        let describe = |mounts: &[&str]| {
+            describe_volume(Path::new("/v/_data"), &Vec::from_iter(mounts.iter().map(PathBuf::from)))
+        };
+        assert_eq!(describe(&["/v/_data"]), describe(&[]));
+        assert_eq!(describe(&["/v/_data/nas", "/v/_data", "/v/_data/nas"]), "the volume, a mount at nas");
+    }
 }

@@ -1,0 +1,79 @@
+//! Restores a stack in which some volumes have their own backup settings, and the others nightly backups. The
+//! two kinds have a common moment only after a backup by hand, which may be long ago.
+
+use std::collections::BTreeSet;
+
+use super::run_job;
+use crate::{client::Client, failure::Result};
+use wharf_proto::v1::{NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What};
+
+/// Returns the volumes of each job that the restore of a whole stack needs.
+pub(super) async fn split_restore(
+    client: &Client,
+    volumes: &[Volume],
+    request: &VolumeJobRequest,
+) -> Result<Vec<Vec<String>>> {
+    let whole = vec![request.names.clone()];
+    let Some(What::RestoreBackup(wanted)) = &request.what else { return Ok(whole) };
+    let named = Vec::from_iter(volumes.iter().filter(|volume| request.names.contains(&volume.name)));
+    let (nightly, own): (Vec<&Volume>, Vec<&Volume>) =
+        named.iter().copied().partition(|volume| volume.default_backups.is_some());
+    if request.backup.is_some() || nightly.is_empty() || !own.iter().any(|volume| volume.backups_declared) {
+        return Ok(whole);
+    }
+    let to_names = |kind: Vec<&Volume>| Vec::from_iter(kind.into_iter().map(|volume| volume.name.clone()));
+    let kinds = vec![to_names(nightly), to_names(own)];
+    if wanted == "latest" {
+        let times = named.iter().map(|volume| volume.last_backup.as_ref().map(|backup| backup.at));
+        if BTreeSet::from_iter(times).len() == 1 {
+            return Ok(whole);
+        }
+        eprintln!(
+            "warning: the latest backup of {} is from another moment than that of {}",
+            kinds[0].join(", "),
+            kinds[1].join(", ")
+        );
+        return Ok(kinds);
+    }
+    let listing = VolumeJobRequest { what: Some(What::ListBackups(NoArguments {})), ..request.clone() };
+    let names = select_kinds(kinds, &run_job(client, listing).await?.copies, wanted);
+    // The job reports a backup that does not exist.
+    if names.is_empty() {
+        return Ok(whole);
+    }
+    for name in request.names.iter().filter(|name| !names.contains(*name)) {
+        eprintln!("leaving out {name}, which keeps its data: it has no backup of that moment");
+    }
+    Ok(vec![names])
+}
+
+/// Returns the volumes of the kinds that have a backup from the moment of the `wanted` one.
+fn select_kinds(kinds: Vec<Vec<String>>, backups: &[SavedCopy], wanted: &str) -> Vec<String> {
+    let chosen =
+        backups.iter().find(|backup| backup.id.starts_with(wanted) || wanted.starts_with(&backup.id));
+    let Some(chosen) = chosen else { return Vec::new() };
+    let has_moment = |kind: &Vec<String>| {
+        backups.iter().any(|backup| backup.created == chosen.created && kind.contains(&backup.volume))
+    };
+    kinds.into_iter().filter(has_moment).flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_selects_the_kinds_of_volumes_that_have_its_moment() {
+        let backups =
+            [("db", 1_u64), ("db", 2), ("files", 2), ("files", 3)].map(|(volume, created)| SavedCopy {
+                volume: volume.to_owned(),
+                id: format!("{volume}{created}"),
+                created,
+                ..SavedCopy::default()
+            });
+        for (wanted, expected) in [("db1", "db"), ("db2", "files db"), ("files3", "files"), ("other", "")] {
+            let kinds = vec![vec!["files".to_owned()], vec!["db".to_owned()]];
+            assert_eq!(select_kinds(kinds, &backups, wanted).join(" "), expected);
+        }
+    }
+}
