@@ -46,8 +46,8 @@ impl Drop for Turns<'_> {
 
 /// Starts a client, and calls `act` at each of these steps. Returns the client at the last one.
 ///
-/// Each step needs both nodes. Their agents run in turns, and the step is read between the turns, so none can
-/// pass unseen. Usually one node has done its part by then, and the other has not.
+/// Each step needs both nodes, or the slow stop of the database. The agents run in turns, and the step is
+/// read between the turns, so none passes unseen. Usually only one node has done its part by then.
 fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut Cluster)) -> Process {
     let turns = Turns(wiki);
     let wiki = &mut *turns.0;

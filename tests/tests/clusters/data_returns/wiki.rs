@@ -15,7 +15,10 @@ services:
   db:
     <<: *base
     image: FIRST_IMAGE
-    command: [sh, -c, '[ -e /data/schema ] || echo 1 >/data/schema; exec httpd -f -p 8000 -h /']
+    command:
+      - sh
+      - -c
+      - trap 'sleep 1; exit' TERM; [ -e /data/schema ] || echo 1 >/data/schema; httpd -f -p 8000 -h / & wait
     volumes: ['rows:/data']
     secrets: [password]
     configs:
