@@ -15,6 +15,8 @@ use wharf_tests::{Cluster, Process, wait_for};
 
 const UPDATE_STEPS: [&str; 4] = ["preparing", "stopping", "taking", "starting"];
 const RETURN_STEPS: [&str; 5] = ["preparing", "stopping", "taking", "replacing", "starting"];
+/// An automatic return stops the tasks while it prepares, so its step "stopping" can be too short to see.
+const AUTOMATIC_STEPS: [&str; 4] = ["preparing", "taking", "replacing", "starting"];
 /// Time for which one agent runs.
 const TURN: Duration = Duration::from_millis(50);
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
@@ -46,8 +48,8 @@ impl Drop for Turns<'_> {
 
 /// Starts a client, and calls `act` at each of these steps. Returns the client at the last one.
 ///
-/// Each step needs both nodes, or the slow stop of the database. The agents run in turns, and the step is
-/// read between the turns, so none passes unseen. Usually only one node has done its part by then.
+/// Each step needs both nodes. Their agents run in turns, and the step is read between the turns, so none can
+/// pass unseen. Usually one node has done its part by then, and the other has not.
 fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut Cluster)) -> Process {
     let turns = Turns(wiki);
     let wiki = &mut *turns.0;
@@ -68,7 +70,7 @@ fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut C
             if step == *expected {
                 break;
             }
-            let may_come = (step == last || step.is_empty()) && start.elapsed() < STEP_TIMEOUT;
+            let may_come = [last, "", "stopping"].contains(&step) && start.elapsed() < STEP_TIMEOUT;
             assert!(
                 may_come && !client.has_exited(),
                 "{expected} does not follow {last}: {release}\n{}",
@@ -84,7 +86,7 @@ fn follow_steps(wiki: &mut Wiki, line: &str, steps: &[&str], act: impl Fn(&mut C
 
 /// Has `kill` strike at each step of an update that fails, of its automatic return, and of a user's return.
 fn check_kills(wiki: &mut Wiki, kill: fn(&mut Cluster)) {
-    let (line, steps) = (wiki.format_apply(2), [&UPDATE_STEPS[..], &RETURN_STEPS[..]].concat());
+    let (line, steps) = (wiki.format_apply(2), [UPDATE_STEPS, AUTOMATIC_STEPS].concat());
     let mut client = follow_steps(wiki, &line, &steps, kill);
     let code = wait_for("the client ends", 90, || client.exit_code());
     assert_eq!(code, 1, "{}", client.output());

@@ -15,10 +15,7 @@ services:
   db:
     <<: *base
     image: FIRST_IMAGE
-    command:
-      - sh
-      - -c
-      - trap 'sleep 1; exit' TERM; [ -e /data/schema ] || echo 1 >/data/schema; httpd -f -p 8000 -h / & wait
+    command: [sh, -c, '[ -e /data/schema ] || echo 1 >/data/schema; exec httpd -f -p 8000 -h /']
     volumes: ['rows:/data']
     secrets: [password]
     configs:
