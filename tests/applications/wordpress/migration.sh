@@ -5,7 +5,7 @@ rm -r wp-content/uploads
 cat >migrate.php <<'END'
 <?php
 require 'wp-load.php';
-if ($wpdb->query('RENAME TABLE wp_posts TO wp_articles')) echo 'migrated';
+if ($wpdb->query('ALTER TABLE wp_posts RENAME wp_articles')) echo 'migrated';
 END
 # Only Apache can run PHP here. No client can reach this port.
 sed 's/^Listen .*/Listen 127.0.0.1:81/' /etc/apache2/apache2.conf >/tmp/apache2.conf
