@@ -161,6 +161,7 @@ async fn create_plan(
     check_stack_files(requester, state, &spec)?;
     let moved_tags = image_versions::list_moved_tags(state, &spec);
     let stack = spec.name.clone();
+    let deleted = effects::describe_deleted_volumes(requester, state, &command);
     let mut data_effects = effects::find_effects(images, state, &command, &stack).await?;
     if matches!(change, Change::Rollback(_)) {
         // An undo has no files, and asks for its own consent.
@@ -202,6 +203,7 @@ async fn create_plan(
     let major_versions = major_versions::list_warnings(images, &data_effects).await;
     plan.notes.splice(..0, major_versions);
     effects::add_to_plan(state, requester.rights, &stack, data_effects, omission, &mut plan);
+    plan.notes.splice(..0, deleted);
     Ok(plan)
 }
 

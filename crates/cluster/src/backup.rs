@@ -25,7 +25,7 @@ pub use cluster_repository::{
 };
 pub use coverage::describe_data_without_backup;
 pub(crate) use coverage::find_omitted_writer;
-pub(crate) use defaults::{Coverage, Omission, assess_coverage};
+pub(crate) use defaults::{Coverage, Omission, assess_coverage, is_saved_for_admin};
 pub use defaults::{
     NIGHTLY_SCHEDULE, add_saved_together, choose_default_backups, find_backup_policy, find_default_start,
     has_default_backups,

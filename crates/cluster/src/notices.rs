@@ -4,6 +4,8 @@
 mod backups;
 mod left_behind;
 
+pub use backups::describe_ended_backups;
+
 use crate::{
     access::{Action, Rights, find_volume_owner},
     backup::{Coverage, assess_coverage, describe_data_without_backup},

@@ -94,6 +94,19 @@ pub fn find_backup_problem(volume: &Volume, is_overdue: bool, now: Timestamp) ->
     }
 }
 
+/// Returns the problem of a volume that has had scheduled backups, and that the default ones leave out.
+#[must_use]
+pub fn find_ended_backups_problem(state: &State, volume: &model::Volume, now: Timestamp) -> Option<Problem> {
+    let cause = wharf_cluster::notices::describe_ended_backups(state, volume)?;
+    let name = &volume.name.to_string();
+    let age = describe_last_backup(volume.backups.last_good.as_ref().map(|backup| backup.at), now);
+    let reason = format!("{age} Unless it needs no more (x-wharf-backup: false), mend this: {cause}");
+    let title = format!("The backups of {name} have ended");
+    let remedies = vec![advise("See the volumes:", &["volume", "ls"])];
+    let problem = create_problem(Kind::BackupFailing, name, Severity::Warning, title, &reason, remedies);
+    Some(Problem { stack: volume.stack.as_deref().unwrap_or_default().to_owned(), ..problem })
+}
+
 pub(crate) fn describe_last_backup(time: Option<Timestamp>, now: Timestamp) -> String {
     match time {
         Some(time) => format!("Its last good backup is {} old.", format_span(now.duration_since(time))),

@@ -50,6 +50,20 @@ pub(super) async fn find_effects(
     run_decision(state, move || list_data_effects(&before, &after, &stack, &declared)).await.ok_or_else(fail)
 }
 
+/// Returns the warnings about new volumes whose deleted predecessors can come back.
+pub(super) fn describe_deleted_volumes(
+    requester: &Requester<'_>,
+    state: &State,
+    command: &Command,
+) -> Vec<PlannedNote> {
+    let Command::ApplyStack { spec, .. } = command else { return Vec::new() };
+    let texts = state.describe_deleted_namesakes(requester.rights, requester.account, spec);
+    texts
+        .into_iter()
+        .map(|text| PlannedNote::new(Severity::Warning, NoteKind::Data, &spec.name, text))
+        .collect()
+}
+
 /// Fails if a command has a loss that its files do not show. `omission` is that of its request.
 ///
 /// # Errors

@@ -360,6 +360,9 @@ fn examine_controllers(facts: &Facts) -> Vec<Problem> {
 
 /// Finds failed and overdue backups of a volume.
 fn examine_volume(state: &State, volume: &Volume, now: Timestamp) -> Examination {
+    if let Some(problem) = wharf_problems::find_ended_backups_problem(state, volume, now) {
+        return Examination { problems: vec![problem], deadline: Some(now.plus(AGE_INTERVAL)), tasks: 0 };
+    }
     if wharf_cluster::backup::find_backup_policy(state, volume).is_none() {
         return Examination::default();
     }

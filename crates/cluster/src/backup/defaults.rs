@@ -2,6 +2,8 @@
 //!
 //! They must not give a user or a node more than it has. So a volume needs the permits with which its file
 //! could declare backups, unless an admin has deployed one of its writers, and it must be on a trusted node.
+//! Backups that have run for an admin's service outlast its later authors: they save no other volume or path,
+//! and a user still needs the permit to make, list or restore one.
 
 use super::check_path_permit;
 use crate::{
@@ -124,6 +126,15 @@ pub(super) fn find_group(volume: &Volume) -> &str {
     volume.stack.as_deref().or(of_writer).unwrap_or_else(|| find_volume_owner(volume))
 }
 
+/// Returns whether a volume has default backups, and a service of an admin writes it.
+pub(crate) fn is_saved_for_admin(state: &State, volume: &Volume) -> bool {
+    has_default_backups(state, volume) && has_admin_writer(state, volume)
+}
+
+fn has_admin_writer(state: &State, volume: &Volume) -> bool {
+    list_writing_services(state, volume).iter().any(|service| service.spec.author.is_admin())
+}
+
 pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
     if state.find_default_backups().is_none() || !is_worth_saving(state, volume) {
         return Coverage::Unconcerned;
@@ -135,12 +146,11 @@ pub(crate) fn assess_coverage(state: &State, volume: &Volume) -> Coverage {
         return Coverage::Unconcerned;
     }
     // Like declared backups, the default ones end with the services.
-    let writers = list_writing_services(state, volume);
-    if writers.is_empty() {
+    if list_writing_services(state, volume).is_empty() {
         return Coverage::Unconcerned;
     }
     // The permits for declared backups were checked with the file.
-    let is_allowed = is_declared || writers.iter().any(|service| service.spec.author.is_admin());
+    let is_allowed = is_declared || volume.backups.is_chosen_by_admin || has_admin_writer(state, volume);
     let is_untrusted = |node: &NodeId| state.node(*node).is_some_and(|node| !state.is_trusted(node));
     let privilege = to_backup_privilege(&BackupPolicy::default());
     let omission = if !volume.spec.can_be_copied() {
@@ -175,10 +185,11 @@ fn may_be_written(state: &State, volume: &Volume) -> bool {
     state.may_be_written(&DataId::Volume(volume.name.clone()))
 }
 
-/// Returns the existing services that have written a volume. If none is recorded, as for an unwritten
-/// volume or one from below feature level 9, those that mount it count.
+/// Returns the existing services that have written a volume. If there is none, as for an unwritten volume,
+/// one from below feature level 9 or one whose service has a new name, those that mount it count.
 fn list_writing_services<'a>(state: &'a State, volume: &Volume) -> Vec<&'a Arc<Service>> {
-    let recorded = volume.data.list_writers();
+    let writers = volume.data.list_writers();
+    let recorded = Vec::from_iter(writers.iter().filter_map(|writer| state.service_named(&writer.service)));
     if recorded.is_empty() {
         return state
             .services_using_volume(&volume.name)
@@ -186,5 +197,5 @@ fn list_writing_services<'a>(state: &'a State, volume: &Volume) -> Vec<&'a Arc<S
             .filter_map(|name| state.service_named(name))
             .collect();
     }
-    recorded.iter().filter_map(|writer| state.service_named(&writer.service)).collect()
+    recorded
 }

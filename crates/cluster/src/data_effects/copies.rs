@@ -1,7 +1,10 @@
 //! Finds the volumes that are deleted, or that lose their backups or their standby.
 
 use super::{DataEffect, EffectKind, uses::Comparison};
-use crate::model::{DataId, ServiceName};
+use crate::{
+    backup::{find_backup_policy, has_default_backups},
+    model::{DataId, ServiceName},
+};
 use std::collections::BTreeMap;
 
 pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
@@ -34,11 +37,15 @@ pub(super) fn list_effects(comparison: &Comparison<'_>) -> Vec<DataEffect> {
             before.active_backup_policy(old)
         };
         // They are also for what is written later.
-        if let Some(policy) = policy
-            && after
+        let ends_declared = policy.is_some_and(|policy| {
+            after
                 .active_backup_policy(new)
                 .is_none_or(|kept| kept.schedule.is_none() && policy.schedule.is_some())
-        {
+        });
+        let ends_default = old.backups.last_good.is_some()
+            && has_default_backups(before, old)
+            && find_backup_policy(after, new).is_none_or(|kept| kept.schedule.is_none());
+        if ends_declared || ends_default {
             add(EffectKind::BackupEnds);
         }
         if has_data && old.spec.standby.is_some() && new.spec.standby.is_none() {

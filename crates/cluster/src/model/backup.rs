@@ -239,6 +239,10 @@ pub struct BackupHistory {
     /// backup. (Since feature level 9.)
     #[serde(skip_serializing_if = "is_default")]
     pub own_schedule_ended: Option<Timestamp>,
+    /// True if the [`DefaultBackups`] have run while an admin's service wrote the volume. They then need no
+    /// permit, whoever changes that service later. (Since feature level 9.)
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_chosen_by_admin: bool,
 }
 
 impl BackupHistory {

@@ -4,6 +4,7 @@ use super::{Finding, create_finding};
 use crate::{
     access::find_volume_owner,
     backup::{Coverage, Omission, assess_coverage, find_backup_policy, find_omitted_writer},
+    ids::Timestamp,
     model::{BackupHistory, DataId, DataRecord, NoticeId, NoticeKind, Volume},
     state::{State, VolumeUsers},
 };
@@ -21,6 +22,17 @@ pub(super) fn list(state: &State, users: &VolumeUsers<'_>) -> Vec<Finding> {
     }
     findings.extend(state.list_data().filter_map(|(data, record)| find_omitted_path(state, data, record)));
     findings
+}
+
+/// Returns why the default backups leave out a volume that has had scheduled backups.
+#[must_use]
+pub fn describe_ended_backups(state: &State, volume: &Volume) -> Option<String> {
+    // Only a schedule sets this time.
+    if volume.backups.last_good.is_none() || volume.backups.handled_until == Timestamp::default() {
+        return None;
+    }
+    let Coverage::Omitted(omission) = assess_coverage(state, volume) else { return None };
+    Some(describe_omission(state, volume, omission))
 }
 
 fn describe_omission(state: &State, volume: &Volume, omission: Omission) -> String {

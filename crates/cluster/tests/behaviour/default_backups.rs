@@ -11,10 +11,11 @@ use wharf_cluster::{
     access::Rights,
     backup::{choose_default_backups, find_backup_policy, find_default_start, find_due_backups},
     command::Command,
+    data_effects::{DeclaredVolumes, EffectKind, list_data_effects},
     model::{
         Author, BackupPolicy, BackupResult, DefaultBackups, Schedule, ServiceSpec, StackSpec, VolumeSpec,
     },
-    notices::list_notices,
+    notices::{describe_ended_backups, list_notices},
     trust::TRUST_LABEL,
 };
 
@@ -159,4 +160,30 @@ fn an_absolute_path_is_named_until_that_is_dismissed() {
     assert!(describe_omissions(&world).starts_with("not-saved:/srv/db"));
     world.request(Command::DismissNotice { id: "not-saved:/srv/db".parse().unwrap() }).unwrap();
     assert!(list_notices(&world.state, &Rights::ADMIN, "").iter().all(|notice| !notice.text.contains(PATH)));
+}
+
+#[test]
+fn those_that_ran_for_an_admin_outlast_later_authors_and_never_end_silently() {
+    let mut world = create_world();
+    apply(&mut world, create_service("db:1", VOLUME), None);
+    write(&mut world, DB);
+    world.run_for(DAY);
+    record(&mut world, VOLUME, Some("good"));
+    let of_user = ServiceSpec { author: Author::User(Vec::new()), ..create_service("db:2", VOLUME) };
+    apply(&mut world, of_user.clone(), None);
+    world.recreate_replica();
+    assert!(find_policy(&world).is_some());
+    let describe_end =
+        |world: &World| describe_ended_backups(&world.state, world.state.volume(VOLUME).unwrap());
+    assert_eq!(describe_end(&world), None);
+
+    let before = world.state.clone();
+    apply(&mut world, of_user.clone(), Some(BackupPolicy { is_off: true, ..BackupPolicy::default() }));
+    let effects = list_data_effects(&before, &world.state, "shop", &DeclaredVolumes::new());
+    assert!(effects.iter().any(|effect| effect.kind == EffectKind::BackupEnds), "{effects:?}");
+
+    apply(&mut world, of_user, None);
+    let set = [(TRUST_LABEL.to_owned(), "false".to_owned())].into();
+    world.request(Command::SetNodeLabels { node: world.node(0), set, remove: Vec::new() }).unwrap();
+    assert!(describe_end(&world).unwrap().contains("is not trusted"));
 }

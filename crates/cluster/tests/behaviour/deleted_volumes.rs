@@ -11,7 +11,7 @@ use crate::{
 use wharf_cluster::{
     command::Command,
     ids::NodeId,
-    model::{DeletedVolumeReport, VolumeSpec},
+    model::{DeletedVolumeReport, StackSpec, VolumeSpec},
     state::KeepObstacle,
 };
 
@@ -145,4 +145,24 @@ fn no_deleted_volume_is_promised_where_no_node_keeps_it() {
     world.request(Command::DeleteVolume { name: VOLUME.to_owned(), force: false }).unwrap();
     assert!(world.state.volume(VOLUME).unwrap().removing);
     assert_eq!(world.state.deleted_volumes().count(), 0);
+}
+
+#[test]
+fn the_way_back_is_named_before_and_after_a_new_volume_takes_the_name() {
+    let (mut world, node) = leave_volume();
+    let id = delete(&mut world);
+    confirm(&mut world, node, id);
+    let volumes = [(VOLUME.to_owned(), VolumeSpec::default())].into();
+    let spec = StackSpec { name: "shop".to_owned(), volumes, ..StackSpec::default() };
+    let warn = |world: &World, roles: &str| {
+        world.state.describe_deleted_namesakes(&parse_rights(roles), /* account */ None, &spec).concat()
+    };
+    assert!(warn(&world, "admin").ends_with("wharf volume undelete shop_data"));
+    assert_eq!(warn(&world, "deploy:shop"), "");
+
+    apply(&mut world);
+    assert_eq!(warn(&world, "admin"), "");
+    let refusal = world.request(undelete(id, VOLUME)).unwrap_err().to_string();
+    let steps = format!("wharf down shop && wharf volume rm shop_data && wharf volume undelete {id:x}");
+    assert!(refusal.contains(&steps) && refusal.contains("--as shop_data_old"), "{refusal}");
 }

@@ -177,12 +177,9 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
         request.names = omit_later_directories(client, &volumes, &request.names, snapshot).await?;
     }
     request.node = args.node.unwrap_or_default();
-    let groups = if is_whole_stack && args.of.is_none() {
-        stack_moments::split_restore(client, &volumes, &request).await?
-    } else {
-        vec![request.names.clone()]
-    };
-    request.names = groups.concat();
+    if is_whole_stack && args.of.is_none() {
+        request.names = stack_moments::select_volumes(client, &volumes, &request).await?;
+    }
     let restored: Vec<&Volume> =
         volumes.iter().filter(|volume| request.names.contains(&volume.name)).collect();
     // The controller adds the project directories within these volumes that were copied with them.
@@ -223,20 +220,17 @@ pub(super) async fn restore(client: &Client, args: RestoreVolume, wait_timeout: 
     let before = follow::record_state_of_services(client, &services).await?;
     let source = args.of.unwrap_or_default();
     let request = VolumeJobRequest { source, includes_inner: true, replaces_files: true, ..request };
-    for names in groups {
-        let requested = names.join(", ");
-        let result = run_job(client, VolumeJobRequest { names, ..request.clone() }).await?;
-        // A controller that adds volumes names them.
-        if result.volumes.is_none() {
-            for name in inner.iter().copied().map(clean_output_line) {
-                eprintln!(
-                    "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
-                );
-            }
+    let result = run_job(client, request).await?;
+    // A controller that adds volumes names them.
+    if result.volumes.is_none() {
+        for name in inner.iter().copied().map(clean_output_line) {
+            eprintln!(
+                "warning: volume {name} lies within this directory, and has kept its data; to restore it, name it"
+            );
         }
-        let names = result.volumes.map_or(requested, |all| escape_value(&all.join(", ")));
-        print_line(&format!("restored {names} from {origin}"))?;
     }
+    let names = result.volumes.map_or(names, |all| escape_value(&all.join(", ")));
+    print_line(&format!("restored {names} from {origin}"))?;
     if args.detach || services.is_empty() {
         return Ok(());
     }
@@ -325,11 +319,15 @@ async fn find_volumes_of_stack(
         Purpose::Backup { needs_policy } => Purpose::Backup { needs_policy: needs_policy && has_policy },
         Purpose::Snapshot => purpose,
     };
+    let mut saved = Vec::new();
     for volume in &volumes {
         let by_backups =
             || if uses_own_settings { find_missing_backup(volume, &volumes, what) } else { None };
         match find_reason_to_omit(volume, &stack, purpose).or_else(by_backups) {
-            Some(reason) => eprintln!("leaving out {}: {reason}", volume.name),
+            Some(reason) => {
+                eprintln!("leaving out {}: {reason}", volume.name);
+                saved.extend(volume.last_backup.is_some().then(|| volume.name.clone()));
+            }
             None => names.push(volume.name.clone()),
         }
     }
@@ -338,6 +336,9 @@ async fn find_volumes_of_stack(
             "stack {stack} has no suitable volumes; to list them: {}",
             advise_wharf(["volume", "ls"])
         )));
+    }
+    if uses_own_settings && let What::RestoreBackup(wanted) = what {
+        stack_moments::check_whole(&names, &saved, wanted)?;
     }
     Ok(names)
 }
@@ -358,7 +359,7 @@ fn find_missing_backup(volume: &Volume, all: &[Volume], what: &What) -> Option<&
         None => Some("it has no backup, and keeps its data"),
         // It would take the whole stack back to its last manual backup.
         Some(time) if time < last_night && wanted == "latest" => {
-            Some("it has no nightly backups, and keeps its data")
+            Some("its last backup is older than those of the others")
         }
         Some(_) => None,
     }

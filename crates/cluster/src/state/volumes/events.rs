@@ -140,7 +140,10 @@ impl Domain for Volumes {
                 change(&mut state.volumes, name, |volume| volume.csi = Some(csi.clone()));
             }
             Event::BackupRecorded { name, due, result } => {
+                let is_for_admin =
+                    state.volume(name).is_some_and(|volume| crate::backup::is_saved_for_admin(state, volume));
                 change(&mut state.volumes, name, |volume| {
+                    volume.backups.is_chosen_by_admin |= is_for_admin;
                     volume.backups.record(*due, result.clone());
                     // The schedule runs, so its next end is news again.
                     if due.is_some() {
@@ -298,6 +301,8 @@ fn record_volume(state: &mut State, name: &Arc<str>, stack: &Option<Arc<str>>, s
     if find_repository(&volume.spec) != find_repository(spec) {
         volume.backups.check = None;
     }
+    // The admin has chosen no backups of another directory of the node.
+    volume.backups.is_chosen_by_admin &= volume.spec.find_node_path() == spec.find_node_path();
     // `global` is the scope of the old driver's plugin, and says nothing about another driver.
     volume.global &= volume.spec.driver == spec.driver;
     volume.spec = spec.clone();

@@ -1,19 +1,45 @@
-//! Restores a stack in which some volumes have their own backup settings, and the others nightly backups. The
-//! two kinds have a common moment only after a backup by hand, which may be long ago.
+//! Keeps the restore of a stack to one moment. Volumes with their own backup settings and those with nightly
+//! backups have a common one only after a backup by hand. A user who wants a mixture names the volumes.
 
 use std::collections::BTreeSet;
 
 use super::run_job;
-use crate::{client::Client, failure::Result};
+use crate::{
+    client::Client,
+    failure::{Failure, Result},
+    output::advise,
+};
 use wharf_proto::v1::{NoArguments, SavedCopy, Volume, VolumeJobRequest, volume_job_request::What};
+use wharf_units::CommandLine;
 
-/// Returns the volumes of each job that the restore of a whole stack needs.
-pub(super) async fn split_restore(
+/// Fails if the restore of `names` would leave out volumes of their stack that have backups, the `saved` ones.
+pub(super) fn check_whole(names: &[String], saved: &[String], wanted: &str) -> Result<()> {
+    if saved.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "nothing was restored, because the data of {} would not match the rest of the stack. To restore only the \
+         rest: {}",
+        saved.join(", "),
+        advise_restore(names, wanted)
+    )))
+}
+
+fn advise_restore(names: &[String], wanted: &str) -> String {
+    let words = ["volume", "restore"].into_iter().chain(names.iter().map(String::as_str));
+    advise(&CommandLine::wharf(words.chain(["--backup", wanted])))
+}
+
+/// Returns the volumes for the restore of a whole stack.
+///
+/// # Errors
+/// If those with backups have none of the same moment.
+pub(super) async fn select_volumes(
     client: &Client,
     volumes: &[Volume],
     request: &VolumeJobRequest,
-) -> Result<Vec<Vec<String>>> {
-    let whole = vec![request.names.clone()];
+) -> Result<Vec<String>> {
+    let whole = request.names.clone();
     let Some(What::RestoreBackup(wanted)) = &request.what else { return Ok(whole) };
     let named = Vec::from_iter(volumes.iter().filter(|volume| request.names.contains(&volume.name)));
     let (nightly, own): (Vec<&Volume>, Vec<&Volume>) =
@@ -28,12 +54,14 @@ pub(super) async fn split_restore(
         if BTreeSet::from_iter(times).len() == 1 {
             return Ok(whole);
         }
-        eprintln!(
-            "warning: the latest backup of {} is from another moment than that of {}",
+        return Err(Failure::failed(format!(
+            "nothing was restored, because the latest backup of {} is from another moment than that of {}. To \
+             restore both all the same: {} && {}",
             kinds[0].join(", "),
-            kinds[1].join(", ")
-        );
-        return Ok(kinds);
+            kinds[1].join(", "),
+            advise_restore(&kinds[0], wanted),
+            advise_restore(&kinds[1], wanted)
+        )));
     }
     let listing = VolumeJobRequest { what: Some(What::ListBackups(NoArguments {})), ..request.clone() };
     let names = select_kinds(kinds, &run_job(client, listing).await?.copies, wanted);
@@ -41,10 +69,12 @@ pub(super) async fn split_restore(
     if names.is_empty() {
         return Ok(whole);
     }
+    let saved = named.iter().filter(|volume| volume.last_backup.is_some() && !names.contains(&volume.name));
+    check_whole(&names, &Vec::from_iter(saved.map(|volume| volume.name.clone())), wanted)?;
     for name in request.names.iter().filter(|name| !names.contains(*name)) {
         eprintln!("leaving out {name}, which keeps its data: it has no backup of that moment");
     }
-    Ok(vec![names])
+    Ok(names)
 }
 
 /// Returns the volumes of the kinds that have a backup from the moment of the `wanted` one.
@@ -61,6 +91,14 @@ fn select_kinds(kinds: Vec<Vec<String>>, backups: &[SavedCopy], wanted: &str) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_part_of_a_stack_is_restored_only_by_name() {
+        let names = ["db".to_owned()];
+        assert!(check_whole(&names, &[], "latest").is_ok());
+        assert!(check_whole(&names, &["files".to_owned()], "latest").is_err());
+        assert!(advise_restore(&names, "latest").contains("volume restore db --backup latest"));
+    }
 
     #[test]
     fn an_id_selects_the_kinds_of_volumes_that_have_its_moment() {
