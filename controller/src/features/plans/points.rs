@@ -35,7 +35,7 @@ pub(super) fn add_to_plan(state: &State, stack: &str, command: &Command, plan: &
     };
     if !planned.is_return {
         for (data, gap) in &point.gaps {
-            let text = format!("{data} gets no restore point, because {}", explain_gap(state, *gap));
+            let text = format!("{data} gets no restore point, because {}", explain_gap(state, data, *gap));
             plan.notes.push(PlannedNote::warning(NoteKind::Data, stack, text));
         }
         if point.step != PointStep::Skipped {
@@ -99,18 +99,26 @@ fn name_gap(gap: Gap) -> &'static str {
         Gap::OldAgent(_) => "old-agent",
         Gap::NodeDown(_) => "node-down",
         Gap::Missing => "missing",
+        Gap::NoEarlierRelease => "no-earlier-release",
         Gap::TooLarge(_) => "too-large",
     }
 }
 
 /// Returns words that follow "because".
-fn explain_gap(state: &State, gap: Gap) -> String {
+fn explain_gap(state: &State, data: &DataId, gap: Gap) -> String {
     match gap {
         Gap::Declined => "the update is to go without one".to_owned(),
         Gap::ForeignStorage => "a plugin or another file system has it".to_owned(),
         Gap::OldAgent(node) => format!("the agent of node {} is too old", state.node_name(node)),
         Gap::NodeDown(node) => format!("node {} is down", state.node_name(node)),
         Gap::Missing => "no node has it".to_owned(),
+        Gap::NoEarlierRelease => {
+            let remedy = match data {
+                DataId::Volume(name) => format!("to keep a copy first: wharf volume snapshot {name}"),
+                DataId::Path(_) => "copy it first".to_owned(),
+            };
+            format!("the stack was removed, and has no earlier release to return to; {remedy}")
+        }
         Gap::TooLarge(limit) => {
             format!("it has more than {} or too many files, or cannot be copied", format_bytes(limit))
         }

@@ -1,11 +1,12 @@
 //! The steps of restore points, and what other commands mean for them.
 //!
 //! * `planning`: the point of a new release; `coverage`: its data; `application`: its services, and who else
-//!   can write
+//!   can write; `newcomers`: what its new services mean for the data
 //! * `steps`: the command with which the leader records the end of a step
 
 mod application;
 mod coverage;
+mod newcomers;
 mod planning;
 pub(super) mod steps;
 
@@ -49,8 +50,8 @@ pub(super) fn complete_events(state: &State, command: &Command, mut events: Vec<
         may_add_outsider = true;
         changed.extend(is_release.then(|| stack.clone()));
     }
-    for stack in changed.iter().filter_map(|name| state.stack(name)) {
-        let added = derive_release(state, stack, &events, rollback, is_declined);
+    for name in &changed {
+        let added = derive_release(state, name, &events, rollback, is_declined);
         events.extend(added);
     }
     if may_add_outsider {
@@ -92,18 +93,20 @@ fn check_not_returning(stack: &Stack, is_release: bool) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Returns the events that end the steps of the previous release, and give the new one its point. `stack` is
+/// Returns the events that end the steps of the previous release, and give the new one its point. `state` is
 /// from before the `events`.
 fn derive_release(
     state: &State,
-    stack: &Stack,
+    name: &str,
     events: &[Event],
     rollback: Option<&Rollback>,
     is_declined: bool,
 ) -> Vec<Event> {
     let mut added = Vec::new();
     let mut inherited = None;
-    if let Some((release, point)) = stack.find_last_point() {
+    if let Some(stack) = state.stack(name)
+        && let Some((release, point)) = stack.find_last_point()
+    {
         let step = if point.holds_versions() {
             inherited = Some(point);
             added.extend(stop_prepared_tasks(state, stack, point));
@@ -115,11 +118,11 @@ fn derive_release(
         added.extend(ended.map(|ended| create_event(stack, release.number, ended)));
     }
     let source = rollback.and_then(|rollback| rollback.restores);
-    if source.is_none() && inherited.is_none() && !planning::may_change_image(state, events) {
+    if source.is_none() && inherited.is_none() && !planning::may_change_image(state, name, events) {
         return added;
     }
     let after = state.with_events(events);
-    if let Some(stack) = after.stack(&stack.name)
+    if let Some(stack) = after.stack(name)
         && let Some(release) = stack.releases.last()
     {
         let plan = planning::Plan { before: state, state: &after, stack, release, inherited };

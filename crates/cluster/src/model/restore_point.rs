@@ -162,6 +162,8 @@ pub enum Gap {
     /// It is a directory of the host with more than this number of bytes, or with too many files. Or it
     /// cannot be read, or overlaps the node's volumes.
     TooLarge(u64),
+    /// The stack was removed since the data was written, so it has no release to which it could return.
+    NoEarlierRelease,
 }
 
 /// Reason why data does not return by itself. Services are named within their stack.

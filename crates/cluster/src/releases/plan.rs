@@ -56,9 +56,7 @@ pub(super) fn plan_rollback(
         let events = derive_rollback(state, &rollback)?;
         let mut risks = list_risks(state, &rollback, &events);
         risks.retain(|risk| !scope.has_not_started(&risk.service.service));
-        risks.retain(|risk| {
-            matches!(risk.kind, RiskKind::SecondWriter(_)) || !scope.gets_data_back(&risk.service.service)
-        });
+        risks.retain(|risk| matches!(risk.kind, RiskKind::SecondWriter(_)) || !scope.restores_data_of(risk));
         if !avoid_risks(scope, &targets, &risks, /* is_automatic */ failure.is_some(), &mut limits) {
             add_protections(scope, &mut rollback);
             return Ok((rollback, targets));

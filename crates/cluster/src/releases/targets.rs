@@ -1,6 +1,7 @@
 //! Finds the spec to which each service returns when releases are taken back, or why it stays.
 //! Whether that is safe for data only shows in the finished plan (see `data_risks`).
 
+use super::data_risks::DataRisk;
 use crate::{
     model::{Progress, ReleaseOrigin, Service, ServiceChange, ServiceName, ServiceSpec, Stack},
     planted_bugs::{self, Bug},
@@ -68,6 +69,15 @@ impl<'a> Scope<'a> {
     pub(super) fn gets_data_back(self, name: &str) -> bool {
         let point = self.restores.and_then(|number| self.stack.release(number)?.point.as_deref());
         point.is_some_and(|point| point.list_members().any(|member| member == name))
+    }
+
+    /// Returns whether the data of a risk returns. A point does not list a service that its release has
+    /// removed, as by a rename.
+    pub(super) fn restores_data_of(self, risk: &DataRisk) -> bool {
+        let name = &*risk.service.service;
+        let point = self.restores.and_then(|number| self.stack.release(number)?.point.as_deref());
+        self.gets_data_back(name)
+            || (self.find_service(name).is_none() && point.is_some_and(|point| point.covers(&risk.data)))
     }
 
     /// Returns whether the changes of a service that are taken back are all still waiting for their point.

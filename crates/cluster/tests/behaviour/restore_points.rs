@@ -315,3 +315,56 @@ fn points_expire_by_number_and_by_age_and_keep_their_releases_until_then() {
     let chores = list_chores(&world.state, world.now.plus(POINT_LIFETIME));
     assert_eq!(Vec::from_iter(chores.iter().map(|chore| chore.kind)), [ChoreKind::Expire; KEPT_POINTS]);
 }
+
+fn rename_app(mut spec: StackSpec) -> StackSpec {
+    let app = spec.services.remove("app").unwrap();
+    spec.services.insert("web".to_owned(), app);
+    spec
+}
+
+#[test]
+fn a_renamed_service_with_another_image_returns_with_its_data() {
+    for has_volume in [true, false] {
+        let create = |image: &str| {
+            edit(create_wiki(image), "app", |app| app.template.container.mounts.retain(|_| has_volume))
+        };
+        let mut world = create_world(1);
+        apply(&mut world, create("wiki:1"));
+        assert_eq!(preview_point(&world.state, &to_command(rename_app(create("wiki:1")))), None);
+        let point = preview_point(&world.state, &to_command(rename_app(create("wiki:2")))).unwrap();
+        assert!(point.is_quiet && point.covers(&DataId::parse("shop_db")), "{point:?}");
+    }
+    let mut world = start_wiki(1);
+    apply(&mut world, rename_app(create_wiki("failing:2")));
+    assert!(get_point(&world).is_automatic());
+    assert_eq!(world.running_images("shop/app"), ["wiki:1"]);
+}
+
+#[test]
+fn services_without_tasks_get_a_point_and_a_removed_stack_gets_the_reason_for_none() {
+    let idle = plan_update(|spec| edit(spec, "app", |app| app.mode = replicated("", 0).mode));
+    assert!(idle.unwrap().covers(&DataId::parse("shop_db")));
+    let mut world = start_wiki(1);
+    let update = to_command(create_wiki("wiki:2"));
+    let switch = Switch::Stop { timeout: None };
+    world
+        .request(Command::SwitchServices { stack: "shop".to_owned(), services: Vec::new(), switch })
+        .unwrap();
+    world.run_for(MINUTE);
+    assert!(preview_point(&world.state, &update).unwrap().covers(&DataId::parse("shop_uploads")));
+    world.request(Command::RemoveStack { stack: "shop".to_owned() }).unwrap();
+    world.run_for(MINUTE);
+    assert_eq!(preview_point(&world.state, &to_command(create_wiki("wiki:1"))), None);
+    assert_eq!(preview_point(&world.state, &update).unwrap().gaps[0].1, Gap::NoEarlierRelease);
+}
+
+#[test]
+fn only_a_chosen_release_returns_past_an_update_without_a_point() {
+    let mut world = start_wiki(1);
+    apply(&mut world, create_wiki("wiki:2"));
+    let mut declined = create_wiki("wiki:3");
+    declined.skip_point();
+    apply(&mut world, declined);
+    assert!(plan_return(&world.state, "shop", None).is_err());
+    assert_eq!(plan_return(&world.state, "shop", Some(1)).unwrap().rollback.restores, Some(2));
+}

@@ -136,7 +136,7 @@ pub(super) fn can_run(state: &State, service: &Service) -> bool {
         || !(is_over || has_finished(state, service))
 }
 
-fn mounts_any(state: &State, service: &Service, data: &BTreeSet<DataId>) -> bool {
+pub(super) fn mounts_any(state: &State, service: &Service, data: &BTreeSet<DataId>) -> bool {
     let own = state.list_writable_data(&service.name, &service.spec, &[&service.spec]);
     own.keys().any(|own| data.iter().any(|other| state.is_same_data(own, other)))
 }

@@ -3,6 +3,7 @@
 use super::{
     application::{Graph, Names, can_run, find_lost_task, find_outsider, is_entry, is_server},
     coverage::{find_coverage, is_host_path, read_wish},
+    newcomers::Predecessors,
 };
 use crate::{
     event::Event,
@@ -15,18 +16,25 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Returns whether `events` give a service an image that asks for a point.
-pub(super) fn may_change_image(state: &State, events: &[Event]) -> bool {
-    events.iter().any(|event| {
+/// Returns whether `events` may give a service of `stack` an image that asks for a point.
+pub(super) fn may_change_image(state: &State, stack: &str, events: &[Event]) -> bool {
+    let has_past = || state.stack(stack).is_some() || state.list_data_written_by(stack).next().is_some();
+    let is_updated = events.iter().any(|event| {
         matches!(event, Event::ServiceUpdated { id, spec, rollout: Some(_), .. }
             if state.service(*id).is_some_and(|service| needs_point(&service.spec, spec)))
-    })
+    });
+    is_updated || (events.iter().any(|event| matches!(event, Event::ServiceCreated { .. })) && has_past())
 }
 
-/// Returns whether a change of a service asks for a point. The migrations of a project's own build have to
-/// suit the previous release anyway.
-fn needs_point(earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
-    let (old, new) = (&earlier.template.container.image, &wanted.template.container.image);
+/// Returns whether a change of a service asks for a point.
+pub(super) fn needs_point(earlier: &ServiceSpec, wanted: &ServiceSpec) -> bool {
+    asks_for_point(&earlier.template.container.image, wanted)
+}
+
+/// Returns whether a spec that follows the image `old` asks for a point. The migrations of a project's own
+/// build have to suit the previous release anyway.
+pub(super) fn asks_for_point(old: &str, wanted: &ServiceSpec) -> bool {
+    let new: &str = &wanted.template.container.image;
     let is_own_build = wanted.rollback_hints.is_built
         && ImageParts::split(old).repository == ImageParts::split(new).repository;
     old != new && !has_same_digest(old, new) && read_wish(wanted).unwrap_or(!is_own_build)
@@ -63,6 +71,23 @@ impl<'a> Plan<'a> {
         self.find_earlier(service).is_none_or(|earlier| earlier.template != service.spec.template)
     }
 
+    /// Returns the services that bring another image.
+    fn find_renewed(self, graph: &Graph<'a>, predecessors: &Predecessors<'_>) -> Names<'a> {
+        let mut renewed = graph.select(|service| match self.find_earlier(service) {
+            Some(earlier) => needs_point(earlier, &service.spec),
+            None => predecessors.brings_other_image(self.state, service),
+        });
+        // A job that comes with an update may be its migration, whatever its image.
+        if !renewed.is_empty() {
+            renewed.extend(graph.select(|service| {
+                self.find_earlier(service).is_none()
+                    && !is_server(self.state, service)
+                    && read_wish(&service.spec) != Some(false)
+            }));
+        }
+        renewed
+    }
+
     /// Returns the point of a release that is no return.
     pub(super) fn plan_update(self, is_declined: bool) -> Option<RestorePoint> {
         // After a failure, the way back must not wait. It is only taken if it is no risk for the data.
@@ -70,9 +95,8 @@ impl<'a> Plan<'a> {
             return None;
         }
         let graph = Graph::new(self.state, &self.stack.name);
-        let renewed = graph.select(|service| {
-            self.find_earlier(service).is_some_and(|earlier| needs_point(earlier, &service.spec))
-        });
+        let predecessors = Predecessors::find(self.state, self.stack, self.find_first());
+        let renewed = self.find_renewed(&graph, &predecessors);
         let needed = graph.list(&graph.add_dependencies(&renewed));
         let coverage = find_coverage(
             self.state,
@@ -82,6 +106,10 @@ impl<'a> Plan<'a> {
             return None;
         }
         let skipped = |gaps| RestorePoint { step: PointStep::Skipped, gaps, ..self.create_point() };
+        if self.before.stack(&self.stack.name).is_none() {
+            let gaps = coverage.written.into_iter().map(|data| (data, Gap::NoEarlierRelease));
+            return Some(skipped(gaps.collect()));
+        }
         if is_declined {
             return Some(skipped(coverage.written.into_iter().map(|data| (data, Gap::Declined)).collect()));
         }
@@ -92,9 +120,13 @@ impl<'a> Plan<'a> {
         let members = graph.find_application(&renewed, &covered.chain(coverage.written).collect());
         let mut point =
             RestorePoint { data: coverage.data, gaps: coverage.gaps, ..self.assign_roles(&graph, &members) };
-        let follows_failure = point.list_members().any(|name| self.has_unproven_image(name));
+        let follows_failure = point.list_members().any(|name| self.has_unproven_image(name))
+            || predecessors.removed.keys().any(|name| self.has_unproven_image(name));
         point.follows_failure = follows_failure;
-        point.obstacle = self.find_obstacle(&graph, &point);
+        let successors = graph.select(|service| {
+            self.find_earlier(service).is_none() && predecessors.is_successor(self.state, service)
+        });
+        point.obstacle = self.find_obstacle(&graph, &point, &successors);
         // Without the prospect of an automatic return, the stop of healthy tasks would gain nothing.
         point.is_quiet = point.obstacle.is_none();
         Some(point)
@@ -186,10 +218,15 @@ impl<'a> Plan<'a> {
         })
     }
 
-    fn find_obstacle(self, graph: &Graph<'a>, point: &RestorePoint) -> Option<ReturnObstacle> {
+    fn find_obstacle(
+        self,
+        graph: &Graph<'a>,
+        point: &RestorePoint,
+        successors: &Names<'a>,
+    ) -> Option<ReturnObstacle> {
         let Plan { state, stack, .. } = self;
         let changed = graph.select(|service| point.services.contains_key(&*service.name.service));
-        if !self.has_outage(graph, &changed, point) {
+        if !self.has_outage(graph, &changed, point, successors) {
             return Some(ReturnObstacle::NoOutage);
         }
         if !graph.list(&changed).into_iter().all(|service| self.is_rolled_back(service)) {
@@ -218,15 +255,24 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether the update takes the application down even without a point: no changed server would
-    /// go on serving, and clients would notice.
-    fn has_outage(self, graph: &Graph<'a>, changed: &Names<'a>, point: &RestorePoint) -> bool {
+    /// go on serving, and clients would notice. The `successors` replace removed services, which end at once.
+    fn has_outage(
+        self,
+        graph: &Graph<'a>,
+        changed: &Names<'a>,
+        point: &RestorePoint,
+        successors: &Names<'a>,
+    ) -> bool {
         let servers = graph.select(|service| {
             is_server(self.state, service)
                 && point.interrupts(&service.name.service)
-                && self.find_earlier(service).is_some()
+                && (self.find_earlier(service).is_some() || successors.contains(&*service.name.service))
         });
         let replaced: Names<'a> = servers.intersection(changed).copied().collect();
-        let stopping = graph.select(|own| replaced.contains(&*own.name.service) && self.stops_at_once(own));
+        let stopping = graph.select(|own| {
+            let name = &*own.name.service;
+            replaced.contains(name) && (successors.contains(name) || self.stops_at_once(own))
+        });
         let down = graph.add_dependents(&stopping);
         let entries = graph.select(|own| servers.contains(&*own.name.service) && is_entry(&own.spec));
         !stopping.is_empty()

@@ -205,8 +205,12 @@ pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnP
     let stack = state.stack(name).ok_or_else(|| Rejection::missing("stack", name))?;
     let (release, point) = choose_point(stack, to)?;
     check_data(state, stack, point)?;
+    let is_default = to.is_none();
     let earlier = stack.releases.iter().map(|release| release.number).rfind(|number| *number < point.first);
     let (Some(to), Some(taken)) = (to.or(earlier), point.taken) else { return Err(lack_point(name)) };
+    if is_default {
+        check_default(state, stack, release, to)?;
+    }
     let releases = list_releases_since(stack, to + 1);
     let scope = create_scope(state, stack, &releases, Some(release.number));
     let (rollback, _) = plan_rollback(scope, /* chosen */ None, /* failure */ None)?;
@@ -220,6 +224,44 @@ pub fn plan_return(state: &State, name: &str, to: Option<u64>) -> Result<ReturnP
     let changed_secrets = changed.map(|file| file.source.clone()).collect();
     let data = point.data.iter().map(|entry| entry.data.clone()).collect();
     Ok(ReturnPlan { rollback, to, taken, data, gaps: point.gaps.clone(), changed_secrets })
+}
+
+/// Checks that a user who has named no release can mean the point of `source`, which leads to the release `to`.
+fn check_default(state: &State, stack: &Stack, source: &Release, to: u64) -> Result<(), Rejection> {
+    let name = &stack.name;
+    let later = || stack.releases.iter().filter(|later| later.number > source.number);
+    // Only the last step is taken back by repeating the command.
+    let takes_return_back = source.point.as_ref().is_some_and(|point| point.restores.is_some())
+        && later().all(|later| later.origin == ReleaseOrigin::Restart);
+    let is_undone = stack.release(to).is_some_and(|own| own.outcome == ReleaseOutcome::Undone);
+    let reason = match later().find(|later| goes_without_point(state, stack, later)) {
+        Some(later) => format!("release {} has changed an image without a restore point", later.number),
+        None if is_undone && !takes_return_back => format!("release {to} was undone"),
+        None => return Ok(()),
+    };
+    Err(Rejection::Precondition(format!(
+        "stack {name}: the last restore point leads to release {to}, but {reason}. To see the releases: wharf \
+         rollout history {name}; to return to that one anyway: wharf rollout undo {name} --with-data --to {to}"
+    )))
+}
+
+/// Returns whether a release has let another image start without a point.
+fn goes_without_point(state: &State, stack: &Stack, release: &Release) -> bool {
+    if let Some(point) = &release.point {
+        return point.step == PointStep::Skipped;
+    }
+    let removes_service = release.services.values().any(|change| change.mode.is_none());
+    release.origin != ReleaseOrigin::Rollback
+        && release.services.iter().any(|(name, change)| {
+            // It may be a renamed service.
+            let Some(before) = &change.before else { return removes_service };
+            let next = stack.list_changes(name).take_while(|(own, _)| own.number > release.number).last();
+            let after = match next {
+                Some((_, next)) => next.before.as_ref(),
+                None => state.service_named(&ServiceName::new(&stack.name, name)).map(|own| &own.spec),
+            };
+            after.is_some_and(|after| after.template.container.image != before.template.container.image)
+        })
 }
 
 /// Returns the time of the data with which a stack can return to the release `to`.
